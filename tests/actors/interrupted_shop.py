@@ -1,10 +1,11 @@
 """A shop with a method that can be interrupted halfway, as by a signal."""
 
 import threading
+from collections.abc import Callable
 
 from tests.actors.shop import Shop
 
-pending: list[type[BaseException]] = []
+pending: list[Callable[[], BaseException]] = []
 """An interrupt here is raised once, by the next `sell_two` on the main thread."""
 
 
@@ -12,7 +13,7 @@ class InterruptedShop(Shop):
     def sell_two(self):
         self.sold += 1
         if pending and threading.current_thread() is threading.main_thread():
-            raise pending.pop()
+            raise pending.pop()()
         self.sold += 1
         return self.sold
 

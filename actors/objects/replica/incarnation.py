@@ -52,6 +52,7 @@ from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.pools.sessions import create_sessions
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.divergence import explain_divergence, retrace
+from rayrdma.replication.state_machine.interruption import find_interruption
 from rayrdma.transports.local_socket import LocalSocket
 from rayrdma.transports.shm import ShmConnection, ShmFan
 
@@ -368,19 +369,21 @@ class Incarnation:
         """Mark this incarnation as failed after an exception in its code, and wake the supervisor's thread.
 
         Raises:
-            KeyboardInterrupt, SystemExit: ``error`` is one of these. It is re-raised because it is meant for the
-                caller's own code.
+            BaseException: ``error`` is an interruption, such as Ctrl-C, or wraps one. The interruption is re-raised
+                because it is meant for the caller's own code.
         """
         # A protocol task wraps SystemExit in ProtocolError. On the main thread, a signal handler may have raised it, so
         # unwrap it.
         if isinstance(error, ProtocolError) and isinstance(error.__cause__, SystemExit) and on_main_thread():
             error = error.__cause__
+        interruption = find_interruption(error) if on_main_thread() or not isinstance(error, Exception) else None
+        error = interruption or error
         if self.running:
             self.running = False
             interrupted = Interrupted(f"the replica restarted because {type(error).__name__} interrupted a call")
-            self.error = error if isinstance(error, Exception) else interrupted
+            self.error = error if interruption is None and isinstance(error, Exception) else interrupted
             self.socket.ring()
-        if not isinstance(error, Exception):
+        if interruption is not None:
             raise error from None
 
     def _handle_leader_change(self, had_leader: bool) -> None:

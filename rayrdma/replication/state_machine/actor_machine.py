@@ -54,6 +54,7 @@ from rayrdma.replication.serde.digest import cached_property_names, digest
 from rayrdma.replication.serde.values import check_copyable, dump, load, load_snapshot
 from rayrdma.replication.state_machine.context import enter_context, forbidden_call_error, leave_context
 from rayrdma.replication.state_machine.dry_run import dry_run_command, dry_run_read, pack_refusal
+from rayrdma.replication.state_machine.interruption import find_interruption
 from rayrdma.replication.state_machine.methods import check_read_only, find_method
 from rayrdma.replication.state_machine.outbox import MAX_MESSAGES_PER_DELIVERY, Outbox
 from rayrdma.replication.state_machine.outbox_records import (
@@ -79,8 +80,8 @@ from rayrdma.replication.state_machine.upgrade import VersionLoader, convert_sta
 class ActorMachine:
     """A state machine whose state is an instance of the user's class, and whose commands are its public methods.
 
-    An exception in a method becomes the call's result. SystemExit and KeyboardInterrupt propagate instead if a signal
-    may have caused them, so that the replica exits and does not continue with a half-executed command.
+    An exception in a method becomes the call's result. It propagates instead if a signal may have caused it, so that
+    the replica restarts and does not continue with a half-executed command.
 
     Args:
         value: the instance in its initial state, which must be equal on all replicas. The state machine takes
@@ -143,9 +144,7 @@ class ActorMachine:
         try:
             return self.execute(method, arguments)
         except BaseException as error:
-            if isinstance(error, CodeUnavailable) or (
-                isinstance(error, SystemExit | KeyboardInterrupt) and self._is_interruptible()
-            ):
+            if isinstance(error, CodeUnavailable) or (self._is_interruptible() and find_interruption(error)):
                 raise
             return pack_exception(error)
         finally:
@@ -223,9 +222,9 @@ class ActorMachine:
                     self._load_arguments(arguments, self.arguments_checked),
                     self._load_arguments(message.answer, self.arguments_checked),
                 )
-        except CodeUnavailable:
-            raise
         except Exception as error:
+            if isinstance(error, CodeUnavailable) or (self._is_interruptible() and find_interruption(error)):
+                raise
             result = pack_exception(error)
         else:
             result = self.call(message.method, arguments, moment)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -99,6 +100,21 @@ def test_an_interrupt_in_a_method_of_a_joined_leader_blocks_no_caller(
         cluster.leader.leave()
         cluster.follower.leave()
         assert begin(spec_of(tmp_path, InterruptedShop))[1] == sold + 10
+
+
+def test_an_ordinary_exception_of_a_signal_handler_is_not_the_result_of_a_method(
+    cluster: Cluster, request: pytest.FixtureRequest
+) -> None:
+    def time_out(number: int, frame: object) -> None:
+        raise TimeoutError
+
+    request.addfinalizer(partial(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, time_out)))
+    for _ in range(20):
+        cluster.joined.call("sell_two", PACKED_NO_ARGUMENTS, False, TIMEOUT_S)
+    pending.append(partial(signal.raise_signal, signal.SIGUSR1))
+    with pytest.raises(TimeoutError):
+        cluster.joined.call("sell_two", PACKED_NO_ARGUMENTS, False, TIMEOUT_S)
+    assert result(cluster.joined.call("count", PACKED_NO_ARGUMENTS, True, TIMEOUT_S)) in (41, 43)
 
 
 def test_an_interrupt_while_a_follower_catches_up_leaves_no_half_applied_call(cluster: Cluster) -> None:

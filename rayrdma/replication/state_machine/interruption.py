@@ -1,0 +1,35 @@
+"""Distinguishes an exception that a signal handler has raised inside a method from the method's own exception.
+
+The method's own exception occurs on every replica, and becomes the call's result. An interruption occurs on one replica
+only, whose state then contains a partly executed call.
+"""
+
+from __future__ import annotations
+
+import sys
+from itertools import pairwise
+from traceback import walk_stack, walk_tb
+
+
+def find_interruption(error: BaseException) -> BaseException | None:
+    """Return the interruption that an exception is or was converted from, or None. It must still be being handled."""
+    # A method that runs an event loop may raise CancelledError itself.
+    if not isinstance(error, Exception) and type(error).__module__ != "asyncio.exceptions":
+        return error
+    running = {frame for frame, _ in walk_stack(sys._getframe())}
+    while not _is_from_signal_handler(error):
+        earlier = error.__context__
+        # An exception that a running function has caught is only the context in which the caller made its call.
+        if earlier is None or earlier.__traceback__ is None or earlier.__traceback__.tb_frame in running:
+            return None
+        error = earlier
+    return error
+
+
+def _is_from_signal_handler(error: BaseException) -> bool:
+    """Recognize a handler in the traceback by its argument, which is the frame that it has interrupted."""
+    for (interrupted, _), (frame, _) in pairwise(walk_tb(error.__traceback__)):
+        for value in frame.f_locals.values():
+            if any(each is interrupted for each in (value[-1:] if type(value) is tuple else (value,))):  # or *args
+                return True
+    return False
