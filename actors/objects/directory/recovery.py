@@ -164,6 +164,8 @@ def _require_ray(ref: ActorRef, error: Exception) -> None:
 def _is_being_torn_down(ref: ActorRef) -> bool:
     """Return whether an actor that Ray still lists no longer responds, because it was lost or is being stopped."""
     try:
+        if ref.callers is not None and ref.callers.close_if_gone():  # an open connection may still get responses
+            return True
         probe(ref, PROBE_TIMEOUT_S)
     except (*ACTOR_GONE_ERRORS, GetTimeoutError, NotHere):
         return True

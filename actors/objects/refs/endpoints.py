@@ -9,6 +9,8 @@ Everything runs on the calling thread. The cache has no lock; it relies on singl
 
 from __future__ import annotations
 
+import contextlib
+
 import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError, RayError
 
@@ -33,9 +35,9 @@ class RemoteDialer:
 
     moved = prefers_local_reads = single_node = False
 
-    def __init__(self, gateways: GatewaySelector) -> None:
+    def __init__(self, gateways: GatewaySelector, shares: MachineShares = ()) -> None:
         self._gateways = gateways
-        self._shares: MachineShares = get(gateways.current().shares.remote())
+        self._shares: MachineShares = shares or get(gateways.current().shares.remote())
         self._placement_request: ray.ObjectRef | None = None
 
     @property
@@ -96,12 +98,13 @@ class RemoteDialer:
                 raise
             except RayActorError:
                 raise ActorStopped from None
+            self._placement_request = self._gateways.manager.shares.remote()  # the gateway may have lost its directory
         except RayError:
             pass  # the error may be temporary, and the next check sends a new request
 
 
 class RelocatingDialer(LocalDialer):
-    """A `LocalDialer` that hands over to a `RemoteDialer` when the actor moves off this node.
+    """A `LocalDialer` that hands over to a `RemoteDialer` when the actor moves off this node, or loses its part here.
 
     Args:
         directory: the actor's shared-memory directory on this node.
@@ -112,17 +115,38 @@ class RelocatingDialer(LocalDialer):
     def __init__(self, directory: LogDirectory, name: str, instance_id: str) -> None:
         super().__init__(directory)
         self._name, self._instance_id = name, instance_id
+        self._shares: MachineShares = ()
+        with contextlib.suppress(FileNotFoundError):  # read now, because the directory may be emptied later
+            self._shares = directory.segments.shares
+
+    @property
+    def _may_run_elsewhere(self) -> bool:
+        """Whether the directory is gone, which need not stop an actor that has log copies on other nodes."""
+        return len(self._shares) > 1 and not self.directory.path.exists() and _can_use_ray()
+
+    def check_available(self) -> None:
+        """Raise EnvironmentProblem if the actor was stopped, lost, or taken over by another cluster."""
+        if self._may_run_elsewhere:
+            find_gateways(self._name, self._instance_id)
+        else:
+            super().check_available()
 
     @property
     def moved(self) -> bool:
         """Whether the actor has left this node, or its log has moved to other memories."""
-        return self.directory.vacated or super().moved
+        return self.directory.vacated or self._may_run_elsewhere or super().moved
 
     def reload(self) -> Dialer:
         """Return a dialer for the current placement: a remote one if the actor has left and Ray is usable."""
-        if self.directory.vacated and ray.is_initialized() and not forks.parent_had_ray:
+        if self._may_run_elsewhere:
+            return RemoteDialer(find_gateways(self._name, self._instance_id), self._shares)
+        if self.directory.vacated and _can_use_ray():
             return RemoteDialer(find_gateways(self._name, self._instance_id))
         return RelocatingDialer(self.directory.reload(), self._name, self._instance_id)
+
+
+def _can_use_ray() -> bool:
+    return ray.is_initialized() and not forks.parent_had_ray
 
 
 _session_pools: dict[str, SessionPool] = per_process(dict)
