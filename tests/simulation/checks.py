@@ -357,6 +357,8 @@ def _is_explained_by_faults(history, operation):
         return operation.kind in TRANSACTIONS and bool({*operation.actors} & {*history.moved})
     if isinstance(error, ActorDiedError):
         return history.configuration.stored and after(*LOSSES) and operation.kind not in READS
+    if operation.kind == "upgrade" and type(error) is rayrdma.EnvironmentProblem and after("kill", "lose_node"):
+        return True  # a node could not finish the dry run
     if isinstance(error, NotRestored) and any("subprocess" in kill.target for kill in after("kill")):
         return True  # the process that replays the stored calls was killed
     return isinstance(error, rayrdma.EnvironmentProblem) and after(*STORAGE_FAILURES)
