@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from types import ModuleType
 from typing import ClassVar, Self
 
 import ray
 
+from rayrdma.actors.objects.common import scheduler
 from rayrdma.model.errors import UsageError
 from rayrdma.testing.world import clock, threads
 from rayrdma.testing.world.disk import Disk
@@ -19,6 +21,21 @@ from rayrdma.testing.world.linker import Linker
 from rayrdma.testing.world.modules import Modules
 from rayrdma.testing.world.network import Network
 from rayrdma.testing.world.ray_cluster import SimulatedRay
+
+REAL_JOB_TIMEOUT_S = 5.0
+"""How long a simulation waits, before it starts, for real background jobs to finish their current step."""
+
+
+@contextmanager
+def _suspend_real_jobs() -> Iterator[None]:
+    """Block the real scheduler's workers, which earlier tests may have left. They would call the simulated modules."""
+    real, deadline = scheduler._scheduler, time.monotonic() + REAL_JOB_TIMEOUT_S
+    while True:
+        with real._lock:
+            if not (real._running or real._starting) or time.monotonic() > deadline:
+                yield
+                return
+        time.sleep(0.001)
 
 
 class World:
@@ -47,6 +64,7 @@ class World:
         with ExitStack() as stack:
             World._active = True
             stack.callback(setattr, World, "_active", False)
+            stack.enter_context(_suspend_real_jobs())
             if gc.isenabled():  # the collector's timing depends on earlier tests, and finalizers close connections
                 gc.disable()
                 stack.callback(gc.enable)
