@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -17,18 +16,16 @@ from rayrdma.actors.objects.hosting.placement import stop_helper_actors
 from rayrdma.actors.objects.refs.actor_ref import find_running_actor
 from rayrdma.actors.objects.services import pool_controller
 from rayrdma.replication.pools.pool_machine import LOCATE_MEMBER
+from rayrdma.testing.world.world import World
+from tests.actors import handle_features
 from tests.actors.handle_features import Scene, Tally
 from tests.actors.leftovers import wait_for
 
-pytestmark = pytest.mark.live
-
 
 @pytest.fixture
-def stored(on_ray: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def stored(clean_world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rayrdma.actors.objects.directory.call_router.PROBE_AFTER_IDLE_S", 0)  # always idle
-    rayrdma.init(storage_path=tmp_path)
-    yield
-    rayrdma.init(storage_path="")
+    rayrdma.init(storage_path=clean_world.disk.path)
 
 
 def lose(name: str) -> None:
@@ -39,6 +36,7 @@ def lose(name: str) -> None:
     ray.kill(info.gateways.manager)
 
 
+@pytest.mark.world(modules=[handle_features])
 @pytest.mark.usefixtures("stored")
 @pytest.mark.parametrize(
     ("placement", "lost"), [("alone", True), ("pooled", True), ("moved", False), ("moved", True)], ids=str
@@ -54,6 +52,7 @@ def test_every_feature_survives_in_the_same_ray(placement: str, lost: bool) -> N
     assert not failed, "\n".join(f"{name}\n{error}" for name, error in failed.items())
 
 
+@pytest.mark.live
 def test_every_feature_survives_in_the_next_ray(private: tuple[str, Path], tmp_path: Path) -> None:
     command = [sys.executable, "-m", "tests.actors.handle_features", str(tmp_path)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False)
@@ -65,10 +64,12 @@ def test_a_late_mover_does_not_stop_an_actor_that_was_lost_after_its_move(monkey
     """The caller and the pool's controller both move a member. The pool forgets it while the slower one is at work."""
     pooled = rayrdma.replicated(shares="pool")(Tally)
     tally, neighbour = (pooled.options(name=name).remote() for name in ("tally", "neighbour"))
-    member, as_alone = tally._info, pool_controller.convert_to_stand_alone
+    member, as_alone, caller = tally._info, pool_controller.convert_to_stand_alone, os.getpid()
 
     def overtaken(*args: object) -> object:
         exported = as_alone(*args)
+        if os.getpid() != caller:  # simulated processes share the patch
+            return exported
         assert tally.add("key") == 1
         lose("tally")
         wait_for(lambda: member.pool.call(LOCATE_MEMBER, member.facts.origin) is False, "the pool to forget the member")
@@ -102,6 +103,7 @@ def test_a_watch_warns_when_its_actor_is_stopped(shares: str | None, caplog: pyt
         rayrdma.get_actor("watched")
 
 
+@pytest.mark.live
 @pytest.mark.usefixtures("on_ray")
 def test_a_stopped_actor_leaves_no_connection_in_its_caller() -> None:
     def unix_sockets() -> set[str]:

@@ -13,6 +13,7 @@ import rayrdma
 from rayrdma.actors.objects.directory import create as pooling
 from rayrdma.actors.objects.directory import name_lock
 from rayrdma.actors.objects.directory.name_lock import NameLock, NameLockLost
+from rayrdma.testing.world.world import World
 from tests.actors.leftovers import wait_for
 from tests.actors.shop import Shop
 
@@ -89,9 +90,8 @@ def test_a_waiter_that_dies_while_it_takes_over_blocks_nobody(store: Store) -> N
         assert store[lock._key] == lock._token
 
 
-@pytest.mark.live
 def test_a_creator_that_loses_the_lock_while_its_pool_opens_creates_no_second_actor(
-    on_ray: str, monkeypatch: pytest.MonkeyPatch
+    clean_world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def create(shares: str | None) -> Any:
         return rayrdma.replicated(shares=shares)(Shop).options(name="shop", get_if_exists=True).remote()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import math
 from dataclasses import dataclass, field
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -20,8 +19,8 @@ from rayrdma.actors.objects.refs.pooled_ref import PooledRef
 from rayrdma.actors.objects.replica.status import Failure
 from rayrdma.actors.objects.replica.wal_writer import WAL_JOB
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.testing.world.world import World
 from tests.actors.leftovers import wait_for
-from tests.actors.objects.persistence.test_storing import small_disk  # noqa: F401
 from tests.actors.shop import Shop
 
 FULL = "No space left on device"
@@ -111,14 +110,11 @@ def test_a_busy_pool_is_awaited_with_one_warning(fake: FakeCluster, caplog: pyte
     ]
 
 
-@pytest.mark.live
 def test_a_full_disk_fails_only_the_lookups_that_depend_on_it(
-    on_ray: str,
-    small_disk: Path,  # noqa: F811
-    monkeypatch: pytest.MonkeyPatch,
+    clean_world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pool_registry, "SLOW_LOOKUP_S", 0.0)
-    stored = rayrdma.replicated(storage_path=small_disk, shares="full")(Shop)
+    stored = rayrdma.replicated(storage_path=clean_world.disk.path, shares="full")(Shop)
     pooled, alone = rayrdma.replicated(shares="healthy")(Shop), rayrdma.replicated(Shop)
     with contextlib.ExitStack() as cleanup:
         shop = stored.options(name="stored").remote()
@@ -126,16 +122,12 @@ def test_a_full_disk_fails_only_the_lookups_that_depend_on_it(
         cleanup.callback(pooled.options(name="pooled").remote().stop)
         cleanup.callback(alone.options(name="alone").remote().stop)
         assert shop.sell(1) == 1
-        filler = small_disk / "filler"
-        cleanup.callback(filler.unlink, missing_ok=True)
-        with filler.open("wb", buffering=0) as file, contextlib.suppress(OSError):
-            while True:
-                file.write(bytes(1 << 12))
+        cleanup.callback(setattr, clean_world.disk, "full", False)
+        clean_world.disk.full = True
 
         def is_stuck() -> bool:
             with contextlib.suppress(GetTimeoutError):
-                while True:  # the last page of the stream has some room
-                    shop.sell.options(timeout=0.5)(1)
+                shop.sell.options(timeout=0.5)(1)
             status = shop.status()
             return status.unstored > 0 and any(each.job == WAL_JOB and FULL in each.cause for each in status.failures)
 
@@ -158,7 +150,7 @@ def test_a_full_disk_fails_only_the_lookups_that_depend_on_it(
             ):
                 depends()
 
-        filler.unlink()
+        clean_world.disk.full = False
         sold = shop.sell(1)
         wait_for(lambda: shop.status().whole, "the actor to count as healthy")
         monkeypatch.undo()

@@ -79,8 +79,7 @@ def test_they_are_found_shown_and_stopped_by_their_names(on_ray, capfd):
         counter.stop()
 
 
-@live
-def test_who_make_one_name_in_several_pools_at_once_get_one_object(on_ray):
+def test_who_make_one_name_in_several_pools_at_once_get_one_object(clean_world):
     first = [rayrdma.Counter(shares=shares) for shares in "ab"]
     with ThreadPoolExecutor() as threads:
         for name in map(str, range(10)):
@@ -116,8 +115,7 @@ def test_what_can_not_be_is_refused_before_a_ray_is_started(make, told):
         make()
 
 
-@live
-def test_a_step_over_several_is_all_or_nothing(on_ray):
+def test_a_step_over_several_is_all_or_nothing(clean_world):
     a, b = Account.remote(10), Account.remote()
     count, receipts, lock = rayrdma.Counter(shares="bank"), rayrdma.Queue(1, shares="bank"), rayrdma.Lock(shares="bank")
     apart = rayrdma.Counter()
@@ -144,8 +142,7 @@ def test_a_step_over_several_is_all_or_nothing(on_ray):
         each.stop()
 
 
-@live
-def test_ttl_ends_what_nobody_calls_holds_or_waits_for(on_ray):
+def test_ttl_ends_what_nobody_calls_holds_or_waits_for(clean_world):
     own = rayrdma.Counter("own", ttl=1, replicas=1)
     lock, jobs = rayrdma.Lock(ttl=1), rayrdma.Queue(ttl=1)
     with lock, ThreadPoolExecutor() as threads:

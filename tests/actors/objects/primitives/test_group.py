@@ -6,18 +6,17 @@ import os
 import signal
 from collections.abc import Iterator
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.node.segments import ACTIVE_SET_FILE
 from rayrdma.actors.objects.primitives.group_registers import StoredGroup, log_backed_registers
 from rayrdma.model.errors import EnvironmentProblem, NoSuchRegister, UsageError
 from rayrdma.protocols import FastAndRobust, PaxosTwoPhase, ProtectedMemoryPaxos
-from rayrdma.transports import SHARED_MEMORY
+from rayrdma.testing.world.ray_handles import SimulatedActorClass
+from rayrdma.testing.world.world import World
 from tests.actors.leftovers import wait_for
 
 LAMP = rayrdma.Region("lamp", registers=2, of=str, permission=rayrdma.everyone(3), register_bytes=64)
@@ -50,9 +49,15 @@ class Trainer:
 
 
 @pytest.fixture
-def trainers(on_ray: str) -> Iterator[list[Any]]:
+def trainers(request: pytest.FixtureRequest) -> Iterator[list[Any]]:
+    if request.node.get_closest_marker("live"):
+        request.getfixturevalue("on_ray")
+        trainer_class = Trainer
+    else:
+        kernel = request.getfixturevalue("clean_world").kernel
+        trainer_class = SimulatedActorClass(kernel, Trainer.__ray_actor_class__, {"lifetime": "detached"})
     group = rayrdma.Group("trainers", regions=[LAMP])
-    trainers = [Trainer.remote(rank) for rank in range(3)]
+    trainers = [trainer_class.options(name=f"trainer-{rank}").remote(rank) for rank in range(3)]
     yield trainers
     group.stop()
     for trainer in trainers:
@@ -114,7 +119,6 @@ def test_stored_registers_are_those_of_the_model() -> None:
             wrong()
 
 
-@pytest.mark.live
 def test_what_can_not_be_is_said(trainers: list[Any]) -> None:
     ray.get([trainer.pid.remote() for trainer in trainers])
     group = rayrdma.Group("trainers", regions=[LAMP])
@@ -130,16 +134,10 @@ def test_what_can_not_be_is_said(trainers: list[Any]) -> None:
         rayrdma.Group("trainers", processes=5)
 
 
-@pytest.mark.live
-def test_a_group_that_has_no_room_leaves_nothing_behind(on_ray: str) -> None:
+def test_a_group_that_has_no_room_leaves_nothing_behind(clean_world: World) -> None:
     vast = rayrdma.Region("vast", registers=1_000, permission=rayrdma.everyone(3), register_bytes=1 << 40)
     with pytest.raises(
         rayrdma.EnvironmentProblem, match=r"^'vast' has no room on .*: a memory needs \d+ bytes in /dev/shm"
     ):
         rayrdma.Group("vast", regions=[vast])
-    wait_for(lambda: not half_made(), "what was made of it to go")
-
-
-def half_made() -> list[Path]:
-    """Folders of objects that never began."""
-    return [folder for folder in SHARED_MEMORY.glob("rayrdma-*/") if not (folder / ACTIVE_SET_FILE).exists()]
+    wait_for(lambda: not clean_world.host.list_shared_memory(), "what was made of it to go")
