@@ -20,8 +20,17 @@ os.environ.update(RAY_worker_niceness="0")  # else workers stand still while oth
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run live tests last. The shared Ray stays connected until the session ends, and no simulation runs beside it."""
-    items.sort(key=lambda item: item.get_closest_marker("live") is not None)
+    """Run the tests on the simulated world first, and live tests last.
+
+    A real thread that an earlier test left would call the simulated modules. The shared Ray stays connected until the
+    session ends, and no simulation runs beside it.
+    """
+    items.sort(key=lambda item: (item.get_closest_marker("live") is not None, not _uses_world(item)))
+
+
+def _uses_world(item: pytest.Item) -> bool:
+    is_about_world = item.path.parent.name in ("testing", "simulation") or item.path.name == "test_scheduler.py"
+    return is_about_world or "world" in getattr(item, "fixturenames", ())
 
 
 @pytest.hookimpl(wrapper=True)
