@@ -6,8 +6,9 @@ of the state that is declared here. Outside a simulation, a declaration has no e
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, TypeVar, cast
 
 T = TypeVar("T")
@@ -17,9 +18,14 @@ DECLARED: list[tuple[object, Callable[[], object]]] = []
 """Each declared value, with the function that creates it."""
 
 
-def per_process(create: Callable[[], T]) -> T:
-    """Return ``create()``, and record that each simulated process needs its own. Assign the result to a global."""
+def per_process(create: Callable[[], T], reset_on_fork: bool = False) -> T:
+    """Return ``create()``, and record that each simulated process needs its own. Assign the result to a global.
+
+    With ``reset_on_fork``, a forked child calls the value's ``__init__`` again, without arguments.
+    """
     value = create()
+    if reset_on_fork:
+        os.register_at_fork(after_in_child=partial(type(value).__init__, value))
     DECLARED.append((value, create))
     return value
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
+import math
 from collections.abc import Callable
 from typing import Any
 
@@ -17,12 +18,12 @@ import ray
 from ray.exceptions import GetTimeoutError
 
 from rayrdma.actors.objects.api.joined import Joined, join_actor
-from rayrdma.actors.objects.api.subscriptions import read_now, watch
+from rayrdma.actors.objects.api.subscriptions import watch
 from rayrdma.actors.objects.api.upgrade import upgrade_actor
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, can_restore
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
-from rayrdma.actors.objects.refs.pooled_ref import MoveFailed
+from rayrdma.actors.objects.refs.pooled_ref import MoveFailed, require_here
 from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.spec.arguments import pack_checked_arguments, reject_ray_options
 from rayrdma.model.errors import UsageError
@@ -232,7 +233,7 @@ class Method:
             if (info := router.ref) in tried:
                 router.call_once(self._name, args, kwargs, None, False, logged=True)
             tried.add(info)
-            return info, read_now(info, call)
+            return info, require_here(info.wait(call, math.inf))  # `seen` is empty, so the leader responds at once
 
         info, current = self._handle._router.with_recovery(read, repeatable=True)
         return watch(info, call, current, callback)

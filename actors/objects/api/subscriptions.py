@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
@@ -20,7 +19,6 @@ import msgspec
 
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, is_final, resolve
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import MOVE_POLL_INTERVAL_S, require_here
@@ -39,11 +37,6 @@ class LoopThread:
     """An asyncio event loop on a daemon thread, which is started on first use."""
 
     def __init__(self) -> None:
-        self.forked()
-        forks.register(self)
-
-    def forked(self) -> None:
-        """Reset to the unstarted state. Also called in a forked child, which does not inherit the parent's thread."""
         self._lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
 
@@ -56,18 +49,7 @@ class LoopThread:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
 
 
-_thread = per_process(LoopThread)
-
-
-def read_now(info: ActorRef, call: WaitCall) -> bytes:
-    """Return the current encoded response to a watched read.
-
-    Args:
-        call: the read. Its ``seen`` must be empty, so that the leader responds without waiting for a change.
-    Raises:
-        NotHere: the actor has left its pool, or the pool's leader cannot load it now.
-    """
-    return require_here(info.wait(call, math.inf))
+_thread = per_process(LoopThread, reset_on_fork=True)
 
 
 def watch(info: ActorRef, call: WaitCall, present: bytes, callback: Callable[[Any], None]) -> Callable[[], None]:

@@ -7,7 +7,6 @@ Threads and locks: this module starts no threads. A `LogClient` has no lock, and
 from __future__ import annotations
 
 import math
-import os
 import threading
 import time
 from collections.abc import Callable, Iterable
@@ -34,9 +33,8 @@ RESPONSE_SPIN_S = 0.0005
 """How long a thread spins for its response before it sleeps, if no other thread is waiting. This is long enough to
 cover a write to a fast disk.
 """
-_waiting_clients: set[LogClient] = per_process(set)
+_waiting_clients: set[LogClient] = per_process(set, reset_on_fork=True)
 """The clients in this process that are currently waiting for a response."""
-os.register_at_fork(after_in_child=_waiting_clients.clear)
 
 
 class SessionExpired(RayrdmaError, RuntimeError):

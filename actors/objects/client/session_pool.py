@@ -204,19 +204,17 @@ class SessionPool:
     def __init__(self, name: str, dialer: Dialer, replica: InProcessReplica | None = None, birth: str = "") -> None:
         self._name, self._dialer = name, dialer
         self._abandoned = abandoned_commands(birth)
-        self._reset(replica)
+        self.forked()
+        self.replica = replica
         forks.register(self)
 
-    def _reset(self, replica: InProcessReplica | None) -> None:
-        self.replica = replica
+    def forked(self) -> None:
+        """Reset to having no sessions and no in-process replica. In a forked child, they belong to the parent."""
+        self.replica = None
         self._free_sessions: list[BlockingSession] = []
         self._free_wait_sessions: list[AsyncSession] = []
         self._sender: BestEffortSender | None = None
         self._async_sessions: WeakKeyDictionary[asyncio.AbstractEventLoop, AsyncSession] = WeakKeyDictionary()
-
-    def forked(self) -> None:
-        """In a forked child, drop the sessions and the in-process replica, which belong to the parent."""
-        self._reset(None)
 
     @contextlib.contextmanager
     def borrow(self) -> Iterator[BlockingSession]:

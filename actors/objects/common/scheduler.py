@@ -20,7 +20,6 @@ from collections import deque
 from collections.abc import Callable
 
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.ray_support.ray_private import never_start_ray
 from rayrdma.process_state import per_process
 
@@ -76,11 +75,6 @@ class Job:
 
 class _Scheduler:
     def __init__(self) -> None:
-        self.forked()
-        forks.register(self)
-
-    def forked(self) -> None:
-        """Reset to having no jobs and no workers, initially and in a forked child."""
         # Releasing `_signal` wakes one idle worker. Unlike a Condition, a lock stays consistent after an interrupt.
         self._lock, self._signal = threading.Lock(), threading.Lock()
         self._signal.acquire()
@@ -164,4 +158,4 @@ class _Scheduler:
         return next((self._due[job] for job, wake_at in pairs if self._due[job] < wake_at), NEVER)
 
 
-_scheduler = per_process(_Scheduler)
+_scheduler = per_process(_Scheduler, reset_on_fork=True)

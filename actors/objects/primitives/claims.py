@@ -24,7 +24,6 @@ import asyncio
 import atexit
 import contextlib
 import math
-import os
 import pickle
 import threading
 import time
@@ -62,8 +61,7 @@ RETRY_DELAY_S = 0.5
 POLL_INTERVAL_S = 0.001
 CLEANUP_JOB = "cleanup after an interrupted call"
 
-_unfinished: set[Cleanup] = per_process(set)
-os.register_at_fork(after_in_child=_unfinished.clear)
+_unfinished: set[Cleanup] = per_process(set, reset_on_fork=True)
 
 
 class Cleanup:

@@ -14,7 +14,6 @@ from functools import partial
 
 import ray
 
-from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.common.scheduler import NEVER, Job
 from rayrdma.actors.ray_support.head import HEAD_PROBE_INTERVAL_S, Head, HeadLost, head
 from rayrdma.actors.ray_support.nodes import connection
@@ -25,11 +24,6 @@ class HeadLossCanceller:
     """Tracks this process's calls to remote gateways. A finished call's ObjectRef is kept until a later `add`."""
 
     def __init__(self) -> None:
-        self.forked()
-        forks.register(self)
-
-    def forked(self) -> None:
-        """Reset to having no calls in flight, initially and in a forked child."""
         self._lock = threading.RLock()
         self._calls: list[ray.ObjectRef] = []
         self._connection: tuple[str, str] | None = None  # the connection to Ray through which the calls were made
@@ -61,4 +55,4 @@ class HeadLossCanceller:
         return HEAD_PROBE_INTERVAL_S
 
 
-head_loss_canceller = per_process(HeadLossCanceller)
+head_loss_canceller = per_process(HeadLossCanceller, reset_on_fork=True)
