@@ -103,17 +103,23 @@ _decode_receipts = msgspec.msgpack.Decoder(list[Receipt]).decode
 
 
 class RetryState(NamedTuple):
-    """The retry state of a route.
+    """The retry state of a route, or of a sender's timers.
 
     Attributes:
         why: the last error's message; empty if the last attempt succeeded.
         tries: the number of consecutive failed attempts.
-        again: the monotonic time from which the route may be served again.
+        again: the monotonic time from which the next attempt may start.
     """
 
     why: str = ""
     tries: int = 0
     again: float = 0.0
+
+    def after(self, error: Exception) -> RetryState:
+        """Return the state after one more failed attempt."""
+        backoff_s = min(MIN_DELIVERY_BACKOFF_S * 2 ** min(self.tries, 10), MAX_DELIVERY_BACKOFF_S)
+        why = str(error).partition("\n")[0] or type(error).__name__
+        return RetryState(why, self.tries + 1, time.monotonic() + backoff_s)
 
 
 class OutboxDispatcher:
@@ -140,8 +146,7 @@ class OutboxDispatcher:
         # By receiver and sender's namespace: the receiver's reference, and the monotonic time of its last probe.
         self._receiver_cache: dict[tuple[Receiver, str | None], tuple[ActorRef, float]] = {}
         self._reported_jobs: dict[Route, str] = {}  # by route: the job name under which its failure has been reported
-        # By sender: when to retry firing its timers, and the last backoff.
-        self._timer_retries: dict[str, tuple[float, float]] = {}
+        self._timer_retries: dict[str, RetryState] = {}  # by sender
         self._retry_states: dict[Route, RetryState] = {}
         # The routes that have a worker, each with the start time of its current request.
         self._active_routes: dict[Route, float] = {}
@@ -204,31 +209,21 @@ class OutboxDispatcher:
     def _poll(self) -> float:
         """Fire due timers and start workers for due routes. Return the seconds until the next poll."""
         routes, timers_due, seconds = self._outboxes.due()
-        start = time.monotonic()
-        self._timer_retries = retries = {
-            timer_sender: self._timer_retries[timer_sender]
-            for timer_sender in timers_due
-            if timer_sender in self._timer_retries
-        }
-        for sender in [
-            timer_sender for timer_sender in timers_due if retries.get(timer_sender, (0.0, 0.0))[0] <= start
-        ][:MAX_TIMER_SENDERS_PER_POLL]:
+        start, retries = time.monotonic(), self._timer_retries
+        self._timer_retries = retries = {sender: retries[sender] for sender in timers_due if sender in retries}
+        ready = [sender for sender in timers_due if retries.get(sender, RetryState()).again <= start]
+        for sender in ready[:MAX_TIMER_SENDERS_PER_POLL]:
             try:
                 self._send_locally(sender, FallDue())
                 retries.pop(sender, None)
                 seconds = 0.0
             except Exception as error:
-                backoff = (
-                    min(2 * retries[sender][1], MAX_DELIVERY_BACKOFF_S) if sender in retries else MIN_DELIVERY_BACKOFF_S
-                )
-                retries[sender] = time.monotonic() + backoff, backoff
+                retries[sender] = retries.get(sender, RetryState()).after(error)
                 if self._is_serving(sender) and not isinstance(error, ActorStopped):
                     background_failures.report(self._spec.origin, TIMERS_JOB, error)
         if retries:
-            seconds = min(
-                seconds,
-                max(MIN_DELIVERY_BACKOFF_S, min(retry_at for retry_at, _ in retries.values()) - time.monotonic()),
-            )
+            retry_in_s = min(retry.again for retry in retries.values()) - time.monotonic()
+            seconds = min(seconds, max(MIN_DELIVERY_BACKOFF_S, retry_in_s))
         else:
             background_failures.resolve(self._spec.origin, TIMERS_JOB)
         now, retry_states = time.monotonic(), self._retry_states.copy()
@@ -280,14 +275,10 @@ class OutboxDispatcher:
             self._attempt(route, spec, self._connect(route, spec))
             self._clear_failure(route)
         except Exception as error:  # after any error the messages stay in the sender's outbox, so a retry is safe
-            tries = self._retry_states.get(route, RetryState()).tries
-            retry_at = time.monotonic() + min(MIN_DELIVERY_BACKOFF_S * 2 ** min(tries, 10), MAX_DELIVERY_BACKOFF_S)
-            self._retry_states[route] = RetryState(
-                str(error).partition("\n")[0] or type(error).__name__, tries + 1, retry_at
-            )
+            self._retry_states[route] = retry = self._retry_states.get(route, RetryState()).after(error)
             # Do not report a first failure if the receiver was stopped or has left its pool: the retry looks it up
             # again.
-            is_expected = not tries and isinstance(error.__cause__ or error, ActorStopped | NotHere)
+            is_expected = retry.tries == 1 and isinstance(error.__cause__ or error, ActorStopped | NotHere)
             if self._is_serving(sender) and not is_expected:
                 job = self._reported_jobs[route] = f"message delivery to {receiver.name or 'self'}"
                 background_failures.report(sender or self._spec.origin, job, error)
