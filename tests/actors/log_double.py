@@ -47,7 +47,7 @@ class LogDouble:
         delay_s: by which each response is late.
     """
 
-    moved = prefers_local_reads = False
+    prefers_local_reads = False
     single_node = True
 
     def __init__(self, path: Path) -> None:
@@ -65,6 +65,9 @@ class LogDouble:
     def check_available(self) -> None:
         if self.error is not None:
             raise self.error
+
+    def reload(self) -> Any:
+        return self
 
     def next_candidate(self, process: int) -> int:
         return 0

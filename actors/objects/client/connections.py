@@ -63,8 +63,7 @@ class Connections:
             if is_check_due:
                 self._check_replicas()
                 failover.on_replica_check(time.monotonic())
-            if self._dialer.moved:
-                self._dialer = self._dialer.reload()
+            self._dialer = self._dialer.reload()
         if redirect is None:
             failover.replica = self._dialer.next_candidate(failover.replica)
         else:

@@ -45,6 +45,10 @@ class ForkHooks:
         """Call ``forkable.forked()`` in the child after every fork. The registry holds only a weak reference."""
         self._registered.add(forkable)
 
+    def has_ray(self) -> bool:
+        """Return whether this process is connected to Ray, and can use that connection."""
+        return ray.is_initialized() and not self.parent_had_ray
+
     def require_ray(self) -> None:
         """Check that Ray is usable in this process. Call this before a Ray call, which would otherwise hang forever.
 

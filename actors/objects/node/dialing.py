@@ -27,12 +27,8 @@ class Dialer(Protocol):
     def single_node(self) -> bool:
         """Whether the entire log is on this node, and therefore the leader too."""
 
-    @property
-    def moved(self) -> bool:
-        """Whether the log has moved since this dialer read its placement. If so, switch to the result of `reload`."""
-
     def reload(self) -> Dialer:
-        """Return a dialer for the log's current placement."""
+        """Return a dialer for the log's current placement: this one, unless the log has moved."""
 
     def pid(self, process: int) -> int | None:
         """Return a replica's operating-system pid: 0 if it has none registered, None if it is not on this node."""
@@ -71,14 +67,9 @@ class LocalDialer:
         """Whether the leader may be remote. A read through a remote leader costs one more round trip."""
         return not self.single_node
 
-    @property
-    def moved(self) -> bool:
-        """Whether the log has moved since this dialer read its placement."""
-        return self.directory.moved
-
     def reload(self) -> Dialer:
-        """Return a dialer for the log's current placement."""
-        return LocalDialer(self.directory.reload())
+        """Return a dialer for the log's current placement: this one, unless the log has moved."""
+        return LocalDialer(self.directory.reload()) if self.directory.moved else self
 
     def pid(self, process: int) -> int | None:
         """Return a replica's operating-system pid: 0 if it has none registered, None if it is not on this node."""

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-import ray
 from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_put
 
 from rayrdma.actors.objects.common.fork_hooks import forks
@@ -30,7 +29,7 @@ def share_credentials(storage_path: str | Path | None) -> None:
     if not isinstance(storage_path, str) or "://" not in storage_path:
         return
     storage_path = take_credentials(storage_path)
-    if not (known := keyring.known(storage_path)) or not _has_ray():
+    if not (known := keyring.known(storage_path)) or not forks.has_ray():
         return
     key, sharing = storage_key(storage_path), (connection(), frozenset(known))
     if _shared.get(key) != sharing:
@@ -42,10 +41,6 @@ def share_credentials(storage_path: str | Path | None) -> None:
         _shared[key] = sharing
 
 
-def _has_ray() -> bool:
-    return ray.is_initialized() and not forks.parent_had_ray
-
-
 def _get(key: str) -> tuple[Credentials, ...]:
     value = _internal_kv_get(f"credentials of {key}", namespace=NAMESPACE)
     return () if value is None else _decode(value)
@@ -53,7 +48,7 @@ def _get(key: str) -> tuple[Credentials, ...]:
 
 def _fetch(key: str) -> tuple[Credentials, ...]:
     # Check the head node first, because a request to a dead one would block.
-    return _get(key) if _has_ray() and head().is_reachable() else ()
+    return _get(key) if forks.has_ray() and head().is_reachable() else ()
 
 
 keyring.fetch = _fetch

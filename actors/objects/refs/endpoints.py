@@ -33,7 +33,7 @@ MAX_CACHED_SESSION_POOLS = 256
 class RemoteDialer:
     """A `Dialer` for an actor that has no usable directory on this node. It reaches every replica over TCP."""
 
-    moved = prefers_local_reads = single_node = False
+    prefers_local_reads = single_node = False
 
     def __init__(self, gateways: GatewaySelector, shares: MachineShares = ()) -> None:
         self._gateways = gateways
@@ -122,7 +122,7 @@ class RelocatingDialer(LocalDialer):
     @property
     def _may_run_elsewhere(self) -> bool:
         """Whether the directory is gone, which need not stop an actor that has log copies on other nodes."""
-        return len(self._shares) > 1 and not self.directory.path.exists() and _can_use_ray()
+        return len(self._shares) > 1 and not self.directory.path.exists() and forks.has_ray()
 
     def check_available(self) -> None:
         """Raise EnvironmentProblem if the actor was stopped, lost, or taken over by another cluster."""
@@ -131,22 +131,15 @@ class RelocatingDialer(LocalDialer):
         else:
             super().check_available()
 
-    @property
-    def moved(self) -> bool:
-        """Whether the actor has left this node, or its log has moved to other memories."""
-        return self.directory.vacated or self._may_run_elsewhere or super().moved
-
     def reload(self) -> Dialer:
         """Return a dialer for the current placement: a remote one if the actor has left and Ray is usable."""
         if self._may_run_elsewhere:
             return RemoteDialer(find_gateways(self._name, self._instance_id), self._shares)
-        if self.directory.vacated and _can_use_ray():
+        if self.directory.vacated and forks.has_ray():
             return RemoteDialer(find_gateways(self._name, self._instance_id))
-        return RelocatingDialer(self.directory.reload(), self._name, self._instance_id)
-
-
-def _can_use_ray() -> bool:
-    return ray.is_initialized() and not forks.parent_had_ray
+        if self.directory.vacated or self.directory.moved:
+            return RelocatingDialer(self.directory.reload(), self._name, self._instance_id)
+        return self
 
 
 _session_pools: dict[str, SessionPool] = per_process(dict)

@@ -25,7 +25,7 @@ def endless_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
 def dialer_with(*received: bytes | None) -> Mock:
     """Return a dialer whose connections receive these values in turn."""
     connection = Mock(unreachable=False, receive=Mock(side_effect=received))
-    return Mock(moved=False, pid=lambda process: None, connect=lambda process: connection)
+    return (dialer := Mock(pid=lambda process: None, connect=lambda process: connection, reload=lambda: dialer))
 
 
 def test_replicas_that_are_gone_do_not_make_it_wait_longer_for_the_next() -> None:

@@ -27,8 +27,6 @@ _decode = msgspec.msgpack.Decoder(ClientRequest).decode
 class Folder:
     """Of a log with one process, which has this socket and this number of the operating system."""
 
-    moved = False
-
     def __init__(self, path: Path, pid: int) -> None:
         self._path, self._pid = str(path), pid
 
@@ -37,6 +35,9 @@ class Folder:
 
     def next_candidate(self, process: int) -> int:
         return 0
+
+    def reload(self):
+        return self
 
     def pid(self, process: int) -> int:
         return self._pid

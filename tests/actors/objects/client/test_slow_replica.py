@@ -19,12 +19,15 @@ from tests.actors.log_double import LogDouble, log  # noqa: F401
 class RemoteDialer:
     """Reaches the log over TCP, and counts the connections. Each one costs a key exchange."""
 
-    moved = prefers_local_reads = single_node = False
+    prefers_local_reads = single_node = False
 
     def __init__(self, double: LogDouble) -> None:
         server = TcpServer("tcp://127.0.0.1:*", lambda process: "secret", lambda *_: None, lambda process: double.path)
         self._address, self.connections = f"{server.address}|secret", 0
         self.check_available, self.next_candidate = double.check_available, double.next_candidate
+
+    def reload(self):
+        return self
 
     def pid(self, process: int) -> None:
         return None
