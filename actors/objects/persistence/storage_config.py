@@ -134,21 +134,14 @@ def warn_if_storage_differs(name: str, actual: Storage | None, wanted: Storage) 
 
 
 def _warn_once(key: str, message: str) -> None:
-    if _is_new_warning_key(key, connection()) and not _internal_kv_put(key, b"", overwrite=False, namespace=NAMESPACE):
-        logger.warning(message)
-
-
-def _is_new_warning_key(key: str, ray: tuple[str, str] | None) -> bool:
-    """Return whether this process sees a warning's key for the first time since it connected to Ray.
-
-    `_warn_once` skips known keys, which saves a request to Ray's key-value store. That request takes longer than
-    creating a pooled actor.
-    """
-    new = (key, ray) not in _seen_warning_keys
-    if len(_seen_warning_keys) > 1_000:
-        _seen_warning_keys.clear()
-    _seen_warning_keys.add((key, ray))
-    return new
+    """Log a warning, unless a process of this Ray cluster has already logged one with this key."""
+    # Skipping known keys saves a request to Ray's key-value store, which takes longer than creating a pooled actor.
+    if (seen := (key, connection())) not in _seen_warning_keys:
+        if len(_seen_warning_keys) > 1_000:
+            _seen_warning_keys.clear()
+        _seen_warning_keys.add(seen)
+        if not _internal_kv_put(key, b"", overwrite=False, namespace=NAMESPACE):
+            logger.warning(message)
 
 
 def publish_takeover(instance_id: str) -> None:

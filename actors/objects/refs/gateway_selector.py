@@ -55,12 +55,10 @@ class GatewayCandidate(NamedTuple):
     Attributes:
         actor: the gateway's Ray actor handle.
         pid: the gateway's process id, or 0 if it is on another node.
-        leads: whether it is the manager, which hosts the first leader. Its death would also cause a failover.
     """
 
     actor: Any
     pid: int
-    leads: bool
 
 
 class GatewaySelector:
@@ -96,10 +94,10 @@ class GatewaySelector:
     def current(self) -> Any:
         """Return the Ray actor to send calls to. First select again if its process has died or is suspended."""
         if (now := time.monotonic()) > self._next_check_at:
-            _, pid, is_manager = self._selected
+            actor, pid = self._selected
             self._next_check_at = now + GATEWAY_CHECK_INTERVAL_S
             gone = pid and (not is_process_running(pid) or self._log_directory.vacated)
-            if gone or ((is_manager or not pid) and now > self._next_reselect_at):
+            if gone or ((actor is self.manager or not pid) and now > self._next_reselect_at):
                 try:
                     self.select(None if gone else RESELECT_TIMEOUT_S)
                 except RayActorError:  # the actor was stopped; calls to the dead gateway will raise that error
@@ -174,9 +172,8 @@ class GatewaySelector:
                 if is_manager
                 else (GatewayRank.LOCAL_REPLICA, GatewayRank.REMOTE_REPLICA)
             )
-            found.setdefault(
-                local_rank if is_local else remote_rank, GatewayCandidate(actor, pid[0] if is_local else 0, is_manager)
-            )
+            candidate = GatewayCandidate(actor, pid[0] if is_local else 0)
+            found.setdefault(local_rank if is_local else remote_rank, candidate)
         if unavailable is not None and not found and timeout is None:
             raise unavailable
         if found or timeout is None:

@@ -78,11 +78,6 @@ class LocalReplica:
         return self.calls.leader
 
     @property
-    def is_leader(self) -> bool:
-        """Whether this replica is running and is the leader."""
-        return self._supervisor.is_leader
-
-    @property
     def change_token(self) -> tuple[int, int, int]:
         """A value that changes with each applied slot, and whenever a replica joins, leaves or becomes the leader."""
         incarnation = self._supervisor.incarnation

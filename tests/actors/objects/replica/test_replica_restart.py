@@ -54,10 +54,13 @@ class Cluster:
             SessionPool("shop", LocalDialer(self.folder), self.leader.calls),
         )
         assert self.sell(1) == 1
-        wait_for(lambda: self.leader.is_leader, "a leader")
+        wait_for(lambda: self.leads(), "a leader")
 
     def sell(self, number: int) -> int:
         return result(self.remote.call("sell", pack([number]), False, TIMEOUT_S))
+
+    def leads(self) -> bool:
+        return self.leader._supervisor.is_leader
 
     def failures(self) -> dict[str, str]:
         return background_failures.failures(self.spec.origin)
@@ -94,7 +97,7 @@ def test_an_interrupt_in_a_method_of_a_joined_leader_blocks_no_caller(
     assert sold in (before, before + 2), "the interrupted call is applied entirely or not at all"
     assert result(cluster.joined.call("count", PACKED_NO_ARGUMENTS, True, TIMEOUT_S)) == sold
     assert result(cluster.joined.call("sell", pack([10]), False, TIMEOUT_S)) == sold + 10
-    wait_for(lambda: cluster.leader.is_leader, "the replica to lead again")
+    wait_for(lambda: cluster.leads(), "the replica to lead again")
     assert cluster.failures() == {}
     if cluster.spec.storage is not None:
         cluster.leader.leave()
@@ -161,7 +164,7 @@ def test_a_restart_that_fails_is_shown_and_retried(
         assert cluster.failures() == {RUN_JOB: "RuntimeError: a bug", RESTART_JOB: status.trouble}
         assert cluster.sell(2) == 3
         assert result(cluster.joined.call("sell", pack([4]), False, TIMEOUT_S)) == 7
-    wait_for(lambda: cluster.leader.is_leader and not cluster.failures(), "the replica to recover")
+    wait_for(lambda: cluster.leads() and not cluster.failures(), "the replica to recover")
     assert cluster.sell(1) == 8
     assert [record.getMessage().partition(":")[0] for record in caplog.records] == [
         "replica failed",
@@ -174,7 +177,7 @@ def test_a_restart_that_fails_is_shown_and_retried(
 def test_an_error_between_two_steps_does_not_end_the_replica(cluster: Cluster) -> None:
     before = cluster.leader._supervisor.incarnation
     before.wait_for_work = Mock(side_effect=OSError(errno.EMFILE, os.strerror(errno.EMFILE)))
-    wait_for(lambda: cluster.leader._supervisor.incarnation is not before and cluster.leader.is_leader, "a restart")
+    wait_for(lambda: cluster.leader._supervisor.incarnation is not before and cluster.leads(), "a restart")
     assert "Too many open files" in cluster.leader.reporter.status().trouble
     assert cluster.sell(1) == 2
 
@@ -184,7 +187,7 @@ def test_an_error_between_two_steps_does_not_end_the_replica(cluster: Cluster) -
 def test_a_replica_restarts_if_one_of_its_threads_has_ended(cluster: Cluster, thread: str) -> None:
     before = cluster.leader._supervisor.incarnation
     (before.omega.stop if thread == "heartbeat" else before.wal_writer.close)()
-    wait_for(lambda: cluster.leader._supervisor.incarnation is not before and cluster.leader.is_leader, "a restart")
+    wait_for(lambda: cluster.leader._supervisor.incarnation is not before and cluster.leads(), "a restart")
     assert cluster.sell(1) == 2
 
 
