@@ -32,8 +32,8 @@ def clean_world(world):
     wait_until_gone(world.host.list_shared_memory)
 
 
-def in_client(world, function, *args, namespace=None):
-    """Call a function in a new driver on node 0, which receives pickled copies of the arguments and then exits.
+def in_client(world, function, *args, namespace=None, node=None):
+    """Call a function in a new driver, by default on node 0. It receives pickled copies of the arguments.
 
     Returns:
         a future for the result, whose attribute `process` is the driver.
@@ -49,7 +49,7 @@ def in_client(world, function, *args, namespace=None):
             future.set_exception(error)
         world.kernel.kill(future.process)
 
-    future.process = world.start_client(world.kernel.nodes[0], "client", main)
+    future.process = world.start_client(node or world.kernel.nodes[0], "client", main)
     if namespace is not None:
         world.ray.connect(future.process, namespace)
     return future

@@ -26,6 +26,7 @@ from rayrdma.actors.objects.directory.namespaces import resolve_namespace
 from rayrdma.actors.objects.directory.pool_registry import (
     LOOKUP_RETRY_TIMEOUT_S,
     POOL_GONE_ERRORS,
+    RETRY_DELAY_S,
     cache_pool,
     cached_pool,
     describe_running_actors,
@@ -56,7 +57,7 @@ from rayrdma.actors.objects.replica.local_calls import LocalCalls
 from rayrdma.actors.objects.replica.outbox_view import OutboxView
 from rayrdma.actors.objects.services.outbox_dispatcher import OutboxDispatcher
 from rayrdma.actors.objects.services.pool_controller import PoolController
-from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, NotRestored, Storage
 from rayrdma.actors.objects.spec.limits import POOL_SHAPE, shape_for
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR, full_name
 from rayrdma.actors.objects.spec.settings import POOL_KIND, Settings
@@ -83,13 +84,20 @@ def find_or_restore(
     """
     actor_namespace, short_name = resolve_namespace(name, namespace)
     name = full_name(actor_namespace, short_name)
-    if (ref := _find_running(name, short_name)) is not None:
-        return ref
-    storage = resolve_storage(name, storage_path)
-    if (
-        storage is not None
-        and (ref := run_in_cluster(_restore, short_name, actor_namespace, storage_path, storage, take_over)) is not None
-    ):
+    deadline = time.monotonic() + LOOKUP_RETRY_TIMEOUT_S
+    while True:
+        try:
+            if (ref := _find_running(name, short_name)) is not None:
+                return ref
+            if (storage := resolve_storage(name, storage_path)) is not None:
+                ref = run_in_cluster(_restore, short_name, actor_namespace, storage_path, storage, take_over)
+            break
+        except NotRestored as error:
+            # A concurrent restore without take_over had the name. Its refusal does not apply to this caller.
+            if not (take_over and "take_over=True" in str(error)) or time.monotonic() > deadline:
+                raise
+            time.sleep(RETRY_DELAY_S)
+    if ref is not None:
         return ref
     similar = (
         []
