@@ -25,6 +25,7 @@ from functools import partial
 from itertools import islice
 
 import ray
+from ray.exceptions import ActorUnschedulableError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.objects.common import background_failures
@@ -132,7 +133,7 @@ class ActorManager(Gateway):
                 self._open_storage()
                 self._create_memories()
             self._start_replica_actors()
-        except MajorityLost:
+        except (MajorityLost, ActorUnschedulableError):  # the latter: a node was lost before the log was created
             self._release_lost_actor()
             return NEVER
         except Exception as error:
