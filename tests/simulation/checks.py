@@ -22,6 +22,7 @@ CAUSED_BY_CLIENTS = "call", "sent", "scheduled", "repeating"
 """The kinds of entry that a client's operation appends itself. Messages and timers append the others."""
 READS = "read", "stale read"
 TRANSACTIONS = "transaction", "nested call"
+CREATIONS = "create", "get or create", "rent"
 FLUSH_SLACK_S = 0.25
 CLOCK_PACE = 1.1
 """How much faster than elapsed time the log's time may run."""
@@ -356,7 +357,12 @@ def _is_explained_by_faults(history, operation):
     if isinstance(error, rayrdma.UsageError):
         return operation.kind in TRANSACTIONS and bool({*operation.actors} & {*history.moved})
     if isinstance(error, ActorDiedError):
-        return history.configuration.stored and after(*LOSSES) and operation.kind not in READS
+        restored = history.configuration.stored and after(*LOSSES)
+        if operation.through_ray:  # nothing can retry behind an ObjectRef
+            return restored or after("empty_shared_memory")
+        return restored and operation.kind not in READS
+    if operation.kind in CREATIONS and type(error) is rayrdma.EnvironmentProblem and after("lose_node"):
+        return True
     if operation.kind == "upgrade" and type(error) is rayrdma.EnvironmentProblem and after("kill", "lose_node"):
         return True  # a node could not finish the dry run
     if isinstance(error, NotRestored) and any("subprocess" in kill.target for kill in after("kill")):

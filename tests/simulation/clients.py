@@ -23,10 +23,6 @@ class Interrupt(BaseException):
     """What a signal handler raises in a client's main thread."""
 
 
-class Exit(Interrupt, SystemExit):
-    """An interruption that a joined replica can distinguish from an exception of the method that it is executing."""
-
-
 class Client:
     """One process. Subclasses define `step`, which is repeated until the run stops.
 
@@ -73,13 +69,13 @@ class Client:
         return 10 ** self.random.uniform(-5, -0.5)
 
     @contextlib.contextmanager
-    def interruptible(self, error=Interrupt):
-        """Sometimes raise ``error`` in the block, as a signal handler would."""
+    def interruptible(self):
+        """Sometimes raise `Interrupt` in the block, as a signal handler would."""
         fiber = self.kernel.current
         if "interrupts" not in self.features or fiber is not self.process.main or self.random.random() < 0.6:
             yield
             return
-        timer = self.kernel.call_later(self.moment(), partial(self.kernel.interrupt, fiber, error()))
+        timer = self.kernel.call_later(self.moment(), partial(self.kernel.interrupt, fiber, Interrupt()))
         try:
             yield
         finally:
@@ -211,6 +207,7 @@ class Caller(Client):
                 with self.history.completing(operation):
                     raise
             else:
+                operation.through_ray = True
                 pending.append((operation, reference, seconds))
         if self.random.random() < 0.3:
             self.call("write", name, "append")
@@ -249,7 +246,7 @@ class Caller(Client):
             return
         with joined:
             for kind in self.random.choices(["write", "read"], k=4):
-                with self.operation(kind, name, thread=thread) as operation, self.interruptible(Exit):
+                with self.operation(kind, name, thread=thread) as operation, self.interruptible():
                     call = joined.head if kind == "read" else partial(joined.append_slowly, operation.id, 0.001)
                     operation.heads[name] = call()
                 time.sleep(self.moment())

@@ -266,3 +266,12 @@ def test_an_error_needs_a_fault_that_explains_it(error, fault):
     story.rejected("write raised")
     story.faults.append(Fault(fault, 0, 0))
     story.accepted()
+
+
+def test_only_a_read_through_ray_may_fail_during_a_restore():
+    story = Story(stored=True)
+    read = story.add("read", "a", error=ActorDiedError())
+    story.faults.append(Fault("lose_node", 0))
+    story.rejected("read raised")
+    read.through_ray = True
+    story.accepted()
