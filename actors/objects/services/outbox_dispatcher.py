@@ -39,6 +39,7 @@ from rayrdma.actors.objects.replica.local_calls import LocalCalls
 from rayrdma.actors.objects.replica.outbox_view import OutboxView
 from rayrdma.actors.objects.services.ray_delivery import Undelivered, deliver_to_ray
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
+from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE, StateTooLarge
@@ -384,13 +385,15 @@ class OutboxDispatcher:
         Raises:
             Undelivered: no message was executed to completion. After any other exception, the outcome is unknown.
         """
-        _, receiver = route
+        sender, receiver = route
         if isinstance(send, Exception):
             return [failure_receipt(message, send) for message in command.messages]
         if receiver.plain:
             (message,) = command.messages
             return [deliver_to_ray(message, partial(self._is_cancelled, route, message.number))]
-        return _deliver_to_actor(send, receiver, command)
+        # A message to itself would block an actor at its own `state_bytes` forever. A lack of memory may pass.
+        may_wait = receiver != ITSELF or self._outboxes.sender_spec(sender).shape.limit >= shape_for(NO_LIMIT).limit
+        return _deliver_to_actor(send, command, may_wait)
 
     def _is_cancelled(self, route: Route, number: int) -> bool:
         outbox = self._outboxes.outbox(route[0])
@@ -439,9 +442,11 @@ def _probe(receiver: ActorRef) -> float:
     return time.monotonic()
 
 
-def _deliver_to_actor(send: SendCommand, receiver: Receiver, command: Receive) -> Sequence[Receipt]:
+def _deliver_to_actor(send: SendCommand, command: Receive, may_wait: bool) -> Sequence[Receipt]:
     """Deliver a batch of messages to a replicated actor, and return their receipts.
 
+    Args:
+        may_wait: whether to retry later if the actor's state is at its size limit, instead of failing the message.
     Raises:
         Undelivered: no message was executed. After any other exception, the outcome is unknown.
     """
@@ -451,7 +456,7 @@ def _deliver_to_actor(send: SendCommand, receiver: Receiver, command: Receive) -
     except NotHere as moved:
         raise Undelivered(str(moved)) from moved
     except (UsageError, *MISSING_CODE_ERRORS) as refusal:
-        if others or (isinstance(refusal, StateTooLarge) and receiver != ITSELF):
+        if others or (isinstance(refusal, StateTooLarge) and may_wait):
             # Retry later. After a batch, the next attempt starts with a single message, which isolates the refused one.
             # A receiver that is full may have space by then.
             raise Undelivered(str(refusal)) from refusal
