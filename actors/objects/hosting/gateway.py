@@ -88,6 +88,8 @@ MAX_BLOCKED_CALLS, CALL_OVERFLOW_TIMEOUT_S = 24, 0.2
 """How many calls may wait indefinitely for earlier calls of their session, and how long any further call waits before
 Ray has to retry it.
 """
+EARLIER_READ_TIMEOUT_S = 5.0
+"""How long a command holds a thread while it waits for an earlier read, before Ray has to retry it."""
 STATUS_RESPONSE_TIMEOUT_S = 1.0
 """How long each of the other Ray actors, and each node's TCP port, has to respond while a status is collected."""
 CRASH_LOOP_WINDOW_S = 2.0
@@ -195,7 +197,7 @@ class Gateway:
             return self._client().open(nonce)
 
     def call(self, call: bytes) -> Any:
-        """Return the result of an encoded `Command` or `ReadCall`. This is the fast path of ``.remote()``.
+        """Return the result of an encoded `Command`. This is the fast path of ``.remote()``.
 
         The caller has also sent the command straight to the leader, so the local replica usually has the response
         already. If not, as after a failover, the request is sent to the current leader.
@@ -203,9 +205,8 @@ class Gateway:
         request, _ = _decode_call(call)
         start = time.perf_counter()
         # On several nodes the leader may be remote and may not have received the command, so skip the local replica.
-        try_local = self._log_directory.segments.single_node or isinstance(request, ReadCall)
-        replica = self._replica
-        response = replica.calls.read(request) if replica is not None and try_local else None
+        replica = self._replica if self._log_directory.segments.single_node else None
+        response = replica.calls.read(request) if replica is not None else None
         if response is None:
             response = self._client().ask(request, reorder_timeout=math.inf)
         self._call_latency.observe(time.perf_counter() - start)
@@ -213,7 +214,7 @@ class Gateway:
 
     # AskAgain makes Ray retry a call that arrived too early, which frees a thread for the call that must precede it.
     @ray_method(concurrency_group=CALLS_GROUP, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
-    def call_in_turn(self, call: bytes, *args: Any) -> Any:
+    def call_in_turn(self, call: bytes, *args: Any, after: list[ray.ObjectRef] | None = None) -> Any:
         """Return the result of an encoded `Command` or `ReadCall` that may have arrived before earlier calls.
 
         Commands pass through the reorder buffer. One for an actor that has left this pool is forwarded to it.
@@ -221,7 +222,10 @@ class Gateway:
         Args:
             call: the encoded request, and the names of the keyword arguments at the end of ``args``.
             args: the method's arguments after Ray has resolved their ObjectRefs; empty if the request contains them.
+            after: an earlier read that must finish first. It is in a list, so that Ray does not resolve it.
         """
+        if after and ray.wait(after, timeout=EARLIER_READ_TIMEOUT_S, fetch_local=False)[1]:
+            raise AskAgain(early=True)
         request, names = _decode_call(call)
         if args:
             positional_count = len(args) - len(names)

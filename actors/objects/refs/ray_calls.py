@@ -12,6 +12,9 @@
 A command with ObjectRef arguments, with large arguments or for a pool goes only to the gateway, which restores the
 order (`Gateway.call_in_turn`).
 
+Ray may reorder calls, and only the log restores their order. A read therefore bypasses the log only if no other call is
+in flight. If the next call is made before that read has finished, the gateway waits for the read first.
+
 A *pool* is one log and one set of processes that many small actors share.
 
 Calls are sent on the caller's thread, under a reentrant lock per `RemoteCalls`. One background job for each
@@ -22,7 +25,6 @@ lock, and releases it before it waits for the log.
 from __future__ import annotations
 
 import contextlib
-import math
 import threading
 import time
 import uuid
@@ -82,7 +84,7 @@ class InFlightCall(NamedTuple):
     Attributes:
         command: the command that was sent.
         answer: the ObjectRef of the call's result.
-        resolves: whether Ray has to resolve ObjectRefs among the arguments first.
+        resolves: whether the command must wait for an ObjectRef: an argument, or the result of an earlier read.
         until: the monotonic time at which the call becomes overdue.
     """
 
@@ -110,12 +112,14 @@ class RemoteCalls:
         self._last_call_at = 0.0
         self._connection: tuple[str, str] | None = None  # the connection to Ray through which the calls were made
         self._in_flight: deque[InFlightCall] = deque()
+        self._read: ray.ObjectRef | None = None  # a read that bypasses the log, and that no command waits for yet
+        self._read_has_references = False
         self._unsent_batch: list[Command] = []  # the batch of commands that has not been sent to the leader yet
         self._prune_threshold = MIN_PRUNE_THRESHOLD
         self._last_fill_at = 0.0
         self._last_logged = 0  # the sequence number of the last call that is known to be in the log
         self._last_unordered = 0  # the sequence number of the last call that may reach the log late or never
-        self._last_with_references = 0  # the sequence number of the last call with an ObjectRef among its arguments
+        self._last_with_references = 0  # the sequence number of the last call that waits for an ObjectRef
 
     def call(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> ray.ObjectRef:
         """Submit a method call, and return an ObjectRef of its result.
@@ -136,16 +140,15 @@ class RemoteCalls:
         if callers is not None:
             callers.settle()
         gateway = gateways.current()
-        # A read bypasses the log, unless it could overtake earlier commands. Then it is sent as a command too.
-        if self._ref.spec.skips_log(method) and not self._read_could_overtake:
-            gateway_method = (
-                gateway.call_in_turn if has_references or callers is None or self._ref.spec.is_pool else gateway.call
-            )
-            return gateways.cancel_on_head_loss(
-                gateway_method.remote(ENCODE((ReadCall(method, arguments), names)), *ray_args)
-            )
         with self._lock:
             self._forget_disconnected(gateways.connection)
+            if self._ref.spec.skips_log(method) and not self._any_unfinished():
+                # Not `Gateway.call`, whose only thread may be held by a later command that waits for this read.
+                self._read = gateway.call_in_turn.remote(ENCODE((ReadCall(method, arguments), names)), *ray_args)
+                self._read_has_references = has_references
+                return gateways.cancel_on_head_loss(self._read)
+            follows_read = self._is_reading()
+            waits, may_stall = has_references or follows_read, follows_read and self._read_has_references
             idle = time.monotonic() > self._last_call_at + SESSION_CHECK_AFTER_S
             if idle or len(self._in_flight) >= self._prune_threshold:
                 self._prune_finished()
@@ -156,11 +159,15 @@ class RemoteCalls:
                 command = self._session.next_untracked_command(method, arguments, oldest)
                 # A call to a pool may have to be forwarded to an actor that has moved out. It takes the gateway's slow
                 # path, so that it does not block other calls meanwhile.
-                if has_references or len(arguments) > MAX_INLINE_ARGUMENT_BYTES or self._ref.spec.is_pool:
+                if has_references or may_stall or len(arguments) > MAX_INLINE_ARGUMENT_BYTES or self._ref.spec.is_pool:
                     self._last_unordered = command.number
-                if has_references:
+                if waits:
                     self._last_with_references = command.number
-                if callers is None or command.done_below <= self._last_unordered:
+                if follows_read:
+                    result_ref = gateway.call_in_turn.remote(ENCODE((command, names)), *ray_args, after=[self._read])
+                    if not has_references:  # if an argument fails, this command never waits, so the next one must
+                        self._read = None
+                elif callers is None or command.done_below <= self._last_unordered:
                     result_ref = gateway.call_in_turn.remote(ENCODE((command, names)), *ray_args)
                 else:
                     result_ref = gateway.call.remote(ENCODE((command, names)))
@@ -170,9 +177,7 @@ class RemoteCalls:
                         # Sent directly, the commands usually reach the log before Ray has reached the gateway.
                         callers.send_best_effort(batch)
                 self._last_call_at = time.monotonic()
-                self._in_flight.append(
-                    InFlightCall(command, result_ref, has_references, self._last_call_at + OVERDUE_AFTER_S)
-                )
+                self._in_flight.append(InFlightCall(command, result_ref, waits, self._last_call_at + OVERDUE_AFTER_S))
             # After Ctrl-C this sequence number may never reach the log, and later calls would wait for it. Record it,
             # so that the gap gets filled.
             except BaseException:
@@ -213,7 +218,7 @@ class RemoteCalls:
         if self._connection != current:
             self._in_flight.clear()
             self._unsent_batch.clear()
-            self._connection, self._last_call_at, self._nonce = current, 0.0, ""
+            self._connection, self._last_call_at, self._nonce, self._read = current, 0.0, "", None
 
     def _prune_finished(self) -> None:
         self._forget_disconnected(connection())
@@ -234,8 +239,8 @@ class RemoteCalls:
             waiting = [call for call in self._in_flight if call.command.number > self._last_logged]
             overdue = [call.command for call in waiting if call.until < time.monotonic()]
             # A call whose arguments Ray had to resolve may have failed before reaching the log, which blocks later
-            # calls.
-            may_have_gap = bool(waiting) and self._last_logged < self._last_unordered
+            # calls. A call that waits for a read must not be resent.
+            may_have_gap = bool(waiting) and self._last_logged < max(self._last_unordered, self._last_with_references)
         if callers is None or may_have_gap:
             return ray.is_initialized() and self._fill_gaps()
         if not overdue:
@@ -296,11 +301,22 @@ class RemoteCalls:
         """Whether any call of this session is still in flight."""
         if held_by_this_thread(self._lock):
             return self._reentrant_calls.any_in_flight
-        if not self._in_flight:
+        if not self._in_flight and self._read is None:
             return False
         with self._lock:
+            self._forget_disconnected(connection())
+            return self._any_unfinished()
+
+    def _any_unfinished(self) -> bool:
+        # Check the last call first, so that a long series of calls does not poll all earlier ones each time.
+        if self._in_flight and _is_ready(self._in_flight[-1].answer):
             self._prune_finished()
-            return bool(self._in_flight)
+        return self._is_reading() or bool(self._in_flight)
+
+    def _is_reading(self) -> bool:
+        if self._read is not None and _is_ready(self._read):
+            self._read = None
+        return self._read is not None
 
     @property
     def has_slow_call(self) -> bool:
@@ -321,17 +337,7 @@ class RemoteCalls:
 
     def is_finished(self, result_ref: ray.ObjectRef) -> bool:
         """Return whether a call of this session has finished, or never will because Ray was disconnected."""
-        return self._connection != connection() or bool(ray.wait([result_ref], timeout=0)[0])
-
-    @property
-    def _read_could_overtake(self) -> bool:
-        """Whether a command in flight might reach the log only after a read that is sent now."""
-        if not self._last_unordered and self._ref.callers is not None:
-            return False
-        with self._lock:
-            self._prune_finished()
-            first = self._in_flight[0].command.number if self._in_flight else math.inf
-            return first <= self._last_unordered or (self._ref.callers is None and first < math.inf)
+        return self._connection != connection() or _is_ready(result_ref)
 
     @cached_property
     def _reentrant_calls(self) -> RemoteCalls:
@@ -340,6 +346,10 @@ class RemoteCalls:
         Such a call cannot wait for the interrupted one to finish.
         """
         return RemoteCalls(self._ref)
+
+
+def _is_ready(result_ref: ray.ObjectRef) -> bool:
+    return bool(ray.wait([result_ref], timeout=0, fetch_local=False)[0])
 
 
 def get_result(call: ray.ObjectRef, timeout: float | None = None) -> Any:

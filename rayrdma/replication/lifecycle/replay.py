@@ -31,6 +31,7 @@ from rayrdma.replication.pools.pool_machine import TRANSACTION, Pool
 from rayrdma.replication.serde.pickling import is_smaller
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.methods import READ_ONLY_MARKER
 from rayrdma.replication.state_machine.outcomes import (
     Outcome,
     ReplayComparison,
@@ -138,7 +139,11 @@ class OutcomeRecorder:
     def _add(self, method: str, arguments: bytes, result: bytes) -> None:
         call = _parse_actor_call(self._machine, method, arguments)
         # There is no outcome if the command ran no actor code, or if this replica deferred it instead of executing it.
-        if call is None or any(record.deferred for record, _ in call.members):
+        # A read may be logged only to keep its order, so its result need not be reproducible.
+        reads = not isinstance(self._machine, Pool) and hasattr(
+            getattr(type(self._machine.value), method, None), READ_ONLY_MARKER
+        )
+        if call is None or reads or any(record.deferred for record, _ in call.members):
             self._outcomes.append(None)
         else:
             self._outcomes.append(outcome_of(call.method, result, self._sample(call)))
