@@ -350,8 +350,9 @@ def _is_explained_by_faults(history, operation):
     def after(*kinds):
         return history.faults_during(kinds, 0.0, operation.end)
 
-    if any(operation.client in fault.clients for fault in history.faults_during(["take_over"], 0.0, operation.end)):
-        return isinstance(error, Moved | ActorDiedError | rayrdma.EnvironmentProblem)
+    deposed = any(operation.client in fault.clients for fault in after("take_over"))
+    if deposed and isinstance(error, Moved | ActorDiedError | rayrdma.EnvironmentProblem):
+        return True
     if isinstance(error, StateTooLarge):
         return after("full_shared_memory")
     if isinstance(error, rayrdma.UsageError):
