@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from typing import Any
 
 import ray
+from ray.exceptions import ActorUnschedulableError
 
 from rayrdma.actors.objects.code.bundle import bundle_upgrade, read_code
 from rayrdma.actors.objects.code.class_inspection import methods_of
@@ -78,8 +79,11 @@ def _upgrade_class(router: CallRouter, cls: type, methods: dict[str, bool], time
             upgrade_actor(router.recover(ref, error, repeatable=True), cls, timeout)
     else:
         version, gateways = ENCODE(code), gateways_of(ref.name)
-        state = next(filter(None, (ray.get(gateway.snapshot.remote()) for gateway in gateways.values())))
-        dry_run_on_gateways(gateways, state, version, timeout)
+        try:
+            state = next(filter(None, (ray.get(gateway.snapshot.remote()) for gateway in gateways.values())))
+            dry_run_on_gateways(gateways, state, version, timeout)
+        except ActorUnschedulableError as error:
+            raise EnvironmentProblem("nothing was upgraded, because the dry run lost a node; try again") from error
         router.call(UPGRADE, (version,), {}, None, False)
 
 
