@@ -7,10 +7,13 @@ everything enabled would spend little time on any one combination.
 import random
 from dataclasses import dataclass
 
-FEATURES = (
-    *("reads", "timeouts", "remote", "async", "join", "transactions", "slow", "awkward", "messages", "timers"),
-    *("watches", "upgrades", "names", "leases", "queue", "ttl", "interrupts"),
+CALLER_FEATURES = (
+    *("reads", "remote", "async", "join", "transactions", "slow", "awkward"),
+    *("messages", "timers", "upgrades", "names"),
 )
+"""The features that compete for the callers' time."""
+INDEPENDENT_FEATURES = "timeouts", "interrupts", "watches", "leases", "queue", "ttl"
+"""The features that take no time from the others, and can therefore be enabled more often."""
 FAULTS = {"kill": 4, "pause": 3, "clock": 2, "kill_client": 1, "pause_client": 1, "stalls": 1, "full_shared_memory": 1}
 """The faults that suit every configuration, each with the weight by which it is drawn."""
 NETWORK_FAULTS = {"partition": 8, "lose_node": 6, "reset_connections": 2, "empty_shared_memory": 2}
@@ -39,7 +42,7 @@ class Configuration:
         primitives_pool: the pool of the semaphore and the queue, and of the actors with a ttl.
         seconds: for how long clients work and faults are injected, in virtual time.
         think_seconds: a client's mean pause between two operations.
-        fault_count: how many faults are injected.
+        fault_count: how many faults are injected. A kind is repeated only after all the others.
     """
 
     nodes: int = 1
@@ -62,8 +65,9 @@ def draw(seed):
     # Heartbeats between nodes cost several times as much CPU as everything else, so those runs are rarer and smaller.
     nodes, stored = rng.choices([1, 3, 4], [15, 4, 1])[0], rng.random() < 0.7
     weights = FAULTS | (NETWORK_FAULTS if nodes > 1 else {}) | (STORAGE_FAULTS if stored else {})
-    faults = {*rng.choices([*weights], [*weights.values()], k=rng.randint(2, 5))}
-    features = rng.sample(FEATURES, rng.randint(3, 9))
+    faults = {*rng.choices([*weights], [*weights.values()], k=rng.randint(3, 6))}
+    features = rng.sample(CALLER_FEATURES, rng.randint(3, 7))
+    features += [feature for feature in INDEPENDENT_FEATURES if rng.random() < 0.6]
     if "take_over" in faults:  # only the actors that exist from the start are taken over
         features = [feature for feature in features if feature not in ("names", "ttl")]
     pooled = [("p", POOL), ("q", POOL), ("r", POOL)]
@@ -85,5 +89,5 @@ def draw(seed):
         faults=tuple(sorted(faults)),
         seconds=seconds,
         think_seconds=seconds / rng.choice([8, 20]),
-        fault_count=rng.randint(1, 5),
+        fault_count=len(faults) + rng.randint(0, 2),
     )

@@ -13,6 +13,8 @@ from tests.simulation.history import Fault
 
 DURATIONS_S = 0.02, 0.3, 1.5, 4.5
 """The longest outlasts a lease and a ttl, but not the 5 s for which a frozen process keeps the lock on a name."""
+PAUSES_S = *DURATIONS_S, *[max(DURATIONS_S)] * 3
+"""A paused process costs no CPU time, so long pauses are drawn more often."""
 CLOCK_JUMPS_S = -3600, -5, 5, 3600
 
 
@@ -30,13 +32,15 @@ class Nemesis:
     def inject_all(self):
         """Return when the run's time is up, and every fault has been repaired."""
         end = self.kernel.now + self.configuration.seconds
+        kinds = []
         for remaining in range(self.configuration.fault_count, 0, -1):
             soon, spread_out = 10 ** self.random.uniform(-3, 0), max(0, end - self.kernel.now) / remaining
             self.run.sleep(soon if self.random.random() < 0.4 else self.random.uniform(0, spread_out))
             if self.random.random() < 0.5:
                 self.kernel.wait((self.run.activity,), 0.5, "a client's operation")
                 self.kernel.sleep(10 ** self.random.uniform(-5, -2))
-            getattr(self, self.random.choice(self.configuration.faults))()
+            kinds = kinds or self.random.sample(self.configuration.faults, len(self.configuration.faults))
+            getattr(self, kinds.pop())()
         while self._active or self.kernel.now < end:
             self.run.sleep(0.1)
         self.run.sleep(self.random.choice([0.0, 0.3]))
@@ -54,19 +58,19 @@ class Nemesis:
     def _pick_servers(self):
         """Return the server process that ran last, or any one, or those of one node, or all."""
         servers, scope = self._servers(), self.random.random()
-        if scope < 0.4 and self._last_server in servers:
+        if scope < 0.35 and self._last_server in servers:
             return [self._last_server]
-        if scope < 0.7:
+        if scope < 0.55:
             return self.random.sample(servers, min(1, len(servers)))
         node = self.random.choice(self.run.nodes)
-        return [process for process in servers if scope > 0.85 or process.node is node]
+        return [process for process in servers if scope > 0.75 or process.node is node]
 
     def _record(self, kind, target="", end=math.inf, clients=()):
         self.history.faults.append(fault := Fault(kind, self.kernel.now, end, str(target), tuple(clients)))
         self.kernel.trace(f"FAULT {kind} {target}")
         return fault
 
-    def _for_a_while(self, kind, target, begin, repair, clients=tuple):
+    def _for_a_while(self, kind, target, begin, repair, clients=tuple, durations=DURATIONS_S):
         """Inject a fault that is repaired later. Faults of one kind do not overlap."""
         if kind in self._active:
             return
@@ -79,7 +83,7 @@ class Nemesis:
             self._active.remove(kind)
             fault.end, fault.clients = self.kernel.now, tuple(clients())
 
-        self.kernel.call_later(self.random.choice(DURATIONS_S), end)
+        self.kernel.call_later(self.random.choice(durations), end)
 
     def _record_dead_clients(self):
         """Record the clients that a fault has killed, and return them."""
@@ -124,7 +128,7 @@ class Nemesis:
                 action(process)
 
         pause, resume = partial(apply, self.kernel.pause), partial(apply, self.kernel.resume)
-        self._for_a_while(kind, processes, pause, resume, lambda: clients)
+        self._for_a_while(kind, processes, pause, resume, lambda: clients, PAUSES_S)
 
     def stalls(self):
         switch = partial(setattr, self.kernel, "stalls")

@@ -13,7 +13,7 @@ from tests.simulation.__main__ import main
 from tests.simulation.checks import require
 from tests.simulation.runner import run_seed
 
-SEEDS = 0, 2, 3, 12, 14, 23, 24, 49
+SEEDS = 0, 1, 2, 7, 12, 14, 17, 23
 REPLAYED_SEED = 14
 
 
