@@ -65,9 +65,11 @@ test-browser: $(STAMP) ## test the diagrams in Chromium (the installed one, or o
 kills: $(STAMP) ## kill -9 protocol leaders, log leaders and the processes of replicated actors at random points
 	$(BIN)/python -m tests.actors.kills
 
-soak: $(STAMP) ## run the soak test: 100 times as many schedules, examples and kills as make test
+soak: $(STAMP) ## run the soak test: 100 times as many schedules, examples and kills as make test, and the combined workload
 	$(BIN)/python -m pytest -m "not live and not verbs and not guests and not browser and not machines" \
 		--times 100 --timeout 0 -o faulthandler_timeout=0 -n auto --dist worksteal
+	$(BIN)/python -m tests.simulation.mutants
+	$(BIN)/python -m tests.simulation --seconds 1200 --workers $$(nproc)
 	$(BIN)/python -m tests.actors.kills --leaders 800
 	$(BIN)/python -m pytest -m live tests/parity --times 20 --timeout 0 -o faulthandler_timeout=0
 
