@@ -71,9 +71,8 @@ def choose_nodes(memories: int, machines: int | None, needs: Needs = ANY) -> tup
         UsageError: the cluster has too few suitable nodes, or ``machines`` is not between 1 and ``memories``.
     """
     if machines is None:
-        machines = len(first_nodes(None, needs)[:memories])
-        if memories - -(-memories // machines) < majority(memories):
-            machines = 1
+        nodes = first_nodes(None, needs)[:memories]
+        return nodes if memories - -(-memories // len(nodes)) >= majority(memories) else nodes[:1]
     if not 1 <= machines <= memories:
         raise UsageError(f"{memories} memories cannot be spread over {machines} nodes; set machines to 1 to {memories}")
     return first_nodes(machines, needs)
