@@ -22,8 +22,8 @@ class Tally:
         return self.total
 
     @rayrdma.read
-    def pid(self):
-        return os.getpid()
+    def noise(self):
+        return os.urandom(8)
 
     @rayrdma.read
     def get(self, fails=False):
@@ -92,7 +92,7 @@ def test_a_logged_read_may_return_something_else_when_it_is_replayed(world, monk
     monkeypatch.setattr(replay, "MAX_DIGESTED_STATE_BYTES", 0)  # a matching digest would excuse the difference
     rayrdma.init(world.disk.path)
     tally = rayrdma.replicated(Tally).options(name="tally").remote()
-    ray.get([tally.add.remote(), tally.pid.remote()])
+    ray.get([tally.add.remote(), tally.noise.remote()])
     restart_cluster(world)
     rayrdma.init(world.disk.path)
     assert rayrdma.get_actor("tally").get() == 1
