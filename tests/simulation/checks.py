@@ -164,14 +164,6 @@ def _node(name, position, entry):
     return entry[1] if entry[0] in CAUSED_BY_CLIENTS else ("entry", name, position)
 
 
-def _has_overflowed(history, name):
-    """Return whether a ledger's timers or callbacks failed at the size limit, which a full /dev/shm lowers."""
-    failures = history.failed_messages.get(name, [])
-    was_full = history.faults_during(["full_shared_memory"], 0.0, math.inf)
-    require(all(was_full and "the limit is" in each for each in failures), "a timer or callback failed", *failures)
-    return bool(failures)
-
-
 def check_messages(history):
     """Each message is received once and in order, and its ``then`` callback gets the receiver's result once."""
     received, confirmed = defaultdict(list), defaultdict(list)
@@ -188,8 +180,7 @@ def check_messages(history):
             once = [name for name, _ in deliveries] == [receiver]
             require(once, "a message was not received exactly once", operation, deliveries, results)
             head = deliveries[0][1]
-            once = results == [(sender, head)] or (not results and _has_overflowed(history, sender))
-            require(once, "a callback did not get the result once", operation, head, results)
+            require(results == [(sender, head)], "a callback did not get the result once", operation, head, results)
             require(latest.get((receiver, by_name), (0,)) < head, "messages were received out of order", operation)
             latest[receiver, by_name] = head
     require(not received and not confirmed, "a message arrived that was never sent", dict(received), dict(confirmed))
@@ -198,8 +189,7 @@ def check_messages(history):
 def check_timers(history):
     """A timer fires unless it is cancelled, once per period, never early, and never after a successful ``cancel``."""
     for name, entries in history.ledgers.items():
-        if _has_overflowed(history, name):
-            continue
+        require(not (failures := history.failed_messages.get(name, [])), "a timer or callback failed", *failures)
         events = defaultdict(list)
         for position, (kind, call, *details) in enumerate(entries, 1):
             if kind in ("fired", "cancelled"):

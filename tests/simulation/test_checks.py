@@ -159,13 +159,11 @@ def test_timers(kind, events, signature):
     story.rejected(signature) if signature else story.accepted()
 
 
-def test_a_timer_may_fail_only_at_the_size_limit():
+def test_a_timer_must_not_fail_when_shared_memory_is_full():
     story = Story()
     story.write(entry=("scheduled", 100.0, 10.0, 1))
     story.faults.append(Fault("full_shared_memory", 5, 15))
     story.failed_messages["a"] = ["fire: the state would take 9 bytes, but the limit is 8"]
-    story.accepted()
-    story.failed_messages["a"] = ["fire: TypeError"]
     story.rejected("timer or callback failed")
 
 
