@@ -10,10 +10,10 @@ from __future__ import annotations
 import ast
 import linecache
 import sys
-from functools import lru_cache
+from functools import lru_cache, wraps
 from types import CodeType, ModuleType
 from typing import Any
-from weakref import WeakKeyDictionary, WeakValueDictionary
+from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 
 import cloudpickle
 import ray.cloudpickle
@@ -94,8 +94,28 @@ class Modules:
         linker.substitute(bundle._process_start_time, lambda: _STARTED_AT)
         linker.substitute(bundle._read_source, _read_source)
         linker.substitute(bundle._imports, _imports)
+        for pickler in cloudpickle.cloudpickle, ray.cloudpickle.cloudpickle:
+            self._protect_classes(linker, pickler)
         self._kernel.on_switch.append(self._switch_to)
         linker.on_unlink(lambda: self._enter(None))
+
+    def _protect_classes(self, linker: Linker, pickler: ModuleType) -> None:
+        """Keep cloudpickle from overwriting the user's own classes, which outlive the simulation.
+
+        Loading a class by value in the process that defined it replaces its methods by copies with frozen globals.
+        """
+        track, set_state, copies = pickler._lookup_class_or_track, pickler._class_setstate, WeakSet[type]()
+
+        def track_copy(class_id: str, skeleton: type) -> object:
+            copies.add(skeleton)
+            return track(class_id, skeleton)
+
+        @wraps(set_state)  # pickles refer to this function by name
+        def set_state_of_copy(cls: type, state: object) -> object:
+            return set_state(cls, state) if cls in copies else cls
+
+        linker.patch(pickler, "_lookup_class_or_track", track_copy)
+        linker.patch(pickler, "_class_setstate", set_state_of_copy)
 
     def _own_view(self) -> _View:
         state = self._kernel.process.state
