@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from rayrdma.testing import SimulatedCluster
 
 NAME = "simulated_cluster"
+KEYWORDS = ("seeds", "faults", "nodes", "storage")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -32,6 +33,10 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if NAME not in metafunc.fixturenames:
         return
     marker = metafunc.definition.get_closest_marker(NAME)
+    for keyword, value in () if marker is None else marker.kwargs.items():
+        if keyword not in KEYWORDS:
+            remedy = f"seeds=[{value!r}]" if keyword == "seed" else f"one of {', '.join(KEYWORDS)}"
+            pytest.fail(f"the marker {NAME} has no argument {keyword!r}; use {remedy}", pytrace=False)
     seeds = metafunc.config.getoption("rayrdma_seeds")
     if seeds is None:
         seeds = 1 if marker is None else marker.kwargs.get("seeds", 1)
