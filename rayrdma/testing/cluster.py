@@ -14,13 +14,16 @@ import ray
 
 from rayrdma.actors.objects.api.handle import Handle
 from rayrdma.actors.objects.directory.call_router import CallRouter
+from rayrdma.actors.objects.directory.recovery import restore_all
 from rayrdma.actors.objects.persistence.storage_config import STORAGE_PATH_VARIABLE
 from rayrdma.actors.objects.primitives.base import Primitive
 from rayrdma.model.errors import EnvironmentProblem, UsageError, require_integer
+from rayrdma.testing import user_locks
 from rayrdma.testing.deadlock import DeadlockDetector
 from rayrdma.testing.faults import FaultInjector
 from rayrdma.testing.idle_time import IdleTimeSkipper
 from rayrdma.testing.interleaving import run_interleaved
+from rayrdma.testing.replicas import Replicas
 from rayrdma.testing.world.kernel import ENDED
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef
 from rayrdma.testing.world.world import World
@@ -43,7 +46,8 @@ class SimulatedCluster:
         storage: whether named actors are stored by default, as if ``RAYRDMA_STORAGE_PATH`` were set. Every storage
             path refers to a simulated disk.
     Raises:
-        UsageError: on entering, if Ray is connected or another simulated cluster is running.
+        UsageError: on entering, if Ray is connected or another simulated cluster is running. On leaving, and in
+            `kill_leader` and `restart`, if a nondeterministic method has made an actor's replicas differ.
     """
 
     def __init__(self, seed: int = 0, faults: bool = False, *, nodes: int = 1, storage: bool = True) -> None:
@@ -66,8 +70,10 @@ class SimulatedCluster:
             if self._storage:
                 world.kernel.process.environ[STORAGE_PATH_VARIABLE] = str(world.disk.path)
             world.linker.patch(CallRouter, "__init__", _recording(CallRouter.__init__, routers))
-            self._deadlocks = DeadlockDetector(world.kernel)
-            self._idle_time = IdleTimeSkipper(world, self._deadlocks)
+            user_locks.install(world.kernel, world.linker)
+            self._replicas = Replicas(world)
+            self._deadlocks = DeadlockDetector(world.kernel, self._replicas)
+            self._idle_time = IdleTimeSkipper(world, self._deadlocks, self._replicas)
             if self._faults:
                 FaultInjector(world)
             self._stack = stack.pop_all()
@@ -75,7 +81,10 @@ class SimulatedCluster:
 
     def __exit__(self, kind: type | None, error: BaseException | None, traceback: TracebackType | None) -> None:
         crashes = self._world.kernel.crashes
-        self._stack.close()
+        with self._stack:
+            if error is None and not crashes:
+                self._replicas.catch_up()
+                self._replicas.check_agreement()
         if error is not None:
             error.add_note(f"to replay this run, use {self!r}")
         for name, crash in crashes[:1]:
@@ -129,6 +138,7 @@ class SimulatedCluster:
         kernel, handle = self._world.kernel, actor._actor if isinstance(actor, Primitive) else actor
         if not isinstance(handle, Handle):
             raise UsageError(f"kill_leader needs an actor's handle or a primitive, not {type(actor).__name__}")
+        self._replicas.check_agreement()
         deadline = kernel.now + LEADER_TIMEOUT_S
         while kernel.now < deadline:
             if (leader := handle.status().leader) is not None and leader.pid in kernel.processes:
@@ -139,12 +149,17 @@ class SimulatedCluster:
     def restart(self) -> None:
         """Cut the power of all nodes for five seconds, then start a new cluster on the same storage.
 
-        The disk loses whatever was not synced. Stored actors are restored when they are next used, also through
-        existing handles. Other actors are lost. The test's own process survives.
+        The disk loses whatever was not synced. Stored actors and their timers resume, as after ``rayrdma resume``, and
+        existing handles keep working. If an actor cannot be restored, its next use raises the cause. Other actors are
+        lost. The test's own process survives.
         """
-        self._world.lose_power()
-        self._world.kernel.sleep(POWER_OUTAGE_S)
-        self._world.start_cluster()
+        world = self._world
+        self._replicas.check_agreement()
+        world.lose_power()
+        world.kernel.sleep(POWER_OUTAGE_S)
+        world.start_cluster()
+        for path in list(self._replicas.storage_paths):
+            list(restore_all(path))
 
 
 def _recording(initialize: Callable[..., None], routers: weakref.WeakSet[CallRouter]) -> Callable[..., None]:

@@ -16,14 +16,14 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, NamedTuple
 
-from rayrdma.actors.objects.api.cluster_status import collect_statuses
-from rayrdma.model.errors import RayrdmaError
+from rayrdma.actors.objects.primitives.locks import Lock
+from rayrdma.testing.replicas import Replicas
 from rayrdma.testing.world.kernel import Fiber, Kernel
 
 SAMPLE_INTERVAL_S = 30.0
 MAX_WAIT_FOR_TIMERS_S = 3600.0
 """A periodic timer never ends, so a wait is reported after this long even if an actor has timers."""
-LIBRARIES = ("rayrdma", "asyncio", "concurrent", "contextlib", "selectors", "ray")
+LIBRARIES = ("rayrdma", "asyncio", "concurrent", "contextlib", "selectors", "ray", "threading", "queue")
 
 
 class Deadlock(BaseException):
@@ -52,6 +52,11 @@ class Wait(NamedTuple):
         timeout = variables.get("timeout", getattr(variables.get("self"), "__dict__", {}).get("_timeout"))
         return self.is_sleep or (isinstance(timeout, int | float) and 0 <= timeout < math.inf)
 
+    @property
+    def is_for_lock(self) -> bool:
+        """Whether the call waits for a `rayrdma.Lock`, which its holder releases and no timer."""
+        return self.call is not None and isinstance(self.call.f_locals.get("self"), Lock)
+
     def describe(self) -> str:
         """Return who waits for what. The description of a primitive calls its actor."""
         code = self.caller.f_code
@@ -67,8 +72,8 @@ class Wait(NamedTuple):
 class DeadlockDetector:
     """Raises `Deadlock` in the test's main fiber when none of its callers can continue."""
 
-    def __init__(self, kernel: Kernel) -> None:
-        self._kernel = kernel
+    def __init__(self, kernel: Kernel, replicas: Replicas) -> None:
+        self._kernel, self._replicas = kernel, replicas
         self._fibers, self._coroutines = [kernel.main], list[Any]()
         self.fiber = kernel.spawn(kernel.main.process, self._run, "deadlock detector")
 
@@ -95,9 +100,12 @@ class DeadlockDetector:
             sample = waits, timers = self._sample()
             is_blocked = waits == previous[0] and not timers & previous[1] and not any(w.has_timeout for w in waits)
             blocked_s, previous = blocked_s + SAMPLE_INTERVAL_S if waits and is_blocked else 0.0, sample
-            if blocked_s and (blocked_s >= MAX_WAIT_FOR_TIMERS_S or not _actors_have_work()):
+            if not blocked_s:
+                continue
+            has_messages = self._replicas.have_messages()
+            if not has_messages or blocked_s >= MAX_WAIT_FOR_TIMERS_S or all(wait.is_for_lock for wait in waits):
                 message = f"deadlock: {'; '.join(wait.describe() for wait in waits)}"
-                if blocked_s >= MAX_WAIT_FOR_TIMERS_S:
+                if has_messages:
                     message += "; if a later timer ends the wait, call cluster.advance(seconds) first"
                 if self.waits() == waits:
                     kernel.interrupt(kernel.main, Deadlock(message))
@@ -114,14 +122,6 @@ class DeadlockDetector:
         waits = dict.fromkeys(wait for stack in stacks if (wait := wait_of(stack)) is not None)
         timers = {int(timer.when() * 1e9) for loop in loops for timer in loop._scheduled if not timer.cancelled()}
         return list(waits), timers
-
-
-def _actors_have_work() -> bool:
-    """Return whether any actor has an undelivered message or a timer."""
-    try:
-        return any(status.messages.due or status.messages.timers for status in collect_statuses(None))
-    except RayrdmaError:
-        return False
 
 
 def fiber_stack(fiber: Fiber) -> list[FrameType]:

@@ -11,7 +11,7 @@ simulation steps through the time, which is slower but never wrong.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 from rayrdma.actors.objects.primitives.lease_renewer import RENEWALS_PER_LEASE, LeaseRenewer
@@ -20,6 +20,8 @@ from rayrdma.replication.consensus.log_clock import MAX_DELAY_NS
 from rayrdma.replication.consensus.outages import downtime_ns
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.testing.deadlock import DeadlockDetector, Wait, fiber_stack, wait_of
+from rayrdma.testing.replicas import Replicas
+from rayrdma.testing.user_locks import USER_LOCK
 from rayrdma.testing.world.clock import START_OF_TIME_NS
 from rayrdma.testing.world.event_loop import LOOP_EVENT
 from rayrdma.testing.world.kernel import END_OF_SLEEP, Process, Timer
@@ -36,27 +38,26 @@ STEPPING_S = 0.03
 """The time between two attempts to jump. It lets every poll finish, including its round trips to other nodes."""
 MARGIN_S = 0.1
 """A jump ends this long before a kernel timer, so that overdue background work finishes before the test resumes."""
+WATCH_THREAD = "changes"
+"""The thread of ``on_change``. Unlike the test's event loops, its loop has no timers but those of long polls."""
 
 
 class IdleTimeSkipper:
     """Jumps over idle time, from a kernel timer of its own."""
 
-    def __init__(self, world: World, deadlocks: DeadlockDetector) -> None:
-        self._kernel, self._deadlocks = world.kernel, deadlocks
-        self._replicas: list[tuple[Process, ReplicaSupervisor]] = []
+    def __init__(self, world: World, deadlocks: DeadlockDetector, replicas: Replicas) -> None:
+        self._kernel, self._deadlocks, self._replicas = world.kernel, deadlocks, replicas
         self._renewers: list[tuple[Process, LeaseRenewer]] = []
         self._state: object = None
         self._changed_at = 0.0
-        world.linker.patch(ReplicaSupervisor, "__init__", self._recording(ReplicaSupervisor.__init__, self._replicas))
-        world.linker.patch(LeaseRenewer, "__init__", self._recording(LeaseRenewer.__init__, self._renewers))
+        initialize = LeaseRenewer.__init__
+
+        def record(renewer: LeaseRenewer, *args: Any, **kwargs: Any) -> None:
+            initialize(renewer, *args, **kwargs)
+            self._renewers.append((self._kernel.process, renewer))
+
+        world.linker.patch(LeaseRenewer, "__init__", record)
         self._kernel.call_later(SETTLE_S, self._check)
-
-    def _recording(self, initialize: Callable[..., None], instances: list[Any]) -> Callable[..., None]:
-        def record(instance: object, *args: Any, **kwargs: Any) -> None:
-            initialize(instance, *args, **kwargs)
-            instances.append((self._kernel.process, instance))
-
-        return record
 
     def _check(self) -> None:
         kernel, waits = self._kernel, self._deadlocks.waits()
@@ -95,7 +96,6 @@ class IdleTimeSkipper:
         for process, renewer in self._renewers:
             for renewal in renewer._held.values() if process.alive else ():
                 yield 0 if renewer._in_round else renewal.seconds / RENEWALS_PER_LEASE
-        self._replicas[:] = [each for each in self._replicas if each[0].alive and not each[1].stopped.is_set()]
         leaders = [(process, replica) for process, replica in self._replicas if replica.is_leader]
         logs = {replica.spec.birth for _, replica in self._replicas}
         if sorted(replica.spec.birth for _, replica in leaders) != sorted(logs):
@@ -118,7 +118,7 @@ class IdleTimeSkipper:
             deadlines = [until for frame in frames if isinstance(until := frame.f_locals.get("until"), float)]
             if deadlines:
                 yield min(deadlines) - now
-            elif wait is None or (wait.has_timeout and not wait.is_sleep):
+            elif wait is None or (wait.has_timeout and not wait.is_sleep and fiber.waits_for != USER_LOCK):
                 yield 0
 
     def _actor_limits(self, process: Process, leader: ReplicaSupervisor) -> Iterator[float]:
@@ -147,5 +147,6 @@ def _is_poll(timer: Timer) -> bool:
     """Return whether a timer may fire late, because it only makes a loop check its condition again."""
     if (fiber := timer.fiber) is None or not fiber.process.alive:
         return timer.is_poll or fiber is not None
-    is_exact = fiber.waits_for in (END_OF_SLEEP, LOOP_EVENT) or fiber.waits_for.startswith("the result of")
+    is_exact = fiber.waits_for in (END_OF_SLEEP, USER_LOCK) or fiber.waits_for.startswith("the result of")
+    is_exact |= fiber.waits_for == LOOP_EVENT and fiber.name != WATCH_THREAD
     return not is_exact and MIN_POLL_S <= timer.delay_s <= MAX_POLL_S

@@ -1,0 +1,117 @@
+"""The replicas of a simulation, and checks for the bugs in a user's class that no caller would notice."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections import Counter
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+
+from rayrdma.actors.objects.replica.incarnation import MAX_FOLLOWER_POLL_S
+from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.pools.pool_machine import Pool
+from rayrdma.replication.state_machine.outbox import Outbox
+from rayrdma.replication.state_machine.outbox_records import Message, Receipt, Receiver
+from rayrdma.storage.paths import storage_path_of
+from rayrdma.testing.world.kernel import Process
+from rayrdma.testing.world.world import World
+
+CATCH_UP_POLL_S, CATCH_UP_TIMEOUT_S = 0.05, 1.2 * MAX_FOLLOWER_POLL_S
+DIGEST_TIMEOUT_S = 0.001
+
+logger = logging.getLogger(__name__)
+
+
+class Replicas:
+    """Records every replica that starts, and logs each message that fails without a ``then=``.
+
+    Attributes:
+        storage_paths: the storage paths of all actors so far, in the order of their first use.
+    """
+
+    def __init__(self, world: World) -> None:
+        self._kernel = world.kernel
+        self._all: list[tuple[Process, ReplicaSupervisor]] = []
+        self.storage_paths: dict[str, None] = {}
+        initialize, settle, logged = ReplicaSupervisor.__init__, Outbox._settle, set[tuple[int, str]]()
+
+        def record(replica: ReplicaSupervisor, *args: Any, **kwargs: Any) -> None:
+            initialize(replica, *args, **kwargs)
+            self._all.append((self._kernel.process, replica))
+            if (storage := replica.spec.storage) is not None:
+                self.storage_paths[storage_path_of(storage.place)] = None
+
+        def log_failure(outbox: Outbox, receiver: Receiver, message: Message, receipt: Receipt, time: int) -> None:
+            settle(outbox, receiver, message, receipt, time)
+            called = f"{receiver.name or 'self'}.{message.method}"
+            if receipt.error and message.then is None and (message.number, called) not in logged:
+                logged.add((message.number, called))  # every replica gets here, and so does a replay
+                logger.warning("the message or timer that called %s failed: %s", called, receipt.error)
+
+        world.linker.patch(ReplicaSupervisor, "__init__", record)
+        world.linker.patch(Outbox, "_settle", log_failure)
+
+    def __iter__(self) -> Iterator[tuple[Process, ReplicaSupervisor]]:
+        """Iterate over the replicas that are alive, each with its process."""
+        self._all = [each for each in self._all if each[0].alive and not each[1].stopped.is_set()]
+        return iter(self._all)
+
+    def have_messages(self) -> bool:
+        """Return whether any actor has an undelivered message or a timer."""
+        machines = (replica.incarnation.machine for _, replica in self if replica.incarnation.running)
+        return any(outbox.pending_count for machine in machines for outbox in machine.outboxes.values())
+
+    def catch_up(self) -> None:
+        """Give one follower of each actor a moment to start, and to apply what its leader has applied."""
+        deadline = self._kernel.now + CATCH_UP_TIMEOUT_S
+        while self._kernel.now < deadline:
+            running = [replica for _, replica in self if replica.incarnation.running]
+            counts = Counter(map(_position, running))
+            leaders = [replica for replica in running if replica.is_leader and _has_user_code(replica)]
+            if all(counts[_position(leader)] >= min(2, leader.spec.replicas) for leader in leaders):
+                return
+            self._kernel.sleep(CATCH_UP_POLL_S)
+
+    def check_agreement(self) -> None:
+        """Raise UsageError if two replicas of an actor have applied the same calls, but have different states."""
+        kernel, digests = self._kernel, dict[tuple[object, str], set[int]]()
+
+        def collect(replica: ReplicaSupervisor) -> None:
+            # A state that cannot be loaded or hashed is the framework's to report.
+            with replica.lock, contextlib.suppress(Exception):
+                for name, digest in _digests(replica) if replica.incarnation.running else ():
+                    digests.setdefault((_position(replica), name), set()).add(digest)
+
+        # Hashing runs the user's code, so it must happen in the replica's own process.
+        fibers = [kernel.spawn(process, partial(collect, replica), "comparison") for process, replica in self]
+        for fiber in fibers:
+            if not fiber.done:
+                kernel.wait((fiber.finished,), DIGEST_TIMEOUT_S, "a replica's digest")
+        for name in sorted(name for (_, name), found in digests.items() if len(found) > 1):
+            raise UsageError(
+                f"the replicas of {name} have different states, so a method is not deterministic; use rayrdma.now() "
+                "and rayrdma.random(), and do not change the state in a read"
+            )
+
+
+def _position(replica: ReplicaSupervisor) -> tuple[str, int]:
+    return replica.spec.birth, replica.incarnation.replica.state.applied
+
+
+def _has_user_code(replica: ReplicaSupervisor) -> bool:
+    machine = replica.incarnation.machine
+    return not isinstance(machine, Pool) or any(record.watched for record in machine.records.values())
+
+
+def _digests(replica: ReplicaSupervisor) -> Iterator[tuple[str, int]]:
+    """Yield a description and the digest of each of the user's actors in a replica."""
+    machine, spec = replica.incarnation.machine, replica.spec
+    if not isinstance(machine, Pool):
+        yield spec.kind if spec.storage is None else f"{spec.storage.name!r} ({spec.kind})", machine.digest()
+        return
+    for origin, member in list(machine.loaded.items()):
+        if (record := member.record).watched and not record.leaves and origin not in machine.markers.suspects:
+            yield f"{record.name!r} ({record.kind})", member.digest()
