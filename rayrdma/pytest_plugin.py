@@ -33,10 +33,6 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if NAME not in metafunc.fixturenames:
         return
     marker = metafunc.definition.get_closest_marker(NAME)
-    for keyword, value in () if marker is None else marker.kwargs.items():
-        if keyword not in KEYWORDS:
-            remedy = f"seeds=[{value!r}]" if keyword == "seed" else f"one of {', '.join(KEYWORDS)}"
-            pytest.fail(f"the marker {NAME} has no argument {keyword!r}; use {remedy}", pytrace=False)
     seeds = metafunc.config.getoption("rayrdma_seeds")
     if seeds is None:
         seeds = 1 if marker is None else marker.kwargs.get("seeds", 1)
@@ -53,5 +49,9 @@ def simulated_cluster(request: pytest.FixtureRequest) -> Iterator[SimulatedClust
 
     marker = request.node.get_closest_marker(NAME)
     options = {} if marker is None else {name: value for name, value in marker.kwargs.items() if name != "seeds"}
+    for keyword, value in options.items():
+        if keyword not in KEYWORDS:
+            remedy = f"seeds=[{value!r}]" if keyword == "seed" else f"one of {', '.join(KEYWORDS)}"
+            pytest.fail(f"the marker {NAME} has no argument {keyword!r}; use {remedy}", pytrace=False)
     with SimulatedCluster(getattr(request, "param", 0), **options) as cluster:
         yield cluster
