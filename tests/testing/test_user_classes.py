@@ -11,7 +11,7 @@ import weakref
 from dataclasses import dataclass
 
 import pytest
-from ray.exceptions import GetTimeoutError, RayActorError
+from ray.exceptions import GetTimeoutError
 
 import rayrdma
 from rayrdma.testing.world.world import World
@@ -156,7 +156,7 @@ def test_a_method_that_crashes_or_hangs_spares_its_pool_and_the_test(method):
 def test_a_node_without_shared_memory_names_the_remedy():
     with World(0, 3) as world:
         world.host.fill_shared_memory(world.kernel.nodes[1])
-        with pytest.raises(RayActorError, match="/dev/shm is full on node-1; free some space"):
+        with pytest.raises(rayrdma.EnvironmentProblem, match="/dev/shm is full on node-1; free some space"):
             Ledger.remote()
 
 

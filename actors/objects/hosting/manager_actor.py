@@ -25,7 +25,6 @@ from functools import partial
 from itertools import islice
 
 import ray
-from ray.exceptions import ActorUnschedulableError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.objects.common import background_failures
@@ -52,7 +51,15 @@ from rayrdma.actors.objects.replica.status import NOT_PARTICIPATING, Status, Sta
 from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, ManagerUnavailable, NotRestored
 from rayrdma.actors.process.omega import is_process_dead
-from rayrdma.actors.ray_support.nodes import NAMESPACE, addresses, draining, raylet, this_node_id, was_restarted
+from rayrdma.actors.ray_support.nodes import (
+    NAMESPACE,
+    actors_of,
+    addresses,
+    draining,
+    raylet,
+    this_node_id,
+    was_restarted,
+)
 from rayrdma.actors.ray_support.ray_private import actor_class_by_name
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.quorums import majority
@@ -112,6 +119,9 @@ class ActorManager(Gateway):
                 self._create_memories()
                 self._start_replica_actors()
                 self._start_own_replica()
+        except MajorityLost:  # clean up here, because the creator may have been on the lost node
+            self._release_lost_actor()
+            return
         except SharedMemoryFull as error:
             cause = error.__cause__
             self._lookup_error = NotRestored(
@@ -129,11 +139,14 @@ class ActorManager(Gateway):
             self._release_lost_actor()
             return NEVER
         try:
+            # Check this before the storage, which has no epoch to reopen if the creation was interrupted early.
+            if len(self._spec.machines) > 1 and not actors_of(self._name, r"/memory-\d+"):
+                raise MajorityLost("no node has the actor's memories")
             with explain_full_shared_memory():
                 self._open_storage()
                 self._create_memories()
             self._start_replica_actors()
-        except (MajorityLost, ActorUnschedulableError):  # the latter: a node was lost before the log was created
+        except MajorityLost:
             self._release_lost_actor()
             return NEVER
         except Exception as error:
@@ -220,9 +233,9 @@ class ActorManager(Gateway):
                 raise
 
     def _create_memories(self) -> None:
-        """Create the log's memories, on this node or on several, unless they already exist."""
+        """Create the log's memories, on this node or on several. After a restart, find the existing ones."""
         name, spec, log_directory = self._name, self._spec, self._log_directory
-        self._placement = MemoryPlacement(name, spec) if len(spec.machines) > 1 else None
+        self._placement = MemoryPlacement(name, spec, not self._restarted) if len(spec.machines) > 1 else None
         if self._placement is None and self._restarted:
             # The manager has restarted, so the memories must exist. Raise if they are lost, because recreating them
             # empty would silently lose the state.

@@ -21,7 +21,7 @@ from typing import Any
 import ray
 
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.node.errors import MajorityLost, explain_full_shared_memory
+from rayrdma.actors.objects.node.errors import MajorityLost, SharedMemoryFull, explain_full_shared_memory
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.objects.replica.status import Failure, local_failures
@@ -54,14 +54,23 @@ class LogMemoryHost:
     """
 
     def __init__(self, name: str, shape: LogShape, processes: int, extra_regions: Sequence[Region], pool: str) -> None:
-        self._log_directory = log_directory = LogDirectory(name)
+        self._log_directory = LogDirectory(name)
+        self._start_error: MajorityLost | SharedMemoryFull | None = None
         if was_restarted():
             # If the directory is gone, stay up only to report that to the manager, which then replaces this node.
-            if log_directory.removed:
+            if self._log_directory.removed:
+                self._start_error = MajorityLost(f"{self._log_directory.path} was removed")
                 return
-            log_directory.check_available()
-        with explain_full_shared_memory():
-            log_directory.create(shape, processes, owner_pid=raylet())
+            self._log_directory.check_available()
+        try:
+            with explain_full_shared_memory():
+                self._start(name, shape, processes, extra_regions, pool)
+        except SharedMemoryFull as error:  # raised from here, it would reach the manager only as a traceback's text
+            self._start_error = error
+
+    def _start(self, name: str, shape: LogShape, processes: int, extra_regions: Sequence[Region], pool: str) -> None:
+        log_directory = self._log_directory
+        log_directory.create(shape, processes, owner_pid=raylet())
         self._extra_regions = extra_regions
         self._regions = [*shape.regions(processes), *extra_regions]
         self._log_regions, self._heartbeat_regions = as_bytes(self._regions), as_bytes([heartbeat_region(processes)])
@@ -112,7 +121,13 @@ class LogMemoryHost:
         return MemoryService(ShmConnection(segment, regions, process, 0), regions)
 
     def where(self) -> tuple[str, str]:
-        """Return this node's id, and the TCP address at which other nodes reach its memories and replicas."""
+        """Return this node's id, and the TCP address at which other nodes reach its memories and replicas.
+
+        Raises:
+            MajorityLost, SharedMemoryFull: this Ray actor could not start, and has to be replaced.
+        """
+        if self._start_error is not None:
+            raise self._start_error
         return this_node_id(), self._address
 
     def pid(self) -> int:

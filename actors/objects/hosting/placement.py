@@ -18,12 +18,12 @@ from itertools import pairwise
 from typing import Any
 
 import ray
-from ray.exceptions import ActorUnschedulableError, RayActorError
+from ray.exceptions import ActorUnschedulableError, RayActorError, RayTaskError
 
 from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.hosting.memory_actor import ObjectMemoryActor
-from rayrdma.actors.objects.node.errors import MajorityLost
+from rayrdma.actors.objects.node.errors import MajorityLost, SharedMemoryFull
 from rayrdma.actors.objects.node.segments import MachineShare, MachineShares
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.ray_support.nodes import (
@@ -84,43 +84,42 @@ class MemoryPlacement:
     Attributes:
         memories: the memory set that the log currently uses.
         shares: which node hosts which of those memories.
+    Raises:
+        MajorityLost: a node was lost while a new log was being created, or no node knows an existing log.
     """
 
-    def __init__(self, name: str, spec: ActorSpec) -> None:
+    def __init__(self, name: str, spec: ActorSpec, is_new: bool) -> None:
         self._name, self._spec = name, spec
         # Whether a move may be unfinished, or may have left old memories or Ray actors behind.
         self._needs_cleanup = True
         # By node id: the monotonic time at which the node was found to have no capacity.
         self._full_since: dict[str, float] = {}
         self._emptied: set[str] = set()  # the ids of current nodes whose /dev/shm was emptied
-        self.memories, self.shares = self._discover() or self._create()
+        self.memories, self.shares = self._create() if is_new else self._discover()
 
-    def _discover(self) -> tuple[MemorySet, MachineShares] | None:
-        """Return the log's memory set and placement from the first node that knows them, or None for a new log.
+    def _discover(self) -> tuple[MemorySet, MachineShares]:
+        """Return the log's memory set and placement from the first node that knows them.
 
         Raises:
-            MajorityLost: no node knows them, because /dev/shm was emptied. The log must not be recreated empty.
+            MajorityLost: no node knows them. Either the log's creation was interrupted or its memories are gone, so it
+                must not be recreated empty.
         """
-        emptied = False
         calls = [host.present.remote() for host in actors_of(self._name, r"/memory-\d+").values()]
         while calls:
             (first, *_), calls = ray.wait(calls)
-            try:
+            with contextlib.suppress(MajorityLost, RayActorError, ActorUnschedulableError):  # that node lost its share
                 if (present := ray.get(first)) is not None:
                     return present  # type: ignore[no-any-return]
-            except MajorityLost:
-                emptied = True
-            except (RayActorError, ActorUnschedulableError):  # this memory actor's node is lost
-                pass
-        if emptied:
-            raise MajorityLost("the actor's memories were removed from /dev/shm")
-        return None
+        raise MajorityLost("no node has the actor's memories")
 
     def _create(self) -> tuple[MemorySet, MachineShares]:
-        shares = self._assign_shares(0, [], self._spec.machines)
-        self._call_memory_actors(shares, "take", shares)
         memories = MemorySet(0, tuple(range(self._spec.memories)))
-        self._call_memory_actors(shares, "settle", memories)
+        try:
+            shares = self._assign_shares(0, [], self._spec.machines)
+            self._call_memory_actors(shares, "take", shares)
+            self._call_memory_actors(shares, "settle", memories)
+        except (RayActorError, ActorUnschedulableError) as error:
+            raise MajorityLost("a node was lost while the actor's memories were being created") from error
         return memories, shares
 
     def _assign_shares(self, first: int, kept: Sequence[MachineShare], new_nodes: Sequence[str]) -> MachineShares:
@@ -140,14 +139,22 @@ class MemoryPlacement:
             *zip(new_hosts, free[: len(new_nodes)], strict=False),
         ]
         nodes = [*(share.machine for share in kept), *new_nodes]
-        endpoints = ray.get(
-            [self._memory_actor(host, node_id).where.remote() for (host, _), node_id in zip(slots, nodes, strict=True)]
-        )
+        calls = [self._memory_actor(host, node).where.remote() for (host, _), node in zip(slots, nodes, strict=True)]
+        endpoints = [self._await_endpoint(node, call) for node, call in zip(nodes, calls, strict=True)]
         memories = range(first, first + spec.memories)
         return tuple(
             MachineShare(node, host, tuple(memories[position :: len(slots)]), ids, address)
             for position, ((host, ids), (node, address)) in enumerate(zip(slots, endpoints, strict=True))
         )
+
+    def _await_endpoint(self, node: str, call: ray.ObjectRef) -> tuple[str, str]:
+        """Return the result of a memory actor's ``where``. If its node is full, skip that node as a replacement."""
+        try:
+            return ray.get(call)  # type: ignore[no-any-return]
+        except RayTaskError as error:
+            if isinstance(error.cause, SharedMemoryFull):
+                self._full_since[node] = time.monotonic()
+            raise error.cause from None
 
     def _memory_actor(self, host: int, node: str) -> Any:
         """Return the memory actor with this host number, and create it on the given node if it does not exist."""
@@ -231,7 +238,11 @@ class MemoryPlacement:
                 self._needs_cleanup = False
             return
         self._needs_cleanup = True
-        shares = unfinished or self._assign_shares(first, kept, new_nodes)
+        try:
+            shares = unfinished or self._assign_shares(first, kept, new_nodes)
+        except (SharedMemoryFull, MajorityLost):  # a memory actor could not start, so free its name for the next round
+            self._stop_vacated_actors()
+            raise
         if unfinished is None and not self._reserve_new_nodes(shares, new_nodes):
             self._stop_vacated_actors()
             return

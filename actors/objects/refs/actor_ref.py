@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
+import uuid
 from collections.abc import Collection
 from dataclasses import replace
 from typing import Any
@@ -61,6 +62,10 @@ from rayrdma.version import FORMAT
 
 CONNECTION_CHECK_INTERVAL_S = 1.0
 """Interval at which a wait through Ray checks that this process is still connected."""
+CREATION_ATTEMPTS = 3
+"""How often a creation is attempted if its manager is killed each time before the log exists."""
+NAME_RELEASE_TIMEOUT_S, NAME_RELEASE_POLL_S = 3 * SHUTDOWN_TIMEOUT_S, 0.05
+"""How long a creator waits for a manager that has given up to clean up and exit, and the interval between checks."""
 
 
 class ActorRef:
@@ -313,11 +318,16 @@ def create_actor(
     is_new = name not in running
     if is_new and get_if_exists and (existing := find_global_actor(short_name, running)) is not None:
         return require_class(existing, spec.kind)
-    try:
-        ref = _start_ray_actors(name, spec, directory, get_if_exists, is_new)
-    except Exception:
-        delete_spec(spec)
-        raise
+    for attempts_left in reversed(range(CREATION_ATTEMPTS)):
+        try:
+            ref = _start_ray_actors(name, spec, directory, get_if_exists, is_new)
+            break
+        except Exception as error:
+            delete_spec(spec)
+            # A manager that Ray restarts before the log exists gives up. Try again, under a new instance id.
+            if not (attempts_left and is_new and isinstance(error, ActorDiedError) and not error.actor_init_failed):
+                raise
+        spec, is_new = replace(spec, birth=uuid.uuid4().hex), name not in actor_names()
     if ref.spec.birth != spec.birth:
         delete_spec(spec)
     require_class(ref, spec.kind)
@@ -366,7 +376,8 @@ def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_e
     try:
         return _ref_from_gateways(name, GatewaySelector(name, manager))
     except (RayActorError, ActorUnschedulableError):
-        if is_new:  # clean up after a failed creation, but leave an existing actor's replicas and memories alone
+        # Clean up after a failed creation, but leave another actor's replicas and memories alone.
+        if is_new and _wait_for_free_name(name, manager):
             stop_helper_actors(name)
         with explain_lost_nodes(spec.machines, f"{name!r} was being created"):
             raise
@@ -375,6 +386,17 @@ def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_e
             stop_helper_actors(name)
         ray.kill(manager)
         raise
+
+
+def _wait_for_free_name(name: str, manager: Any) -> bool:
+    """Wait until a failed manager has exited, and return whether its name is free."""
+    deadline = time.monotonic() + NAME_RELEASE_TIMEOUT_S
+    try:
+        while ray.get_actor(name, namespace=NAMESPACE) == manager and time.monotonic() < deadline:
+            time.sleep(NAME_RELEASE_POLL_S)
+    except ValueError:
+        return True
+    return False
 
 
 def name_taken_error(name: str) -> ValueError:

@@ -1,0 +1,108 @@
+"""A fault during the creation of an actor leaves either a working actor or nothing."""
+
+import time
+from functools import partial
+
+import pytest
+
+import rayrdma
+from rayrdma.actors.objects.hosting.manager_actor import ActorManager
+from rayrdma.actors.objects.hosting.memory_actor import LogMemoryHost
+
+pytestmark = pytest.mark.world(nodes=3)
+STEPS = [(ActorManager, "_open_storage"), (LogMemoryHost, "where"), (LogMemoryHost, "take"), (LogMemoryHost, "settle")]
+at_each_step = pytest.mark.parametrize("step", STEPS, ids=[method for _, method in STEPS])
+stored_or_not = pytest.mark.parametrize("stored", [False, True], ids=["unstored", "stored"])
+
+
+@rayrdma.replicated
+class Tally:
+    def __init__(self):
+        self.count = 0
+
+    def add(self):
+        self.count += 1
+        return self.count
+
+
+def inject(world, step, fault):
+    """Cause a fault when a process first reaches a method."""
+    cls, method = step
+    original, faults = getattr(cls, method), [fault]
+
+    def faulty(*args):
+        if faults:
+            faults.pop()()
+        return original(*args)
+
+    world.linker.patch(cls, method, faulty)
+
+
+def is_healthy(actor):
+    time.sleep(30)
+    status = actor.status()
+    return status.whole and not status.failures
+
+
+@at_each_step
+@stored_or_not
+@pytest.mark.parametrize("lost", [[1], [1, 2]], ids=["manager", "manager and another"])
+def test_a_pool_whose_creator_is_lost_with_its_node_blocks_no_name(world, step, stored, lost):
+    nodes, storage = world.kernel.nodes, world.disk.path if stored else None
+    pooled = Tally.options(pool="pool", storage_path=storage)
+    inject(world, step, lambda: world.kernel.call_later(0, lambda: [world.lose_node(nodes[each]) for each in lost]))
+    world.start_client(nodes[1], "creator", pooled.options(name="first").remote)
+    time.sleep(90)
+    world.add_node(), world.add_node()
+    with pytest.raises(ValueError, match="there is no replicated actor 'other'"):
+        rayrdma.get_actor("other")
+    assert pooled.options(name="second").remote().add() == 1
+
+
+@at_each_step
+@stored_or_not
+def test_a_creation_survives_the_death_of_its_manager(world, step, stored):
+    inject(world, step, lambda: world.kernel.kill(world.ray.actor_processes()["tally"]))
+    tally = Tally.options(name="tally", storage_path=world.disk.path if stored else None).remote()
+    assert tally.add() == 1
+    assert is_healthy(tally)
+
+
+def test_a_manager_cleans_up_if_its_creator_and_another_node_are_gone(world):
+    creator = world.start_client(world.kernel.nodes[0], "creator", Tally.options(name="tally").remote)
+    inject(world, STEPS[1], lambda: (world.kernel.kill(creator), world.lose_node(world.kernel.nodes[2])))
+    time.sleep(90)
+    assert not world.ray.actor_processes()
+    assert not world.host.list_shared_memory()
+
+
+def test_a_creation_that_loses_a_node_can_be_repeated_at_once(clean_world):
+    inject(clean_world, STEPS[0], partial(clean_world.lose_node, clean_world.kernel.nodes[2]))
+    with pytest.raises(rayrdma.EnvironmentProblem, match=r"^node \S+ was lost while 'tally' was being created; try"):
+        Tally.options(name="tally").remote()
+    tally = Tally.options(name="tally").remote()
+    assert tally.add() == 1
+    tally.stop()
+
+
+@pytest.mark.parametrize("node", [0, 1])
+def test_a_full_node_is_named_in_one_line(clean_world, node):
+    clean_world.host.fill_shared_memory(clean_world.kernel.nodes[node])
+    with pytest.raises(
+        rayrdma.EnvironmentProblem, match=rf"^'tally' has no room: /dev/shm is full on node-{node}; .*\Z"
+    ):
+        Tally.options(name="tally").remote()
+
+
+def test_a_full_node_is_skipped_as_a_replacement(world):
+    tally = Tally.remote()
+    world.host.fill_shared_memory(world.add_node())
+    world.add_node()
+    world.lose_node(world.kernel.nodes[2])
+    time.sleep(60)
+    assert is_healthy(tally)
+
+
+def test_a_single_node_creation_survives_the_death_of_its_manager(world):
+    inject(world, STEPS[0], lambda: world.kernel.kill(world.ray.actor_processes()["tally"]))
+    assert Tally.options(name="tally", machines=1).remote().add() == 1
