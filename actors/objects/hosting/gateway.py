@@ -377,7 +377,7 @@ class Gateway:
             joined=joined,
             leaders=max((replica.leaders for replica in replicas), key=lambda leaders: leaders[-1:], default=()),
             storage="" if self._spec.storage is None else self._spec.storage.display_path,
-            moved=self._spec.moved,
+            moved=self._spec.moved or ("" if self._spec.storage is None else self._spec.storage.moved),
             may_lose=tolerated_node_losses(reachable_memories, self._spec.memories),
             lacks=self._describe_missing_nodes(len(usable_nodes)),
             whole=all_hosting

@@ -83,7 +83,10 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> Actor
         else:  # the spec has no initial state because the caller expected a stored one
             raise EnvironmentProblem(f"{storage.name!r} was stopped; create it again")
         first_snapshot = msgspec.structs.replace(
-            first_snapshot, atomic=spec.atomic, origin=first_snapshot.origin or spec.origin
+            first_snapshot,
+            atomic=spec.atomic,
+            origin=first_snapshot.origin or spec.origin,
+            moved=first_snapshot.moved or spec.moved,
         )
         run_storage_steps(files, write_snapshot(epoch, 0, ENCODE(first_snapshot)))
     except BaseException:
@@ -166,7 +169,9 @@ def _restore(spec: ActorSpec, storage: Storage, stored: StoredState) -> Snapshot
 
 
 def _spec_for_epoch(spec: ActorSpec, storage: Storage, epoch: int, first_snapshot: Snapshot) -> ActorSpec:
-    storage = replace(storage, epoch=epoch, began=first_snapshot.time, stuck=first_snapshot.stuck)
+    storage = replace(
+        storage, epoch=epoch, began=first_snapshot.time, stuck=first_snapshot.stuck, moved=first_snapshot.moved
+    )
     return replace(
         spec,
         first=first_snapshot.first,
@@ -190,7 +195,8 @@ def encode_stored_snapshot(spec: ActorSpec, state: bytes) -> bytes:
             load(split_snapshot(extract_machine_snapshot(state))[1])
         except Exception as error:
             raise UsageError(f"the state cannot be unpickled: {error}; remove that value from the state") from error
-    return ENCODE(Snapshot(spec.kind, spec.code, b"", state, 0, spec.atomic, origin=spec.origin))
+    moved = "" if spec.storage is None else spec.storage.moved
+    return ENCODE(Snapshot(spec.kind, spec.code, b"", state, 0, spec.atomic, origin=spec.origin, moved=moved))
 
 
 def end_epoch(storage: Storage) -> None:

@@ -60,6 +60,7 @@ class Snapshot(Record, frozen=True):
         origin: the actor id, by which messages address the actor.
         stuck: whether a message from the actor to itself was pending throughout the previous epoch, which suggests that
             executing it kills the process.
+        moved: why the actor was moved out of its pool; empty if it never was.
     """
 
     kind: str
@@ -72,6 +73,7 @@ class Snapshot(Record, frozen=True):
     python: str = PYTHON_VERSION
     origin: str = ""
     stuck: bool = False
+    moved: str = ""
 
 
 _decode_description = msgspec.msgpack.Decoder(Description).decode

@@ -67,7 +67,9 @@ def replay(shape: LogShape, stored: StoredState, name: str, accept: bool = False
         code = msgspec.structs.replace(code, kind=dumps(type(machine.value)))
     first = join_snapshot(b"", state, machine.outbox.snapshot())
     stuck = 0 < pending_before == machine.outbox.next_own_number
-    return Snapshot(snapshot.kind, code, first, b"", replayed.time, origin=snapshot.origin, stuck=stuck)
+    return Snapshot(
+        snapshot.kind, code, first, b"", replayed.time, origin=snapshot.origin, stuck=stuck, moved=snapshot.moved
+    )
 
 
 def _initial_machine(modules: BundleImporter, snapshot: Snapshot) -> ActorMachine:

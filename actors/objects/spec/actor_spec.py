@@ -51,6 +51,7 @@ class Storage:
         began: the log's timestamp at the start of the epoch, in nanoseconds.
         stuck: whether a message from the actor to itself was pending throughout the previous epoch, which suggests that
             executing it kills the process.
+        moved: why the actor was moved out of its pool, in this epoch or an earlier one; empty if it never was.
     """
 
     name: str
@@ -62,6 +63,7 @@ class Storage:
     epoch: int = 0
     began: int = 0
     stuck: bool = False
+    moved: str = ""
 
     @property
     def display_path(self) -> str:
@@ -99,7 +101,7 @@ class ActorSpec:
         origin: the unique actor id. Unlike the instance id, a stored actor keeps it from one cluster to the next.
         ttl: the seconds after its last call at which the actor stops; 0 means never.
         job: the Ray job that created the actor, and whose modules the actor's processes can import.
-        moved: why the actor was moved out of its pool; empty if it was not.
+        moved: why the actor was moved out of its pool, if that move created this instance; otherwise empty.
     """
 
     kind: str
