@@ -74,6 +74,7 @@ from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import make_portable
+from rayrdma.replication.state_machine.interruption import expect_exit_from_methods
 from rayrdma.transports.service import FrameHandler
 from rayrdma.transports.tcp import TcpServer
 from rayrdma.version import FORMAT, VERSION
@@ -125,6 +126,7 @@ class Gateway:
 
     def __init__(self, name: str, spec: ActorSpec, log_directory: LogDirectory, directory: Directory) -> None:
         self._name, self._spec, self._log_directory, self._directory = name, spec, log_directory, directory
+        expect_exit_from_methods()  # `call` runs methods on the main thread, where a SystemExit would end the worker
         self._replica: LocalReplica | None = None
         self._exclusion_reason = ""  # why this process can never host a replica; empty if it can
         self._lookup_error: EnvironmentProblem | None = None  # the error that lookups get instead of the spec

@@ -6,9 +6,11 @@ import time
 from functools import partial
 
 import pytest
+import ray
 
 import rayrdma
 from rayrdma.replication.serde.calls import MethodError
+from rayrdma.replication.state_machine import interruption
 from rayrdma.replication.state_machine.interruption import find_interruption
 from tests.simulated import restart_cluster
 
@@ -64,6 +66,24 @@ def test_an_actor_is_restored_after_its_method_has_called_exit(world, pool):
     assert rayrdma.get_actor("pair").both() == before
 
 
+def test_a_method_that_calls_exit_ends_no_gateway(world):
+    pair = rayrdma.replicated(Pair).remote()
+    time.sleep(1)
+    processes = world.ray.actor_processes()
+    for _ in range(20):
+        with pytest.raises(MethodError, match="SystemExit"):
+            ray.get(pair.leave.remote())
+    assert world.ray.actor_processes() == processes
+
+
+def test_a_signal_still_ends_a_gateway(request, monkeypatch):
+    request.addfinalizer(partial(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, lambda *_: sys.exit(1))))
+    monkeypatch.setattr(interruption, "_traceable", set())
+    interruption.expect_exit_from_methods()
+    assert type(interruption_in(lambda: signal.raise_signal(signal.SIGUSR1))) is SystemExit
+    assert interruption_in(sys.exit) is None
+
+
 def time_out(number, frame):
     raise TimeoutError
 
@@ -75,7 +95,7 @@ def time_out_with_any_arguments(*arguments):
 def interruption_in(function):
     try:
         function()
-    except Exception as error:
+    except (Exception, SystemExit) as error:
         return find_interruption(error)
     raise AssertionError("the function has not raised")
 
