@@ -170,7 +170,7 @@ class Status(msgspec.Struct, frozen=True):
             come from the replica that has seen the latest change.
         storage: the directory or bucket in which the actor is stored; empty if the actor ends with its Ray cluster.
         pool: the name of the pool whose processes, log and storage the actor shares; empty for a stand-alone actor.
-        moved: why the actor was moved out of its pool; empty if it never was, or was restored since.
+        moved: why the actor was moved out of its pool; empty if it never was.
         may_lose: how many more nodes, whichever they are, the actor can lose and stay available; -1 if it has already
             lost too many.
         whole: whether the actor is healthy: it has a leader, all its nodes, log copies and replicas, and a storage that

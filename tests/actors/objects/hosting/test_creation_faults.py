@@ -8,6 +8,7 @@ import pytest
 import rayrdma
 from rayrdma.actors.objects.hosting.manager_actor import ActorManager
 from rayrdma.actors.objects.hosting.memory_actor import LogMemoryHost
+from rayrdma.actors.ray_support.nodes import addresses
 
 pytestmark = pytest.mark.world(nodes=3)
 STEPS = [(ActorManager, "_open_storage"), (LogMemoryHost, "where"), (LogMemoryHost, "take"), (LogMemoryHost, "settle")]
@@ -38,10 +39,12 @@ def inject(world, step, fault):
     world.linker.patch(cls, method, faulty)
 
 
-def is_healthy(actor):
-    time.sleep(30)
-    status = actor.status()
-    return status.whole and not status.failures
+def becomes_healthy(actor):
+    for _ in range(120):
+        if (status := actor.status()).whole and not status.failures:
+            return True
+        time.sleep(1)
+    return False
 
 
 @at_each_step
@@ -52,7 +55,9 @@ def test_a_pool_whose_creator_is_lost_with_its_node_blocks_no_name(world, step, 
     pooled = Tally.options(pool="pool", storage_path=storage)
     inject(world, step, lambda: world.kernel.call_later(0, lambda: [world.lose_node(nodes[each]) for each in lost]))
     world.start_client(nodes[1], "creator", pooled.options(name="first").remote)
-    time.sleep(90)
+    while len(addresses()) > len(nodes) - len(lost):
+        time.sleep(1)
+    time.sleep(15)
     world.add_node(), world.add_node()
     with pytest.raises(ValueError, match="there is no replicated actor 'other'"):
         rayrdma.get_actor("other")
@@ -65,7 +70,7 @@ def test_a_creation_survives_the_death_of_its_manager(world, step, stored):
     inject(world, step, lambda: world.kernel.kill(world.ray.actor_processes()["tally"]))
     tally = Tally.options(name="tally", storage_path=world.disk.path if stored else None).remote()
     assert tally.add() == 1
-    assert is_healthy(tally)
+    assert becomes_healthy(tally)
 
 
 def test_a_manager_cleans_up_if_its_creator_and_another_node_are_gone(world):
@@ -99,10 +104,9 @@ def test_a_full_node_is_skipped_as_a_replacement(world):
     world.host.fill_shared_memory(world.add_node())
     world.add_node()
     world.lose_node(world.kernel.nodes[2])
-    time.sleep(60)
-    assert is_healthy(tally)
+    assert becomes_healthy(tally)
 
 
 def test_a_single_node_creation_survives_the_death_of_its_manager(world):
     inject(world, STEPS[0], lambda: world.kernel.kill(world.ray.actor_processes()["tally"]))
-    assert Tally.options(name="tally", machines=1).remote().add() == 1
+    assert rayrdma.replicated(machines=1)(Tally.__wrapped__).options(name="tally").remote().add() == 1
