@@ -96,7 +96,7 @@ class ChangeWatch:
 
     async def _next(self) -> bytes | None:
         """Return the next response that differs from the last one, or None if the watch has ended."""
-        backoff = 0.0
+        backoff, was_final = 0.0, False
         while True:
             try:
                 # After a failure, ask for the current value instead of waiting for a change. Otherwise the failure
@@ -105,14 +105,16 @@ class ChangeWatch:
             except Exception as error:
                 if not threading.main_thread().is_alive():  # the program is exiting, and Ray with it
                     return None
-                if is_final(self._info, error):
+                # Confirm a final error with a second attempt, because it may concern only the gateway that was asked.
+                if (final := is_final(self._info, error)) and was_final:
                     logger.warning("%s has ended: %s", self._job, background_failures.describe(error))
                     return None
-                background_failures.report(self._actor_id, self._job, error)
+                if not (was_final := final):
+                    background_failures.report(self._actor_id, self._job, error)
                 backoff = min(max(2 * backoff, MIN_BACKOFF_S), MAX_BACKOFF_S)
                 await asyncio.sleep(backoff)
                 continue
-            backoff = 0.0
+            backoff, was_final = 0.0, False
             background_failures.resolve(self._actor_id, self._job)
             if digest_of(response) != self._call.seen:
                 return response
