@@ -68,6 +68,7 @@ from rayrdma.replication.pools.pool_machine import EMPTY_POOL_SNAPSHOT
 from rayrdma.replication.state_machine.context import forbid_call_in_method
 from rayrdma.replication.state_machine.outbox_records import Receiver
 from rayrdma.storage.files import open_storage_files
+from rayrdma.storage.journal import Moved
 from rayrdma.storage.operations import Epochs
 from rayrdma.storage.paths import actor_path_of, display_path, storage_path_of
 
@@ -93,8 +94,10 @@ def find_or_restore(
                 ref = run_in_cluster(_restore, short_name, actor_namespace, storage_path, storage, take_over)
             break
         except NotRestored as error:
-            # A concurrent restore without take_over had the name. Its refusal does not apply to this caller.
-            if not (take_over and "take_over=True" in str(error)) or time.monotonic() > deadline:
+            # A takeover overrides any other owner. Either a concurrent restore without take_over had the name and was
+            # refused, or another cluster claimed the actor during this restore.
+            has_other_owner = "take_over=True" in str(error) or str(error) == str(Moved())
+            if not (take_over and has_other_owner) or time.monotonic() > deadline:
                 raise
             time.sleep(RETRY_DELAY_S)
     if ref is not None:

@@ -1,11 +1,13 @@
-"""A takeover is not refused on behalf of a concurrent restore that did not ask for one."""
+"""A takeover does not fail because of a concurrent restore that did not ask for one."""
 
+import threading
 import time
 
 import pytest
 
 import rayrdma
-from tests.simulated import in_client
+from rayrdma.actors.objects.hosting import manager_actor
+from tests.simulated import in_client, restart_cluster
 
 
 class Visits:
@@ -35,3 +37,26 @@ def test_a_takeover_outlasts_a_restore_that_is_refused(world, pool):
     assert in_client(world, take_over_later, world.disk.path, node=node).result() == 2
     with pytest.raises(rayrdma.EnvironmentProblem, match="take_over=True"):
         refused.result()
+
+
+@pytest.mark.parametrize("pool", [None, "pool"])
+def test_a_takeover_outlasts_another_cluster_that_claims_the_actor_meanwhile(world, pool, monkeypatch):
+    rayrdma.init(world.disk.path)
+    assert rayrdma.replicated(Visits).options(name="visits", pool=pool).remote().add() == 1
+    restart_cluster(world)
+    world.start_another_cluster([node := world.kernel.add_node()])
+    write_first_heartbeat = manager_actor.write_first_heartbeat
+    claimed, overtaken = threading.Event(), threading.Event()
+
+    def hold_up_the_first_restore(spec):
+        if not claimed.is_set():
+            claimed.set()
+            overtaken.wait()
+        write_first_heartbeat(spec)
+
+    monkeypatch.setattr(manager_actor, "write_first_heartbeat", hold_up_the_first_restore)
+    takeover = in_client(world, get, world.disk.path, True, node=node)
+    assert claimed.wait(30)
+    assert get(world.disk.path, False) == 2
+    overtaken.set()
+    assert takeover.result() == 3
