@@ -15,7 +15,6 @@ from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.persistence.pool_replay import POOL_NAME_PREFIX
 from rayrdma.actors.objects.refs.actor_ref import find_running_actor
 from rayrdma.actors.objects.replica.status import ALL_MEMBERS, Status
-from rayrdma.actors.ray_support.head import get
 from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.model.errors import UsageError
 
@@ -51,6 +50,6 @@ def collect_statuses(name: str | None) -> list[Status]:
     for each in running if name is None else [name]:
         # Skip an actor that has stopped since the names were listed.
         with contextlib.suppress(ValueError, ActorStopped, ray.exceptions.ActorDiedError):
-            status: Status = get(find_running_actor(each).gateways.current().status.remote(ALL_MEMBERS))
+            status = find_running_actor(each).gateways.status(ALL_MEMBERS)
             statuses += [status.without_members(), *status.members()]
     return statuses

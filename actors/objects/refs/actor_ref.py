@@ -233,7 +233,7 @@ class ActorRef:
     def status(self) -> Status:
         """Return the actor's current status from a gateway. Raise ActorStopped if the actor was stopped."""
         try:
-            return get(self.gateways.current().status.remote(self.method_suffix[1:]))  # type: ignore[no-any-return]
+            return self.gateways.status(self.method_suffix[1:])
         except ActorDiedError:
             raise ActorStopped from None
 

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import rayrdma
+from rayrdma.actors.objects.api.cluster_status import collect_statuses
 from rayrdma.actors.objects.refs.endpoints import close_sessions_of_stopped_actors
 
 
@@ -76,3 +77,23 @@ def test_a_call_raises_if_the_other_nodes_have_no_majority(world):
     time.sleep(10)
     with pytest.raises(rayrdma.EnvironmentProblem):
         tally.add.options(timeout=30)()
+
+
+@pytest.mark.world(nodes=3)
+@pytest.mark.parametrize("pool", [None, "pool"])
+def test_another_node_reports_the_status(world, pool):
+    tally = rayrdma.replicated(Tally).options(name="tally", pool=pool).remote()
+    tally.add()
+    time.sleep(1)
+    world.host.wipe(world.kernel.nodes[0])
+    assert tally.status().name == "tally"
+    assert "tally" in [status.name for status in collect_statuses(None)]
+
+
+def test_a_request_for_the_status_restores_a_stored_actor(world):
+    rayrdma.init(world.disk.path)
+    tally = rayrdma.replicated(Tally).options(name="tally").remote()
+    tally.add()
+    world.host.wipe(world.kernel.nodes[0])
+    assert tally.status().name == "tally"
+    assert tally.value() == 1
