@@ -129,9 +129,12 @@ def _is_own(definition: Any) -> bool:
 def _stable_name(definition: Any) -> Any:
     """Return the name under which a class or callable is hashed. All of rayrdma's own share one fixed name.
 
-    The module is left out, because a script's module is ``__main__`` in one process only.
+    The module is left out, because a script's module is ``__main__`` in one process only. So is the scope of a class,
+    because a class that is pickled by value keeps its qualified name only in the process that defined it.
     """
-    return "rayrdma" if _is_own(definition) else getattr(definition, "__qualname__", definition)
+    if _is_own(definition):
+        return "rayrdma"
+    return definition.__name__ if isinstance(definition, type) else getattr(definition, "__qualname__", definition)
 
 
 def _elements(array: Any) -> Any:

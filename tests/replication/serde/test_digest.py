@@ -9,6 +9,7 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
+import cloudpickle
 import numpy
 import pytest
 from hypothesis import given
@@ -157,3 +158,13 @@ def test_the_padding_in_an_array_does_not_count() -> None:
     assert digest(zeroed) == digest(dirty)
     dirty["value"] = 1
     assert digest(zeroed) != digest(dirty)
+
+
+def test_an_instance_of_a_local_class_has_the_same_digest_in_another_process() -> None:
+    class Local:
+        pass
+
+    state = [Local(), Local]
+    script = f"import pickle, sys, {digest.__module__} as module; print(module.digest(pickle.load(sys.stdin.buffer)))"
+    output = subprocess.check_output([sys.executable, "-c", script], input=cloudpickle.dumps(state))
+    assert int(output) == digest(state)
