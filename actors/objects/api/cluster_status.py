@@ -50,6 +50,6 @@ def collect_statuses(name: str | None) -> list[Status]:
     for each in running if name is None else [name]:
         # Skip an actor that has stopped since the names were listed.
         with contextlib.suppress(ValueError, ActorStopped, ray.exceptions.ActorDiedError):
-            status = find_running_actor(each).gateways.status(ALL_MEMBERS)
+            status: Status = find_running_actor(each).gateways.query("status", ALL_MEMBERS)
             statuses += [status.without_members(), *status.members()]
     return statuses

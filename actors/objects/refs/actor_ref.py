@@ -21,7 +21,14 @@ from typing import Any
 
 import msgspec
 import ray
-from ray.exceptions import ActorDiedError, ActorUnschedulableError, GetTimeoutError, RayActorError, RayTaskError
+from ray.exceptions import (
+    ActorDiedError,
+    ActorUnschedulableError,
+    GetTimeoutError,
+    RayActorError,
+    RayError,
+    RayTaskError,
+)
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.objects.client.session_pool import SessionPool
@@ -33,7 +40,7 @@ from rayrdma.actors.objects.hosting.replica_actor import assign_replicas, start_
 from rayrdma.actors.objects.hosting.spec_store import delete_spec, store_spec
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.actors.objects.node.port_check import check_ports_reachable
+from rayrdma.actors.objects.node.port_check import PORT_CONNECT_TIMEOUT_S, check_ports_reachable
 from rayrdma.actors.objects.persistence.ownership import end_epoch
 from rayrdma.actors.objects.persistence.storage_config import warn_if_storage_differs, warn_not_stored
 from rayrdma.actors.objects.refs.endpoints import RemoteDialer, close_sessions_of_stopped_actors, local_session_pool
@@ -47,6 +54,7 @@ from rayrdma.actors.ray_support.head import get, head
 from rayrdma.actors.ray_support.nodes import (
     NAMESPACE,
     actor_names,
+    actors_of,
     connection,
     explain_lost_nodes,
     pinned_actor_options,
@@ -233,7 +241,7 @@ class ActorRef:
     def status(self) -> Status:
         """Return the actor's current status from a gateway. Raise ActorStopped if the actor was stopped."""
         try:
-            return self.gateways.status(self.method_suffix[1:])
+            return self.gateways.query("status", self.method_suffix[1:])  # type: ignore[no-any-return]
         except ActorDiedError:
             raise ActorStopped from None
 
@@ -333,7 +341,7 @@ def create_actor(
     require_class(ref, spec.kind)
     if is_new and ref.spec.machines[0] == this_node_id():
         try:
-            check_ports_reachable(ref.log_directory().segments.shares)
+            _check_no_firewall(ref)
         except EnvironmentProblem:  # the nodes cannot reach each other's ports, so the actor would never respond
             if spec.storage is None:
                 ref.stop()
@@ -351,6 +359,25 @@ def create_actor(
     elif is_new and spec.namespace is not None and not meant_to_end:
         warn_not_stored(name)
     return ref
+
+
+def _check_no_firewall(ref: ActorRef) -> None:
+    """Raise EnvironmentProblem if a new actor's node responds through Ray, but its port is unreachable.
+
+    A node or process that has just failed is no error: the actor survives that, and others may be using it already.
+    """
+    try:
+        shares = ref.log_directory().segments.shares
+    except (EnvironmentProblem, FileNotFoundError):  # this node has already lost its share
+        return
+    try:
+        check_ports_reachable(shares)
+    except EnvironmentProblem:
+        listening = []
+        for call in [host.where.remote() for host in actors_of(ref.name, r"/memory-\d+").values()]:
+            with contextlib.suppress(RayError):
+                listening.append(ray.get(call, timeout=PORT_CONNECT_TIMEOUT_S))
+        check_ports_reachable(tuple(share for share in shares if (share.machine, share.address) in listening))
 
 
 def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_exists: bool, is_new: bool) -> ActorRef:

@@ -22,7 +22,6 @@ from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.port_check import PORT_CONNECT_TIMEOUT_S, probe_port
 from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector, find_gateways
-from rayrdma.actors.ray_support.head import get
 from rayrdma.actors.ray_support.nodes import connection
 from rayrdma.process_state import per_process
 from rayrdma.transports.tcp import TcpCaller
@@ -37,7 +36,7 @@ class RemoteDialer:
 
     def __init__(self, gateways: GatewaySelector, shares: MachineShares = ()) -> None:
         self._gateways = gateways
-        self._shares: MachineShares = shares or get(gateways.current().shares.remote())
+        self._shares: MachineShares = shares or gateways.query("shares")
         self._placement_request: ray.ObjectRef | None = None
 
     @property

@@ -18,7 +18,6 @@ from rayrdma.actors.objects.hosting.gateway import gateways_of
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.refs.head_loss import head_loss_canceller
-from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, ManagerUnavailable, spec_from_response
 from rayrdma.actors.process.omega import is_process_running
 from rayrdma.actors.ray_support.head import get, head
@@ -111,17 +110,19 @@ class GatewaySelector:
         if self._is_dead:
             raise ActorStopped
 
-    def status(self, members: str) -> Status:
-        """Return the result of `Gateway.status`. If the selected gateway's /dev/shm was emptied, try the others.
+    def query(self, method: str, *args: Any) -> Any:
+        """Call a gateway's method that reads the log's directory. If that node's /dev/shm was emptied, try the others.
 
         Raises:
             ActorDiedError: the actor was stopped, or no node has its log any more.
         """
-        with contextlib.suppress(FileNotFoundError):
-            return get(self.current().status.remote(members))  # type: ignore[no-any-return]
-        for gateway in gateways_of(self.name).values():
-            with contextlib.suppress(FileNotFoundError, RayActorError, ActorUnschedulableError):
-                return get(gateway.status.remote(members))  # type: ignore[no-any-return]
+        with contextlib.suppress(FileNotFoundError, ActorStopped):
+            return get(getattr(self.current(), method).remote(*args))
+        gateways = gateways_of(self.name)
+        if gateways_of(self.name).get(self.name) == self.manager:  # otherwise some may belong to a newer actor
+            for gateway in gateways.values():
+                with contextlib.suppress(FileNotFoundError, RayActorError, ActorUnschedulableError):
+                    return get(getattr(gateway, method).remote(*args))
         raise ActorStopped
 
     def cancel_on_head_loss(self, call: ray.ObjectRef) -> ray.ObjectRef:

@@ -7,6 +7,8 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.objects.hosting.placement import choose_nodes
+from rayrdma.actors.objects.node import port_check
+from rayrdma.actors.objects.refs import actor_ref
 from rayrdma.actors.ray_support import nodes
 from tests.actors.objects.directory.test_takeover_race import Visits
 from tests.simulated import in_client
@@ -32,3 +34,31 @@ def test_a_node_that_fails_during_the_choice_of_nodes_is_no_usage_error(monkeypa
     monkeypatch.setattr(nodes, "_nodes_not_draining", list)
     needs = Mock(first=lambda count, *_: next(reachable))  # a second probe could find fewer nodes
     assert choose_nodes(3, None, needs) == ("a", "b", "c")
+
+
+@pytest.mark.world(nodes=3)
+@pytest.mark.parametrize("fault", ["lost node", "killed memory", "emptied /dev/shm"])
+def test_a_fault_before_the_check_of_the_ports_does_not_stop_an_actor_that_is_in_use(world, monkeypatch, fault):
+    require_class = actor_ref.require_class
+
+    def use_and_then_fail(*args):
+        assert rayrdma.get_actor("visits").add() == 1
+        memory = next(each for each in world.kernel.processes.values() if each.name == "visits/memory-1")
+        if fault == "lost node":
+            world.lose_node(memory.node)
+        elif fault == "killed memory":
+            world.kernel.kill(memory)
+        else:
+            world.host.wipe(world.kernel.nodes[0])
+        return require_class(*args)
+
+    monkeypatch.setattr(actor_ref, "require_class", use_and_then_fail)
+    assert create() == 2
+
+
+@pytest.mark.world(nodes=3)
+def test_a_firewall_fails_the_creation(world, monkeypatch):
+    monkeypatch.setattr(port_check, "probe_port", lambda share, seconds: TimeoutError("timed out"))
+    with pytest.raises(rayrdma.EnvironmentProblem, match="open all TCP ports"):
+        create()
+    assert not nodes.actor_names()
