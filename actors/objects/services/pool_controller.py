@@ -28,7 +28,7 @@ from functools import partial
 
 import cloudpickle
 import msgspec
-from ray.exceptions import RayError
+from ray.exceptions import ActorDiedError, RayError
 
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.scheduler import Job
@@ -67,6 +67,8 @@ MIN_FREE_RAM_BYTES = 1 << 29
 """The free RAM that a node must have before a member is moved out into processes of its own."""
 MIN_MOVE_BACKOFF_S, MAX_MOVE_BACKOFF_S = 1.0, 60.0
 """The first and the maximum delay before a failed move is retried. The delay doubles after each failure."""
+MOVE_RETRIES = 2
+"""How often a move that a crash has interrupted is repeated before the member's callers get an error."""
 MEMBER_LOAD_TIMEOUT_S = 30.0
 """How long the subprocess has to load an exported member."""
 MISSING_MODULE_REASON = "its pool's processes lack a module that another job has"
@@ -202,12 +204,13 @@ def convert_to_stand_alone(pool: PoolRef, export: bytes) -> tuple[Description, S
     return outcome
 
 
-def move_out(directory: Directory, pool: PoolRef, actor_id: str, reason: str) -> None:
+def move_out(directory: Directory, pool: PoolRef, actor_id: str, reason: str, retries: int = MOVE_RETRIES) -> None:
     """Move a member out of its pool into a stand-alone actor, whose processes belong to the current Ray job.
 
     Args:
         actor_id: the member's actor id.
         reason: why the member is moved. It is ignored if the pool has already recorded a reason.
+        retries: how often to start again if the new actor's processes die before they respond.
     """
     with contextlib.suppress(NotHere):
         # This call returns only once the move is stored, regardless of flush_seconds.
@@ -224,7 +227,18 @@ def move_out(directory: Directory, pool: PoolRef, actor_id: str, reason: str) ->
     )
     name = record.name.removeprefix(f"{record.namespace}{NAMESPACE_SEPARATOR}") if record.namespace else record.name
     moved_before = storage is not None and is_stored(storage.place)
-    ref = create_actor(name, replace(spec, origin=actor_id, moved=record.leaves), directory, True, meant_to_end=True)
+    try:
+        ref = create_actor(
+            name, replace(spec, origin=actor_id, moved=record.leaves), directory, True, meant_to_end=True
+        )
+    except (ActorDiedError, EnvironmentProblem) as error:
+        died = error if isinstance(error, ActorDiedError) else error.__cause__  # the error may name a lost node
+        if not (retries and isinstance(died, ActorDiedError) and not died.actor_init_failed):
+            raise
+        time.sleep(MIN_MOVE_BACKOFF_S)
+        # Start again from the pool's record, because another process may have finished the move meanwhile.
+        move_out(directory, pool, actor_id, reason, retries - 1)
+        return
     if ref.spec.origin != actor_id:
         raise EnvironmentProblem("another actor has the same name; stop one of the two")
     if pool.call(FINISH_MOVE, actor_id, cloudpickle.dumps(ref)):

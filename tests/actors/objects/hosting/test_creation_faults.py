@@ -9,6 +9,7 @@ import rayrdma
 from rayrdma.actors.objects.hosting.manager_actor import ActorManager
 from rayrdma.actors.objects.hosting.memory_actor import LogMemoryHost
 from rayrdma.actors.ray_support.nodes import addresses
+from tests.simulated import in_client
 
 pytestmark = pytest.mark.world(nodes=3)
 STEPS = [(ActorManager, "_open_storage"), (LogMemoryHost, "where"), (LogMemoryHost, "take"), (LogMemoryHost, "settle")]
@@ -110,3 +111,20 @@ def test_a_full_node_is_skipped_as_a_replacement(world):
 def test_a_single_node_creation_survives_the_death_of_its_manager(world):
     inject(world, STEPS[0], lambda: world.kernel.kill(world.ray.actor_processes()["tally"]))
     assert rayrdma.replicated(machines=1)(Tally.__wrapped__).options(name="tally").remote().add() == 1
+
+
+@stored_or_not
+@pytest.mark.parametrize("victim", ["manager", "node"])
+def test_callers_do_not_notice_a_crash_during_a_move_out_of_a_pool(world, stored, victim):
+    def crash():
+        time.sleep(2)  # both the joining process and the pool's controller now wait for the new manager
+        if victim == "manager":
+            world.kernel.kill(world.ray.actor_processes()["tally"])
+        else:
+            world.lose_node(world.kernel.nodes[2])
+
+    tally = Tally.options(name="tally", pool="pool", storage_path=world.disk.path if stored else None).remote()
+    inject(world, STEPS[0], crash)
+    joiner = in_client(world, lambda: rayrdma.get_actor("tally").join().add())
+    time.sleep(1)
+    assert sorted([tally.add(), joiner.result()]) == [1, 2]
