@@ -352,8 +352,8 @@ def _is_explained_by_faults(history, operation):
         if operation.through_ray:  # nothing can retry behind an ObjectRef
             return restored or after("empty_shared_memory")
         return restored and operation.kind not in READS
-    if operation.kind in CREATIONS and type(error) is rayrdma.EnvironmentProblem and after("lose_node"):
-        return True
+    if type(error) is rayrdma.EnvironmentProblem and "was being created" in str(error) and after("lose_node"):
+        return operation.kind in CREATIONS or history.configuration.stored  # any call may start a restore
     if operation.kind == "upgrade" and type(error) is rayrdma.EnvironmentProblem and after("kill", "lose_node"):
         return True  # a node could not finish the dry run
     if isinstance(error, NotRestored) and any("subprocess" in kill.target for kill in after("kill")):

@@ -266,6 +266,16 @@ def test_an_error_needs_a_fault_that_explains_it(error, fault):
     story.accepted()
 
 
+@pytest.mark.parametrize(("kind", "stored"), [("create", False), ("read", True)])
+def test_a_lost_node_fails_only_a_creation_or_a_restore_that_names_it(kind, stored):
+    story = Story(stored=stored)
+    story.faults.append(Fault("lose_node", 0))
+    story.add(kind, "a", error=rayrdma.EnvironmentProblem("node 1 was lost while 'a' was being created; try again"))
+    story.accepted()
+    story.add(kind, "a", error=rayrdma.EnvironmentProblem("a port cannot be reached"))
+    story.rejected(f"{kind} raised")
+
+
 def test_only_a_read_through_ray_may_fail_during_a_restore():
     story = Story(stored=True)
     read = story.add("read", "a", error=ActorDiedError())

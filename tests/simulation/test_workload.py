@@ -11,15 +11,20 @@ import pytest
 from tests.simulation import runner
 from tests.simulation.__main__ import main
 from tests.simulation.checks import require
+from tests.simulation.configuration import CALLER_FEATURES, INDEPENDENT_FEATURES, draw
 from tests.simulation.runner import run_seed
 
-SEEDS = 0, 1, 2, 7, 12, 14, 17, 23
+SEEDS = 0, 1, 2, 6, 7, 8, 9, 12, 14, 17, 23
 REPLAYED_SEED = 14
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_guarantee_holds(seed):
     assert run_seed(seed).report == ""
+
+
+def test_the_fixed_seeds_use_every_feature():
+    assert {feature for seed in SEEDS for feature in draw(seed).features} == {*CALLER_FEATURES, *INDEPENDENT_FEATURES}
 
 
 def test_a_seed_replays_in_this_process_and_under_any_hash_seed():
