@@ -113,11 +113,19 @@ class _Scheduler:
         never_start_ray()
         background_failures.resolve("", WORKER_JOB)
         while (job := self._wait_for_job()) is not None:
-            due = job._run()
-            with self._lock:
-                self._running.remove(job)
-                self._schedule(job, min(due, self._due.pop(job, NEVER)))
+            try:
+                due = job._run()
+            except BaseException:  # Python logs it and ends this worker, so another one takes over
+                self._finish(job, time.monotonic() + job._interval_s)
+                self._wake_worker()
+                raise
+            self._finish(job, due)
             del job  # an idle worker must not keep the job's objects alive
+
+    def _finish(self, job: Job, due: float) -> None:
+        with self._lock:
+            self._running.remove(job)
+            self._schedule(job, min(due, self._due.pop(job, NEVER)))
 
     def _schedule(self, job: Job, due: float) -> None:
         if due < self._due.get(job, NEVER):

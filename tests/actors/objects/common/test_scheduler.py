@@ -1,5 +1,6 @@
 """The scheduler of background jobs, mostly in virtual time."""
 
+import asyncio
 import math
 import multiprocessing
 import random
@@ -163,3 +164,18 @@ def test_a_forked_child_runs_only_the_jobs_that_it_requests():
     unblock.set()
     job.cancel()
     assert (process.exitcode, ran.is_set()) == (0, False)
+
+
+def test_a_job_runs_again_after_an_exception_that_ends_its_worker(kernel):
+    times = []
+
+    def step():
+        times.append(round(kernel.now))
+        if len(times) == 1:
+            raise asyncio.CancelledError
+        return NEVER
+
+    Job("actor", "job", step, 2).run_in(1)
+    time.sleep(10)
+    assert times == [1, 3]
+    assert isinstance(kernel.crashes.pop()[1], asyncio.CancelledError)
