@@ -82,7 +82,7 @@ class SimulatedCluster:
     def __exit__(self, kind: type | None, error: BaseException | None, traceback: TracebackType | None) -> None:
         crashes = self._world.kernel.crashes
         with self._stack:
-            if error is None and not crashes:
+            if error is None and not (crashes or self._world.kernel.aborted):
                 self._replicas.catch_up()
                 self._replicas.check_agreement()
         if error is not None:

@@ -23,6 +23,7 @@ from rayrdma.testing.world.kernel import Fiber, Kernel
 SAMPLE_INTERVAL_S = 30.0
 MAX_WAIT_FOR_TIMERS_S = 3600.0
 """A periodic timer never ends, so a wait is reported after this long even if an actor has timers."""
+SLEEPS = ("sleep", "advance", "on_simulated_thread")
 LIBRARIES = ("rayrdma", "asyncio", "concurrent", "contextlib", "selectors", "ray", "threading", "queue")
 
 
@@ -34,7 +35,10 @@ class Deadlock(BaseException):
 
 
 class Wait(NamedTuple):
-    """The test's innermost frame, and the frame of the library call in which it is blocked, if there is one."""
+    """The test's innermost frame, and the frame of the library call in which it is blocked, if there is one.
+
+    If the test has passed a library's function to ``cluster.run`` or ``to_thread``, both are that function's frame.
+    """
 
     caller: FrameType
     line: int
@@ -43,13 +47,14 @@ class Wait(NamedTuple):
     @property
     def is_sleep(self) -> bool:
         """Whether the call only lets time pass."""
-        return self.call is not None and self.call.f_code.co_name in ("sleep", "advance", "on_simulated_thread")
+        return self.call is not None and self.call.f_code.co_name in SLEEPS
 
     @property
     def has_timeout(self) -> bool:
         """Whether the call ends by itself, because it is a sleep or was given a timeout."""
         variables = {} if self.call is None else self.call.f_locals
-        timeout = variables.get("timeout", getattr(variables.get("self"), "__dict__", {}).get("_timeout"))
+        if (timeout := variables.get("timeout")) is None:
+            timeout = getattr(variables.get("self"), "__dict__", {}).get("_timeout")
         return self.is_sleep or (isinstance(timeout, int | float) and 0 <= timeout < math.inf)
 
     @property
@@ -60,7 +65,7 @@ class Wait(NamedTuple):
     def describe(self) -> str:
         """Return who waits for what. The description of a primitive calls its actor."""
         code = self.caller.f_code
-        who = f"{code.co_name} ({Path(code.co_filename).name}:{self.line})"
+        who = "a caller" if self.caller is self.call else f"{code.co_name} ({Path(code.co_filename).name}:{self.line})"
         if self.call is None:
             return f"{who} waits for a future"
         target = self.call.f_locals.get("self")
@@ -113,13 +118,14 @@ class DeadlockDetector:
 
     def _sample(self) -> tuple[list[Wait], set[int]]:
         """Return the callers' waits, and the deadlines in nanoseconds of their event loops' pending timers."""
-        stacks = [fiber_stack(fiber) for fiber in self._fibers if not fiber.done]
+        in_threads = [fiber for fiber in self._kernel.main.process.fibers if fiber.name == "asyncio"]  # `to_thread`
+        stacks = [fiber_stack(fiber) for fiber in (*self._fibers, *in_threads) if not fiber.done]
         loops = [frame.f_locals["self"] for stack in stacks for frame in stack if frame.f_code.co_name == "run_forever"]
         stacks += (_coroutine_stack(each) for each in self._coroutines if not each.cr_running)
         for loop in loops:  # tasks that the test created itself
             tasks = sorted(asyncio.all_tasks(loop), key=lambda task: (len(task.get_name()), task.get_name()))
             stacks += (_coroutine_stack(task.get_coro()) for task in tasks)
-        waits = dict.fromkeys(wait for stack in stacks if (wait := wait_of(stack)) is not None)
+        waits = dict.fromkeys(wait for stack in stacks if (wait := wait_of(stack) or _direct_wait_of(stack)))
         timers = {int(timer.when() * 1e9) for loop in loops for timer in loop._scheduled if not timer.cancelled()}
         return list(waits), timers
 
@@ -148,3 +154,13 @@ def wait_of(stack: list[FrameType]) -> Wait | None:
         return None
     caller = stack[len(library)]
     return Wait(caller, caller.f_lineno, library[-1] if library else None)
+
+
+def _direct_wait_of(stack: list[FrameType]) -> Wait | None:
+    """Return the wait of a stack without a frame of the test, as that of ``cluster.run(queue.get)``."""
+    for frame in reversed(stack):
+        if frame.f_code.co_name == "run_forever":
+            break
+        if frame.f_code.co_name in SLEEPS or frame.f_globals.get("__name__", "").startswith("rayrdma.actors."):
+            return Wait(frame, 0, frame)
+    return None

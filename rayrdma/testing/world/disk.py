@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import random
+import weakref
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
@@ -56,6 +57,19 @@ class Disk:
         linker.patch(folder, "os", SimpleNamespace(**calls, getpid=lambda: self._kernel.process.pid))
         linker.substitute(normalize_storage_path, _normalize_local_path)
         linker.substitute(Bucket, _refuse_bucket)
+        folders, initialize = weakref.WeakSet[folder.Folder](), folder.Folder.__init__
+
+        def record(new: folder.Folder, path: Path) -> None:
+            initialize(new, path)
+            folders.add(new)
+
+        def forget_open_files() -> None:
+            """Otherwise a finalizer would pass a simulated descriptor to whichever ``os`` is linked by then."""
+            for each in list(folders):
+                each._stream = None
+
+        linker.patch(folder.Folder, "__init__", record)
+        linker.on_unlink(forget_open_files)
 
     def lose_power(self) -> None:
         """Forget a random part of what was not synced, sectors and directory entries alike, and close all files."""

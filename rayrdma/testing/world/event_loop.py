@@ -23,6 +23,7 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 LOOP_EVENT = "an event of its asyncio loop"
+REAL_LOOP = "a real event loop cannot wait in a simulated cluster; make the test a plain def, and use cluster.run(...)"
 
 
 class Task(asyncio.Task[Any]):
@@ -161,6 +162,12 @@ def install(kernel: Kernel, linker: Linker) -> None:
     def all_tasks(loop: asyncio.AbstractEventLoop | None = None) -> set[asyncio.Task[Any]]:
         return set(sorted(real_tasks(loop), key=hash))  # noqa: C414 - a set's order depends on the order of insertion
 
+    def create_real_future(loop: asyncio.BaseEventLoop) -> asyncio.Future[Any]:
+        if get_ident() == kernel.real_thread:
+            raise UsageError(REAL_LOOP)
+        return asyncio.BaseEventLoop.create_future(loop)
+
+    linker.patch(asyncio.selector_events.BaseSelectorEventLoop, "create_future", create_real_future)
     linker.patch(asyncio, "run_coroutine_threadsafe", run_coroutine_threadsafe)
     for module in (asyncio, asyncio.events):
         linker.patch(module, "new_event_loop", new_event_loop)

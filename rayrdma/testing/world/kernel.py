@@ -137,6 +137,11 @@ class Fiber:
         process.fibers[self] = None
         process.main = process.main or self
 
+    @property
+    def is_running(self) -> bool:
+        """Whether the caller is this fiber, and not another one or a timer's callback."""
+        return getcurrent() is self.greenlet
+
     def wake(self) -> None:
         """Make the fiber ready if it is blocked."""
         if self.blocked:
@@ -163,6 +168,7 @@ class Kernel:
         processes: the processes that are alive, by pid.
         on_switch: callbacks that receive the next process before one of its fibers takes over from another process.
         crashes: the exceptions that ended a fiber or a timer's callback, with its name.
+        aborted: whether a real signal has raised in the simulated code, whose state is then arbitrary.
         digest: a checksum of the schedule so far. Two runs that replay each other have equal digests.
         log: if set, receives each line of `trace`.
     """
@@ -179,7 +185,7 @@ class Kernel:
         self.crashes: list[tuple[str, BaseException]] = []
         self.digest = self.switches = 0
         self.log: Callable[[str], object] | None = None
-        self.closed = False
+        self.closed = self.aborted = False
         self._timers: list[tuple[int, int, Timer]] = []
         self._numbers, self._pids, self._descriptor_numbers = count(1), count(FIRST_PID), count(FIRST_DESCRIPTOR)
         self._unfinished: dict[Fiber, None] = {}  # includes those of dead processes, which unwind only in close()
@@ -379,7 +385,7 @@ class Kernel:
     def _record_crash(self, name: str, error: BaseException) -> None:
         if isinstance(error, KeyboardInterrupt):  # a real Ctrl-C arrives in whichever fiber runs
             self.interrupt(self.main, error)
-        elif not self.closed:
+        elif not (self.closed or self.aborted):
             self.crashes.append((name, error))
 
     def _make_current(self, fiber: Fiber) -> None:

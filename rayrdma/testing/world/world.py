@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import logging
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -13,7 +14,7 @@ import ray
 
 from rayrdma.actors.objects.common import scheduler
 from rayrdma.model.errors import UsageError
-from rayrdma.testing.world import clock, threads
+from rayrdma.testing.world import clock, signals, threads
 from rayrdma.testing.world.disk import Disk
 from rayrdma.testing.world.host import Host
 from rayrdma.testing.world.kernel import Kernel, Node, Process
@@ -76,11 +77,12 @@ class World:
             self.host = Host(kernel)
             stack.callback(self.host.close)
             stack.callback(linker.unlink)
-            stack.callback(kernel.close)
+            stack.callback(_close_quietly, kernel)
             self.network, self.disk = Network(kernel), Disk(kernel)
             self.ray = SimulatedRay(kernel, self.network)
             threads.install(kernel, linker)
             clock.install(kernel, linker)
+            signals.install(kernel, linker)
             for part in (self.host, self.disk, Modules(kernel), self.network, self.ray):
                 part.install(linker)
             linker.link(self._modules)
@@ -137,3 +139,13 @@ class World:
         for process in list(self.kernel.processes.values()):
             if process.node in nodes and process is not self.kernel.main.process:
                 self.kernel.kill(process)
+
+
+def _close_quietly(kernel: Kernel) -> None:
+    """Close a kernel without logging. Killed processes unwind only now, and would report their closed files."""
+    level = logging.root.manager.disable
+    logging.disable()
+    try:
+        kernel.close()
+    finally:
+        logging.disable(level)
