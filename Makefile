@@ -20,6 +20,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help setup demo test test-simulated test-live check verbs test-verbs test-cluster test-versions test-browser kills soak bench compare docs lock clean
 # A test that times out kills its worker. If pytest-xdist replaces that worker, it can hang forever.
 CRASH := --max-worker-restart 0
+WITHOUT_RAY := not live and not verbs and not guests and not browser and not machines
 # Tests that kill processes and measurements must run alone, even under make -j.
 .NOTPARALLEL:
 
@@ -35,9 +36,10 @@ demo: $(STAMP) ## show an actor that survives kill -9 and a restart of Ray, then
 
 test: test-simulated test-live ## run the tests: first in the simulator, then with real processes (no VM or browser needed)
 
+# The tests on the simulated world get processes of their own, because other tests leave real threads behind.
 test-simulated: $(STAMP)
-	$(BIN)/python -m pytest -m "not live and not verbs and not guests and not browser and not machines" -n 2 --dist worksteal \
-		$(CRASH)
+	$(BIN)/python -m pytest -m "world and not live" -n 2 --dist worksteal $(CRASH)
+	$(BIN)/python -m pytest -m "not world and $(WITHOUT_RAY)" -n 2 --dist worksteal $(CRASH)
 
 test-live: $(STAMP)
 	$(BIN)/python -m pytest -m live -n 3 --dist loadfile $(CRASH)
@@ -66,7 +68,7 @@ kills: $(STAMP) ## kill -9 protocol leaders, log leaders and the processes of re
 	$(BIN)/python -m tests.actors.kills
 
 soak: $(STAMP) ## run the soak test: 100 times as many schedules, examples and kills as make test, and the combined workload
-	$(BIN)/python -m pytest -m "not live and not verbs and not guests and not browser and not machines" \
+	$(BIN)/python -m pytest -m "not world and $(WITHOUT_RAY)" \
 		--times 100 --timeout 0 -o faulthandler_timeout=0 -n auto --dist worksteal
 	$(BIN)/python -m tests.simulation.mutants
 	$(BIN)/python -m tests.simulation --seconds 1200 --workers $$(nproc)

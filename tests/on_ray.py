@@ -19,18 +19,17 @@ from tests.actors.leftovers import MARK, actors, describe_ray, processes, shared
 os.environ.update(RAY_worker_niceness="0")  # else workers stand still while other tests work, and pass for dead
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the tests on the simulated world first, and live tests last.
+    """Mark the tests on the simulated world. Run them first, and live tests last.
 
     A real thread that an earlier test left would call the simulated modules. The shared Ray stays connected until the
     session ends, and no simulation runs beside it.
     """
-    items.sort(key=lambda item: (item.get_closest_marker("live") is not None, not _uses_world(item)))
-
-
-def _uses_world(item: pytest.Item) -> bool:
-    is_about_world = item.path.parent.name in ("testing", "simulation") or item.path.name == "test_scheduler.py"
-    return is_about_world or "world" in getattr(item, "fixturenames", ())
+    for item in items:
+        if item.path.parent.name in ("testing", "simulation") or "world" in getattr(item, "fixturenames", ()):
+            item.add_marker("world")
+    items.sort(key=lambda item: (bool(item.get_closest_marker("live")), not item.get_closest_marker("world")))
 
 
 @pytest.hookimpl(wrapper=True)

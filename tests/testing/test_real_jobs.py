@@ -2,6 +2,7 @@
 
 import time
 
+from rayrdma.actors.objects.common import scheduler
 from rayrdma.actors.objects.common.scheduler import Job
 from rayrdma.testing.world.world import World
 from tests.actors.leftovers import wait_for
@@ -19,3 +20,5 @@ def test_a_real_job_is_suspended_during_a_simulation():
         wait_for(lambda: job.runs > runs, "the job to resume")
     finally:
         job.cancel()
+    real = scheduler._scheduler
+    wait_for(lambda: not (real._wake_times or real._running or real._requests), "the workers to exit")

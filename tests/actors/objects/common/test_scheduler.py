@@ -36,6 +36,7 @@ def workers(kernel):
     return len(kernel.process.fibers) - 1
 
 
+@pytest.mark.world
 def test_a_step_chooses_its_next_delay_or_gets_the_interval(kernel):
     times, delays = [], iter([5, None, 0, NEVER])
     Job("actor", "job", lambda: times.append(round(kernel.now)) or next(delays), 2).run_in(1)
@@ -44,6 +45,7 @@ def test_a_step_chooses_its_next_delay_or_gets_the_interval(kernel):
     assert not workers(kernel)
 
 
+@pytest.mark.world
 def test_the_earliest_request_wins(kernel):
     job, times = recording(kernel)
     for seconds in 1e12, 3, 7:
@@ -54,6 +56,7 @@ def test_the_earliest_request_wins(kernel):
 
 
 @pytest.mark.parametrize("error", [OSError("full"), SystemExit("full")])
+@pytest.mark.world
 def test_a_failure_is_listed_until_a_run_succeeds(kernel, error):
     def step():
         if kernel.now < 2.5:
@@ -66,6 +69,7 @@ def test_a_failure_is_listed_until_a_run_succeeds(kernel, error):
     assert not failures("actor")
 
 
+@pytest.mark.world
 def test_a_cancelled_job_is_withdrawn_and_released(kernel):
     (job := Job("actor", "job", Path("/dev/null/absent").stat, 3_600)).run_in(0)
     time.sleep(1)
@@ -77,6 +81,7 @@ def test_a_cancelled_job_is_withdrawn_and_released(kernel):
     assert (job(), failures("actor")) == (None, {})
 
 
+@pytest.mark.world
 def test_blocked_jobs_delay_no_other_and_their_workers_exit(kernel):
     job, times = recording(kernel, 1)
     job.run_in(1)
@@ -88,6 +93,7 @@ def test_blocked_jobs_delay_no_other_and_their_workers_exit(kernel):
 
 
 @pytest.mark.parametrize("intervals", [(1,), (0.1, 0.25), (0.02, 0.25, 0.5, 1, 5, 30)])
+@pytest.mark.world
 def test_a_periodic_run_costs_one_wake_up(kernel, intervals):
     kernel.preemption = 0
     jobs = [Job("actor", "job", lambda: None, interval_s) for interval_s in intervals]
@@ -101,6 +107,7 @@ def test_a_periodic_run_costs_one_wake_up(kernel, intervals):
 
 
 @pytest.mark.parametrize("seed", range(30))
+@pytest.mark.world
 def test_under_any_schedule_a_job_runs_on_time_and_never_overlaps_itself(seed):
     choose = random.Random(seed).choice
     with simulated(seed, sys.modules[__name__]) as kernel:
@@ -166,6 +173,7 @@ def test_a_forked_child_runs_only_the_jobs_that_it_requests():
     assert (process.exitcode, ran.is_set()) == (0, False)
 
 
+@pytest.mark.world
 def test_a_job_runs_again_after_an_exception_that_ends_its_worker(kernel):
     times = []
 
