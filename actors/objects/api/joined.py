@@ -20,6 +20,7 @@ from rayrdma.actors.objects.refs.pooled_ref import PooledRef
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.replica.status import ReplicaStatus
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
+from rayrdma.replication.pools.member_table import NotHere
 
 AVAILABILITY_CHECK_INTERVAL_S = 0.01
 """The minimum time between two checks that a stored actor is still running. A check costs more than a local call."""
@@ -117,9 +118,10 @@ def join_actor(router: CallRouter, leads: bool) -> Joined:
     """
 
     def attempt(current: CallRouter) -> Joined:
-        if isinstance(current.ref, PooledRef):
+        if isinstance(ref := current.ref, PooledRef):  # read once, because another thread may follow a move
             current.wait_for_ray_calls()
-            current.switch_to(leave_pool(current.ref, "a process has joined it"))
+            leave_pool(ref, "a process has joined it")
+            raise NotHere  # the recovery follows the move, and keeps the order of other threads' calls in flight
         # Read the version first, because that may restore the actor and so replace `current.ref`.
         version = current.refresh_version()
         spec, log_dir = current.ref.fetch_full_spec().upgraded(version), current.ref.log_directory()
