@@ -354,8 +354,8 @@ def _is_explained_by_faults(history, operation):
         return restored and operation.kind not in READS
     if type(error) is rayrdma.EnvironmentProblem and "was being created" in str(error) and after("lose_node"):
         return operation.kind in CREATIONS or history.configuration.stored  # any call may start a restore
-    if operation.kind == "upgrade" and type(error) is rayrdma.EnvironmentProblem and after("kill", "lose_node"):
-        return True  # a node could not finish the dry run
+    if operation.kind == "upgrade" and type(error) is rayrdma.EnvironmentProblem and after("kill", *LOSSES):
+        return "nothing was upgraded" in str(error) or after(*STORAGE_FAILURES)  # the dry run could not finish
     if isinstance(error, NotRestored) and any("subprocess" in kill.target for kill in after("kill")):
         return True  # the process that replays the stored calls was killed
     return isinstance(error, rayrdma.EnvironmentProblem) and after(*STORAGE_FAILURES)

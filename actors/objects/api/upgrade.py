@@ -80,7 +80,9 @@ def _upgrade_class(router: CallRouter, cls: type, methods: dict[str, bool], time
     else:
         version, gateways = ENCODE(code), gateways_of(ref.name)
         try:
-            state = next(filter(None, (ray.get(gateway.snapshot.remote()) for gateway in gateways.values())))
+            state = next(filter(None, (ray.get(gateway.snapshot.remote()) for gateway in gateways.values())), None)
+            if state is None:
+                raise EnvironmentProblem("nothing was upgraded, because no replica is running at the moment; try again")
             dry_run_on_gateways(gateways, state, version, timeout)
         except ActorUnschedulableError as error:
             raise EnvironmentProblem("nothing was upgraded, because the dry run lost a node; try again") from error
