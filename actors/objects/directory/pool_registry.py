@@ -90,9 +90,9 @@ def prepare_retry(name: str, error: Exception, deadline: float) -> None:
         raise error
     # Kill the Ray actors directly, because stop() would also delete the stored state.
     if isinstance(error, MajorityLost):
-        stop_helper_actors(name)
-        with contextlib.suppress(ValueError):
-            ray.kill(ray.get_actor(name, namespace=NAMESPACE))
+        with contextlib.suppress(ValueError):  # another caller has already cleaned up
+            stop_helper_actors(name, manager := ray.get_actor(name, namespace=NAMESPACE))
+            ray.kill(manager)
     evict_pool(name)
     time.sleep(RETRY_DELAY_S)
 

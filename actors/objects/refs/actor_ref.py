@@ -259,7 +259,7 @@ class ActorRef:
                 # If the name now belongs to a newer actor, this one was stopped earlier. Leave the newer one alone.
                 if ray.get_actor(self.name, namespace=NAMESPACE) != manager:
                     return
-            stop_helper_actors(self.name)
+            stop_helper_actors(self.name, manager)
             delete_spec(self.spec)
             if (storage := self.gateways.spec.storage) is not None:
                 end_epoch(storage)
@@ -346,7 +346,7 @@ def create_actor(
             if spec.storage is None:
                 ref.stop()
             else:  # tear down by hand, because `stop` would delete the stored state that has just been restored
-                stop_helper_actors(name)
+                stop_helper_actors(name, ref.gateways.manager)
                 log_directory = ref.log_directory()
                 ray.kill(ref.gateways.manager)
                 log_directory.remove()
@@ -405,12 +405,12 @@ def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_e
     except (RayActorError, ActorUnschedulableError):
         # Clean up after a failed creation, but leave another actor's replicas and memories alone.
         if is_new and _wait_for_free_name(name, manager):
-            stop_helper_actors(name)
+            stop_helper_actors(name, manager)
         with explain_lost_nodes(spec.machines, f"{name!r} was being created"):
             raise
     except NotRestored:
         if is_new:
-            stop_helper_actors(name)
+            stop_helper_actors(name, manager)
         ray.kill(manager)
         raise
 

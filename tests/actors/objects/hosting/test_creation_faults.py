@@ -4,12 +4,15 @@ import time
 from functools import partial
 
 import pytest
+import ray
 
 import rayrdma
 from rayrdma.actors.objects.hosting.manager_actor import ActorManager
 from rayrdma.actors.objects.hosting.memory_actor import LogMemoryHost
-from rayrdma.actors.ray_support.nodes import addresses
-from tests.simulated import in_client
+from rayrdma.actors.objects.hosting.placement import stop_helper_actors
+from rayrdma.actors.objects.refs import actor_ref
+from rayrdma.actors.ray_support.nodes import NAMESPACE, addresses
+from tests.simulated import in_client, restart_cluster
 
 pytestmark = pytest.mark.world(nodes=3)
 STEPS = [(ActorManager, "_open_storage"), (LogMemoryHost, "where"), (LogMemoryHost, "take"), (LogMemoryHost, "settle")]
@@ -128,3 +131,27 @@ def test_callers_do_not_notice_a_crash_during_a_move_out_of_a_pool(world, stored
     joiner = in_client(world, lambda: rayrdma.get_actor("tally").join().add())
     time.sleep(1)
     assert sorted([tally.add(), joiner.result()]) == [1, 2]
+
+
+def test_a_late_cleanup_after_a_failed_restore_leaves_the_next_restore_alone(world):
+    def restore():
+        rayrdma.init(world.disk.path)
+        return rayrdma.get_actor("tally")
+
+    def clean_up_late(*args):
+        world.disk.full = False
+        ray.kill(ray.get_actor("tally", namespace=NAMESPACE))  # as another caller does who got the same refusal
+        time.sleep(1)
+        restored.append(restore())
+        assert becomes_healthy(restored[0])
+        before = world.ray.actor_processes()
+        stop_helper_actors(*args)
+        assert world.ray.actor_processes() == before
+
+    Tally.options(name="tally", storage_path=world.disk.path).remote().add()
+    restart_cluster(world)
+    world.disk.full, restored = True, []
+    world.linker.patch(actor_ref, "stop_helper_actors", clean_up_late)
+    with pytest.raises(rayrdma.EnvironmentProblem, match="No space left"):
+        restore()
+    assert restored[0].add() == 2
