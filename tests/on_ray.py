@@ -27,7 +27,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     session ends, and no simulation runs beside it.
     """
     for item in items:
-        if item.path.parent.name in ("testing", "simulation") or "world" in getattr(item, "fixturenames", ()):
+        simulated = item.path.parent.name in ("testing", "simulation") or "world" in getattr(item, "fixturenames", ())
+        if simulated and not item.get_closest_marker("world"):  # a second marker would hide the module's arguments
             item.add_marker("world")
     items.sort(key=lambda item: (bool(item.get_closest_marker("live")), not item.get_closest_marker("world")))
 
