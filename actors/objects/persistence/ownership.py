@@ -79,7 +79,7 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> Actor
         if stored is not None:
             first_snapshot = _restore(spec, storage, stored)
         elif spec.first:
-            first_snapshot = Snapshot(spec.kind, spec.code, spec.first, b"", 0)
+            first_snapshot = Snapshot(spec.kind, spec.code, spec.first, b"", spec.first_time_ns)
         else:  # the spec has no initial state because the caller expected a stored one
             raise EnvironmentProblem(f"{storage.name!r} was stopped; create it again")
         first_snapshot = msgspec.structs.replace(

@@ -171,8 +171,8 @@ class ReplicaProtocol(Protocol):
             from_snapshot=self.machine.version == NO_STATE,
             new_sessions=create_sessions,
         )
-        if self.spec.storage is not None:
-            self.replica.state.sessions.time = self.spec.storage.began
+        storage = self.spec.storage
+        self.replica.state.sessions.time = self.spec.first_time_ns if storage is None else storage.began
         stored = cast(ReplicaProcess, process).wal_writer
         if stored is not None:
             # Attach before the replica runs, because a first leader applies the existing log at once.

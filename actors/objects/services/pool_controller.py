@@ -226,11 +226,10 @@ def move_out(directory: Directory, pool: PoolRef, actor_id: str, reason: str, re
         record.kind, snapshot.first, snapshot.code, description.settings, storage, record.namespace
     )
     name = record.name.removeprefix(f"{record.namespace}{NAMESPACE_SEPARATOR}") if record.namespace else record.name
+    spec = replace(spec, origin=actor_id, moved=record.leaves, first_time_ns=snapshot.time)
     moved_before = storage is not None and is_stored(storage.place)
     try:
-        ref = create_actor(
-            name, replace(spec, origin=actor_id, moved=record.leaves), directory, True, meant_to_end=True
-        )
+        ref = create_actor(name, spec, directory, True, meant_to_end=True)
     except (ActorDiedError, EnvironmentProblem) as error:
         died = error if isinstance(error, ActorDiedError) else error.__cause__  # the error may name a lost node
         if not (retries and isinstance(died, ActorDiedError) and not died.actor_init_failed):

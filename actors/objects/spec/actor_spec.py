@@ -102,6 +102,7 @@ class ActorSpec:
         ttl: the seconds after its last call at which the actor stops; 0 means never.
         job: the Ray job that created the actor, and whose modules the actor's processes can import.
         moved: why the actor was moved out of its pool, if that move created this instance; otherwise empty.
+        first_time_ns: the log time of the initial state if a move created this instance; otherwise 0.
     """
 
     kind: str
@@ -125,6 +126,7 @@ class ActorSpec:
     ttl: float = 0.0
     job: str = ""
     moved: str = ""
+    first_time_ns: int = 0
 
     @property
     def is_pool(self) -> bool:
