@@ -207,7 +207,7 @@ class Gateway:
         request, _ = _decode_call(call)
         start = time.perf_counter()
         # On several nodes the leader may be remote and may not have received the command, so skip the local replica.
-        replica = self._replica if self._log_directory.segments.single_node else None
+        replica = self._replica if len(self._spec.machines) == 1 else None
         response = replica.calls.read(request) if replica is not None else None
         if response is None:
             response = self._client().ask(request, reorder_timeout=math.inf)
@@ -455,7 +455,7 @@ class Gateway:
         except (MajorityLost, CodeUnavailable, HeadLost):
             raise
         except EnvironmentProblem:
-            if self._log_directory.segments.single_node:
+            if len(self._spec.machines) == 1:  # do not consult the directory, which may be gone
                 raise
             raise AskAgain from None
 
