@@ -182,7 +182,8 @@ COMMANDS = {
     "setup": [],
     "demo": ["bin/python examples/survive_restart.py", "bin/rayrdma table"],
     "test": [
-        '-m pytest -m "not live and not verbs and not guests and not browser and not machines" -n 2',
+        '-m pytest -m "world and not live" -n 2',
+        '-m pytest -m "not world and not live and not verbs and not guests and not browser and not machines" -n 2',
         "-m pytest -m live",
     ],
     "check": ["-m ruff check .", "-m ruff format --check .", "-m mypy --strict"],

@@ -76,7 +76,12 @@ def check_log_that_is_behind(kind: type) -> None:
 @pytest.mark.parametrize("mutant", read_patches(Path(__file__).with_name("leases.diff")), ids=lambda each: each.name)
 def test_a_mutant_is_caught(mutant: Any) -> None:
     checks = {"restored": check_restored_backup, "behind": check_log_that_is_behind}
-    kind = mutate(locks, mutant.name, mutant.edits, {})["Leases"]
+    mutated = mutate(locks, mutant.name, mutant.edits, {})
+    kind = mutated["Leases"]
+    # The mutated client classes stay subclasses of Primitive, whose state classes tests/released/ digests.
+    for client in mutated.values():
+        if isinstance(client, type) and vars(client).get("_replicated") is kind:
+            client._replicated = Leases
     with pytest.raises(AssertionError, match=r"assert \d+ [<>] \d+"):
         checks[mutant.told_by](kind)
 
