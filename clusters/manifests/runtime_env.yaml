@@ -3,6 +3,7 @@ py_modules: [rayrdma]  # relative to where you run `ray job submit`; run `make s
 excludes: [__pycache__]
 pip:
   - cloudpickle>=3
+  - greenlet>=3.1
   - msgspec>=0.19
   - numpy>=1.26
   - pynacl>=1.6
