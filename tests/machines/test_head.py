@@ -17,6 +17,7 @@ LOSES = """
 import os, sys, time
 import ray
 import rayrdma
+from rayrdma.actors.ray_support.head import head
 from tests.actors.bank import Account
 from tests.actors.leftovers import wait_for
 from tests.machines.callers import on
@@ -37,6 +38,7 @@ three = Account.options(name="three").remote()
 wait_for(lambda: three.status().whole, "all replicas")
 assert one.add() == 1
 act("exec 0 pkill -9 gcs_server")
+wait_for(lambda: not head().is_reachable(), "the head to close its port")  # pkill returns before that
 until, longest = time.monotonic() + 6, 0  # a handle looks for a better actor every five seconds
 while (began := time.monotonic()) < until:
     ray.get(three.put.remote(1))
