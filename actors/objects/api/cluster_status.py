@@ -1,7 +1,4 @@
-"""Collects the status of the replicated actors in a Ray cluster, for ``rayrdma status``.
-
-A *pool* is one log and one set of processes that many small actors share.
-"""
+"""Collects the status of the replicated actors in a Ray cluster, for ``rayrdma status``."""
 
 from __future__ import annotations
 

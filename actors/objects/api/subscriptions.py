@@ -2,8 +2,7 @@
 
 One background thread serves all watches of a process.
 
-A *pool* is one log and one set of processes that many small actors share. A watch follows an actor that leaves its
-pool.
+A watch follows an actor that leaves its pool.
 """
 
 from __future__ import annotations

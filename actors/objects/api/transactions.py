@@ -1,7 +1,4 @@
-"""Transactions: atomic calls to several actors of one pool.
-
-A *pool* is one log and one set of processes that many small actors share. A *stand-alone* actor has its own.
-"""
+"""Transactions: atomic calls to several actors of one pool."""
 
 from __future__ import annotations
 

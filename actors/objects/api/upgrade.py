@@ -3,8 +3,6 @@
 Before a class upgrade enters the log, it gets a dry run on a copy of the state, in a subprocess. There the new code can
 safely hang, crash, or fail to import a package that its node lacks. Every gateway (a Ray actor that hosts a replica)
 does the dry run, and all of them must produce the same new state.
-
-A *pool* is one log and one set of processes that many small actors share.
 """
 
 from __future__ import annotations

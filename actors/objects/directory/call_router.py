@@ -4,8 +4,6 @@ A call goes directly to the leader if this process can reach it, and otherwise t
 the actor is elsewhere, `resolve` finds the new location. The call is then repeated, unless it is a command that may
 already have been executed.
 
-A *pool* is one log and one set of processes that many small actors share. An actor that leaves its pool gets its own.
-
 Any number of threads may share a router, which has no thread lock. Calls from an event loop run their probes and
 recoveries on a temporary thread, under one ``asyncio.Lock`` per loop that keeps the calls in order.
 """

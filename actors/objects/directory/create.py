@@ -1,7 +1,5 @@
 """Creates pooled and stand-alone actors, and ensures that no two actors have the same name.
 
-A *pool* is one log and one set of processes that many small actors share. A *stand-alone* actor has its own.
-
 A pooled actor is created by a command in its pool's log, and a stand-alone actor by starting Ray actors. A name could
 be taken in either way, so the lookup and the creation run under the name's cluster-wide `NameLock`. Everything runs on
 the calling thread.

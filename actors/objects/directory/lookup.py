@@ -1,8 +1,5 @@
 """Looks up actors by name, and restores them from storage if they are not running.
 
-A *pool* is one log and one set of processes that many small actors share. Those actors are its *members*. A
-*stand-alone* actor has its own log and processes.
-
 `rayrdma.get_actor` and the outbox dispatcher both use these lookups. The order is: the running pools, the running
 stand-alone actors, the stored stand-alone actors, and the stored pools.
 

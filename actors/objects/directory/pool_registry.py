@@ -1,8 +1,5 @@
 """Tracks the pools of a Ray cluster, and looks up a name among their members.
 
-A *pool* is one log and one set of processes that many small actors share. Those actors are its *members*. A
-*stand-alone* actor has its own log and processes.
-
 A pool responds only once its state is stored. Lookups are no exception: if one revealed an unstored stop, the name
 could be taken again, and the next cluster would restore both actors. A pool with slow storage can therefore block, so a
 lookup does not wait for one pool at a time. It queries them in rounds, and ends as soon as the name is found anywhere.

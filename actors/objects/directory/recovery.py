@@ -1,8 +1,5 @@
 """Finds an actor again after a call has failed: it may have left its pool, or it may be lost and need a restore.
 
-A *pool* is one log and one set of processes that many small actors share. An actor that leaves its pool gets its own,
-and is then *stand-alone*.
-
 `resolve` is the single recovery step behind every feature of a handle. Sessions do not survive a restore, so a command
 that was in flight when the actor was lost raises an error: whether it was executed is unknown.
 

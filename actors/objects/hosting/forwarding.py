@@ -1,7 +1,5 @@
 """Forwards ``.remote()`` calls to an actor that has left its pool and become a stand-alone actor.
 
-A *pool* is one log and one set of processes that many small actors share.
-
 The pool rejects a command for an actor that has left, without executing it (rule N2 in ``pool_machine.py``), and adds a
 *ticket*: the count of that session's rejected commands for that actor. The pool's gateway uses the ticket as the
 command's sequence number in a session of the actor's new log. The command is therefore executed once and in order,

@@ -7,9 +7,6 @@ survives any failover.
 Ray runs the methods in four groups of threads, so that blocked calls cannot starve the others: the default group for
 `Gateway.call`, then `CALLS_GROUP`, `WAITS_GROUP` and `STATUS_GROUP`. The gateway has no lock of its own. Each thread
 has its own `LogClient`, and methods copy ``self._replica`` into a local variable because another thread may clear it.
-
-The *manager* is the Ray actor that holds the actor's name. A *memory* is one copy of the actor's log. A *pool* is one
-log and one set of processes that many small actors share. Those actors are its *members*.
 """
 
 from __future__ import annotations

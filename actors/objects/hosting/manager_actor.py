@@ -8,7 +8,7 @@ Creating an actor with `Inventory.remote()` takes these steps:
 4. The manager starts the other replicas (`ReplicaHost`), and hosts the first leader itself.
 5. `create_actor` fetches the spec from the gateways and returns an `ActorRef`, which the caller's `Handle` wraps.
 
-A *pool* is one log and one set of processes that many small actors share. It has a manager like any other actor.
+A pool has a manager like any other actor.
 
 The manager's background jobs check the actor's health, replace nodes (on several nodes), enforce the ttl (if set), and
 retry a failed restart or shutdown. The manager's only lock keeps two jobs from both starting its replica.

@@ -4,7 +4,7 @@ It creates and removes the shared-memory segments, and serves them to other node
 access the segments directly, without this Ray actor.
 
 A *memory set* is the group of memories that the log lives on at one time, and its *placement* says which node hosts
-which of them. A *pool* is one log and one set of processes that many small actors share.
+which of them.
 
 Ray runs its methods one at a time, so it needs no lock. The TCP server and, for a pool, the watchdog have their own
 threads.

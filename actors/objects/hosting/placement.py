@@ -1,7 +1,7 @@
 """Chooses the nodes that host an actor's log, and moves the log to other nodes when one is lost or draining.
 
-A *memory* is one copy of the log. A *share* (`MachineShare`) is the set of memories and process ids on one node. A move
-creates a complete new set of memories, commits the switch in the log, and then removes the old set.
+A *share* (`MachineShare`) is the set of memories and process ids on one node. A move creates a complete new set of
+memories, commits the switch in the log, and then removes the old set.
 
 `MemoryPlacement` lives in the actor's manager. After its construction only one job of the manager uses it, so
 it has no lock. Its methods block on calls to the memory actors.

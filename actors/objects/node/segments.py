@@ -1,8 +1,8 @@
 """The shared-memory segments that hold a log on this node, and the log's layout across nodes.
 
-A *memory* is one copy of the log. Each local memory has two segments: ``memory-N`` for the log and the snapshots, and
-``pulse-N`` for heartbeats. A log lives on one *memory set* at a time, and moves to a new set when a node is lost or
-drained. The memories of a set have consecutive numbers, and a later set has higher numbers than an earlier one.
+Each local memory has two segments: ``memory-N`` for the log and the snapshots, and ``pulse-N`` for heartbeats. A log
+lives on one *memory set* at a time, and moves to a new set when a node is lost or drained. The memories of a set have
+consecutive numbers, and a later set has higher numbers than an earlier one.
 """
 
 from __future__ import annotations

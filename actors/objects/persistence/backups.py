@@ -2,7 +2,7 @@
 
 A *stand-alone* actor has its own directory in the storage path. A *pool* is one replicated actor that hosts many pooled
 actors, its *members*, which are stored together in the pool's directory. A stored state is a snapshot and the *batches*
-of calls after it, one for each slot of the log. An *epoch* is a period in which one cluster owns the actor.
+of calls after it, one for each slot of the log.
 """
 
 from __future__ import annotations

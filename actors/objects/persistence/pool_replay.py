@@ -1,8 +1,7 @@
 """Finds and replays stored pools, and converts pooled actors to the format of stand-alone ones.
 
 A *pool* is one replicated actor that hosts many pooled actors, its *members*. It keeps a *record* for each: the pickled
-state, and any calls that this state does not reflect yet. An *epoch* is a period in which one cluster owns the pool or
-actor.
+state, and any calls that this state does not reflect yet.
 
 A replay runs user code, so it happens in a subprocess, where `SystemExit` reports a one-line error to the parent. This
 module needs no Ray.

@@ -1,6 +1,6 @@
 """The records that describe a stored actor, and the heartbeats that show whether a cluster owns it.
 
-An *epoch* is a period in which one cluster owns the actor. This module does not import Ray, which is slow to import.
+This module does not import Ray, which is slow to import.
 """
 
 from __future__ import annotations

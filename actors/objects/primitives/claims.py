@@ -1,8 +1,5 @@
 """Calls that take something from a primitive, and that are undone if the caller never receives it.
 
-A *primitive* is a built-in replicated actor, such as a `Queue` or a `Lock`. A *pool* is one log and one set of
-processes that many small actors share.
-
 A caller can fail after the log has executed its command: a signal handler raises, its task is cancelled, or the result
 cannot be unpickled in its process. Every operation that takes an item or a lease therefore has this form:
 

@@ -4,8 +4,6 @@ A reference (`ActorRef`) is a log and an actor id. It knows two routes to the lo
 and the gateways, which are Ray actors. A restore from storage or a move out of a pool gives the actor a new log, and
 ``resolve`` in ``directory/recovery.py`` then returns the new reference.
 
-A *pool* is one log and one set of processes that many small actors share. A *stand-alone* actor has its own.
-
 Everything runs on the calling thread, without locks. Routes are resolved on first use and then cached.
 """
 

@@ -1,7 +1,5 @@
 """References to a pool and to the pooled actors (*members*) in it.
 
-A *pool* is one log and one set of processes that many small actors share.
-
 All members of a pool share the pool's gateways and sessions. A call selects its member by the suffix ``@actor_id`` on
 the method name. A member may leave its pool to become a stand-alone actor; `PooledRef.follow` finds it then.
 

@@ -15,8 +15,6 @@ order (`Gateway.call_in_turn`).
 Ray may reorder calls, and only the log restores their order. A read therefore bypasses the log only if no other call is
 in flight. If the next call is made before that read has finished, the gateway waits for the read first.
 
-A *pool* is one log and one set of processes that many small actors share.
-
 Calls are sent on the caller's thread, under a reentrant lock per `RemoteCalls`. One background job for each
 (`InFlightMonitor`) resends overdue commands and fills the gaps that failed calls leave in a session. It takes the same
 lock, and releases it before it waits for the log.

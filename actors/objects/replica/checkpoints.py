@@ -7,8 +7,6 @@ A snapshot limits how many calls a restore has to replay. A snapshot is stored:
 * when the actor has gone idle or its Ray cluster is about to shut down. The leader does this, so that most restores
   replay nothing.
 
-A *batch* is the group of commands in one slot of the log.
-
 Threads and locks: the storage thread calls `Checkpoints.poll`, which starts the work as a background job. Neither
 calls nor heartbeats wait for that job's writes, and its failures stop neither. At most one such job runs at a time.
 This module has no lock, but the ``snapshot`` callback takes the replica's lock.

@@ -3,9 +3,6 @@
 Delivering a message may restore its receiver, and a pool controller creates stand-alone actors. Both therefore start
 new replicas, which in turn need these services. To keep imports one-way, the lower packages depend only on `Directory`.
 Its implementation, `ClusterDirectory` in ``directory/lookup.py``, is an argument of every manager and replica.
-
-A *pool* is one log and one set of processes that many small actors share. A *stand-alone* actor has its own. An actor's
-*manager* is the Ray actor that holds its name.
 """
 
 from __future__ import annotations

@@ -4,8 +4,6 @@ An `Incarnation` attaches the memories (the copies of the log), opens a Unix soc
 `ReplicaProtocol`. That protocol consists of a `Replica`, which follows or leads the log, and a `Server`, which handles
 client requests.
 
-A *pool* is one log and one set of processes that many small actors share.
-
 Threads and locks: an incarnation starts a heartbeat thread (`IdleAwareOmega`) and, if the actor is stored, a storage
 thread (`WalWriter`). The protocol has no thread of its own. It runs on whichever thread holds the replica's lock,
 `ReplicaSupervisor.lock`: the supervisor's thread, or a caller's thread in this process.

@@ -1,9 +1,7 @@
 """Executes calls on the replica in the caller's own process and thread, which avoids a round trip to the leader.
 
-A *pool* is one log and one set of processes that many small actors share.
-
 Threads and locks: any thread may call in. It takes the replica's lock (`ReplicaSupervisor.lock`) to run the replica,
-and releases that lock before it waits for a remote memory or for the storage thread. A *memory* is one copy of the log.
+and releases that lock before it waits for a remote memory or for the storage thread.
 """
 
 from __future__ import annotations

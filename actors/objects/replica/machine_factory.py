@@ -1,7 +1,4 @@
-"""Builds the state machine that a replica runs from the actor's spec.
-
-A *pool* is one log and one set of processes that many small actors share. Its state machine holds all of them.
-"""
+"""Builds the state machine that a replica runs from the actor's spec."""
 
 from __future__ import annotations
 

@@ -1,8 +1,6 @@
 """Gives the outbox dispatcher read access to a replica's pending messages and timers.
 
 Only `OutboxView.due` takes the replica's lock. The other methods read the live state without it.
-
-A *pool* is one log and one set of processes that many small actors share. A *stand-alone* actor has its own.
 """
 
 from __future__ import annotations

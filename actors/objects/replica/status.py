@@ -1,10 +1,7 @@
 """The status of a replicated actor: the data that `rayrdma status` prints, and the metrics for Ray's dashboard.
 
 The status classes are immutable snapshots. The functions that build them run without the replica's lock, which a slow
-method may hold, so they copy each collection before they iterate over it. A *memory* is one copy of the actor's log.
-
-A *pool* is one log and one set of processes that many small actors share. Those actors are its *members*. A
-*stand-alone* actor has its own log and processes.
+method may hold, so they copy each collection before they iterate over it.
 """
 
 from __future__ import annotations

@@ -2,8 +2,6 @@
 
 The reporter runs on the thread that requests the status. It waits only briefly for `ReplicaSupervisor.lock`, to measure
 the state, and reads everything else without that lock.
-
-A *pool* is one log and one set of processes that many small actors share. Those actors are its *members*.
 """
 
 from __future__ import annotations

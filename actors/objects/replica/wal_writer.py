@@ -1,7 +1,5 @@
 """The write-ahead log of a stored actor: it stores the batches that the leader applies before clients see any result.
 
-A *batch* is the group of commands in one slot of the log. The *journal* is the sequence of batches in storage.
-
 The path of a response:
 1. The log decides a batch, and the leader applies it. `WalWriter` queues the batch, and its `send` receives the
    response.

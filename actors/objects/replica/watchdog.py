@@ -1,7 +1,5 @@
 """Finds the pooled actor that crashes or hangs a process of its pool, so that it can be moved out.
 
-A *pool* is one log and one set of processes that many small actors share. Those actors are its *members*.
-
 These steps enforce rule N1 in ``pool_machine.py``: a member that hangs or kills a process is moved out, not run again.
 
 1. Before a process runs a member's code, it writes a *marker* to shared memory. It clears the marker afterwards.

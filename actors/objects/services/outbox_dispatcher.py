@@ -3,8 +3,6 @@
 ``replication/state_machine/outbox.py`` defines the outbox, and ``delivery_attempt.py`` beside it the delivery protocol.
 This module does the I/O. A *route* is a pair of a sender and a receiver; each route's messages are delivered in order.
 
-A *pool* is one log and one set of processes that many small actors share. A *stand-alone* actor has its own.
-
 Every replica has one dispatcher, a background job that polls the outboxes and queues the routes that are due. One-off
 worker jobs deliver the messages. One lock guards taking a route from the queue, so that a route has at most one worker
 at a time. Other shared state relies on single dict operations being atomic.

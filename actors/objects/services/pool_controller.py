@@ -1,8 +1,5 @@
 """The pool controller: removes a pool's expired members, moves members out, and stops the pool once it is empty.
 
-A *pool* is one log and one set of processes that many small actors share. Those actors are its *members*. A
-*stand-alone* actor has its own log and processes.
-
 A member becomes a stand-alone actor in these steps (rule N2 in ``pool_machine.py``):
 1. The leader commits `START_MOVE` in place of one of the member's calls. From then on, its callers poll the pool for
    its new location.

@@ -1,8 +1,4 @@
-"""The specification of a replicated actor: its class, initial state, size, placement and storage.
-
-A *pool* is a replicated actor that hosts many pooled actors in one log. A *primitive* is a built-in actor, such as a
-Dict or a Queue. An actor's *manager* is the Ray actor that holds its name.
-"""
+"""The specification of a replicated actor: its class, initial state, size, placement and storage."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ Every result is checked. A state digest costs time in proportion to the state, s
 within a time budget: after every call if the actor is rarely called, and every few milliseconds under full load.
 
 The state machine is either one stand-alone actor or a *pool*, which hosts many pooled actors and keeps a record for
-each. A *primitive* is a built-in actor, such as a Dict or a Queue.
+each.
 """
 
 from __future__ import annotations

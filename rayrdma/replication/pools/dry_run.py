@@ -1,11 +1,10 @@
 """The dry runs with which a pool's leader checks a command before it proposes it (rule N1 in `pool_machine`).
 
-A pool is one state machine that hosts many actors, its *members*. The leader keeps a *shadow copy* of each member that
-runs user code, and calls that copy first. A shadow copy is not part of the replicated state, so a failure there is
-harmless: instead of the command, the leader proposes a *refusal*, which returns an error to the caller, or a *move*,
-which turns the member into a stand-alone actor. If the dry run kills or hangs the process, the marker it left
-(`ExecutionMarkers`) makes the member a *suspect* for the next leader, which moves it out. Replicas execute only what is
-in the log, and never consult a shadow copy.
+The leader keeps a *shadow copy* of each member that runs user code, and calls that copy first. A shadow copy is not
+part of the replicated state, so a failure there is harmless: instead of the command, the leader proposes a *refusal*,
+which returns an error to the caller, or a *move*, which turns the member into a stand-alone actor. If the dry run kills
+or hangs the process, the marker it left (`ExecutionMarkers`) makes the member a *suspect* for the next leader, which
+moves it out. Replicas execute only what is in the log, and never consult a shadow copy.
 
 ``origin`` is a member's actor id. To *measure* a shadow copy is to pickle it, which yields its size and shows that it
 can be pickled.

@@ -1,7 +1,4 @@
-"""The serialized forms of a pool's member and of its class, for commands, snapshots and storage.
-
-A pool is one state machine that hosts many actors, its *members*.
-"""
+"""The serialized forms of a pool's member and of its class, for commands, snapshots and storage."""
 
 from __future__ import annotations
 

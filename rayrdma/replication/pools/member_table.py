@@ -1,9 +1,8 @@
 """One replica's table of a pool's members. It loads, calls and unloads them.
 
-A pool is one state machine that hosts many actors, its *members*. Every member has a serialized *record*, and is
-*loaded* while its Python instance is also in memory. ``origin`` is a member's actor id. A *suspect* is a member whose
-code has hung or killed a process, or is otherwise due to be moved out of the pool. The pool's claims and rules are in
-`pool_machine`.
+Every member has a serialized *record*, and is *loaded* while its Python instance is also in memory. ``origin`` is a
+member's actor id. A *suspect* is a member whose code has hung or killed a process, or is otherwise due to be moved out
+of the pool. The pool's claims and rules are in `pool_machine`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """A loaded member of a pool, and transactions over several members.
 
-A pool is one state machine that hosts many actors, its *members*. A member's *record* holds a pickle of its state, and
-the calls that it has executed since then are kept too. That is enough to roll back a transaction, and to snapshot the
-pool even if one member holds a value that cannot be pickled.
+A member's *record* holds a pickle of its state, and the calls that it has executed since then are kept too. That is
+enough to roll back a transaction, and to snapshot the pool even if one member holds a value that cannot be pickled.
 
 ``origin`` is a member's actor id. A *suspect* is a member that is due to be moved out of the pool, for example because
 its code has hung a process. The rules N1 to N3 are defined in `rayrdma.replication.pools.pool_machine`.

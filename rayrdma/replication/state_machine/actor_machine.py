@@ -15,8 +15,7 @@ long as each method depends only on the instance and its arguments. Time and ran
 
 A call's *moment* is its log timestamp and random seed. Reads are not logged, and have the special moment `READ_MOMENT`.
 A *refusal* is a packed exception that the leader logs in place of a call whose dry run has failed. The *outbox* holds
-the messages that methods have sent with ``rayrdma.send``, until a *dispatcher* delivers them. A *pool* is another kind
-of state machine, which hosts many actors in one log.
+the messages that methods have sent with ``rayrdma.send``, until a *dispatcher* delivers them.
 """
 
 from __future__ import annotations
