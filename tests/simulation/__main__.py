@@ -1,6 +1,7 @@
 """Run seeds of the workload: ``python -m tests.simulation --seconds 60 --workers 2``."""
 
 import argparse
+import gc
 import itertools
 import multiprocessing
 import random
@@ -8,21 +9,27 @@ import sys
 import time
 from collections import defaultdict
 from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
+from functools import partial
 
+from tests.simulation.configuration import draw, draw_dense
 from tests.simulation.runner import run_seed
 
 
-def outcomes(seeds, seconds, workers):
+def run_drawn(dense, seed, log=None):
+    return run_seed(seed, log, draw_dense(seed) if dense else draw(seed))
+
+
+def outcomes(run, seeds, seconds, workers):
     """Yield the outcome of each seed, and start no more seeds after ``seconds``."""
     deadline = time.monotonic() + seconds
     seeds = itertools.takewhile(lambda _: time.monotonic() < deadline, seeds)
     if workers == 1:
-        yield from map(run_seed, seeds)
+        yield from map(run, seeds)
         return
     with ProcessPoolExecutor(workers, multiprocessing.get_context("spawn")) as executor:
         running = set()
         while running := running | {
-            executor.submit(run_seed, seed) for seed in itertools.islice(seeds, 2 * workers - len(running))
+            executor.submit(run, seed) for seed in itertools.islice(seeds, 2 * workers - len(running))
         }:
             done, running = wait(running, return_when=FIRST_COMPLETED)
             yield from (future.result() for future in done)
@@ -34,15 +41,17 @@ def main(arguments=None):
     parser.add_argument("--workers", type=int, default=1, help="how many processes run seeds (default: 1)")
     parser.add_argument("--seed", type=int, help="run only this seed")
     parser.add_argument("--first", type=int, help="the first of consecutive seeds (default: a random one)")
+    parser.add_argument("--dense", action="store_true", help="make few calls, and aim many faults at recoveries")
     parser.add_argument("--exit-first", action="store_true", help="stop at the first failure")
     parser.add_argument("--verbose", action="store_true", help="print each seed's result; with --seed, its whole trace")
     options = parser.parse_args(arguments)
 
+    run = partial(run_drawn, options.dense)
     if options.seed is not None:
-        first, results = options.seed, [run_seed(options.seed, print if options.verbose else None)]
+        first, results = options.seed, [run(options.seed, print if options.verbose else None)]
     else:
         first = random.randrange(10**9) if options.first is None else options.first
-        results = outcomes(itertools.count(first), options.seconds, options.workers)
+        results = outcomes(run, itertools.count(first), options.seconds, options.workers)
     count, failures = 0, defaultdict(list)
     for outcome in results:
         count += 1
@@ -61,4 +70,5 @@ def main(arguments=None):
 
 
 if __name__ == "__main__":
+    gc.freeze()  # the collection after each seed then skips the imported modules
     sys.exit(main())

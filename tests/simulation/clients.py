@@ -49,7 +49,14 @@ class Client:
     def work(self):
         while not self.run.stopping:
             self.step()
-            time.sleep(self.random.choice([0.0, 2.0]) * self.random.expovariate(1 / self.configuration.think_seconds))
+            self.think()
+
+    def think(self):
+        seconds = self.random.expovariate(1 / self.configuration.think_seconds)
+        if self.configuration.dense:
+            self.kernel.wait((self.run.prompt,), seconds, "the nemesis")
+        else:
+            time.sleep(self.random.choice([0.0, 2.0]) * seconds)
 
     def step(self):
         raise NotImplementedError
@@ -141,7 +148,8 @@ class Caller(Client):
             "upgrades": [self.upgrade],
             "names": [self.create],
         }
-        self.actions = [self.write, self.write, *(each for name in self.features for each in actions.get(name, []))]
+        self.actions = [self.write] * (1 if self.configuration.dense else 2)
+        self.actions += [each for name in self.features for each in actions.get(name, [])]
         if "watches" in self.features:
             self.watch(self.pick())
         second = self.kernel.spawn(self.process, super().work, "second") if self.random.random() < 0.5 else None
@@ -181,7 +189,7 @@ class Caller(Client):
         self.call("write", self.pick(), "append")
 
     def write_slowly(self):
-        if self.random.random() < 0.3:
+        if self.configuration.dense or self.random.random() < 0.3:
             self.call("write", self.pick_movable(), "append_slowly", self.random.choice([0.05, 0.15, 0.6]))
 
     def write_awkwardly(self):

@@ -25,6 +25,10 @@ STORAGE_FAULTS = {
     "slow_disk": 1,
     "failed_syncs": 1,
 }
+DENSE_WEIGHTS = {"kill": 3, "empty_shared_memory": 2, "take_over": 2, "full_shared_memory": 3, "clock": 0.5}
+"""The factors by which `draw_dense` changes those weights, in favor of the faults that start or hinder a recovery."""
+LIFECYCLE_FEATURES = "join", "slow", "upgrades", "names"
+"""The features that create an actor, move it out of its pool, or change its replicas."""
 
 LEASE_S = 3.0
 ENDLESS_LEASE_S = 1e6
@@ -43,6 +47,7 @@ class Configuration:
         seconds: for how long clients work and faults are injected, in virtual time.
         think_seconds: a client's mean pause between two operations.
         fault_count: how many faults are injected. A kind is repeated only after all the others.
+        dense: whether the nemesis prompts the clients' operations, and aims each fault at one or at a recovery.
     """
 
     nodes: int = 1
@@ -57,6 +62,19 @@ class Configuration:
     seconds: float = 4.0
     think_seconds: float = 0.2
     fault_count: int = 0
+    dense: bool = False
+
+
+def _fault_weights(nodes, stored):
+    return FAULTS | (NETWORK_FAULTS if nodes > 1 else {}) | (STORAGE_FAULTS if stored else {})
+
+
+def _usable(features, faults, ledgers):
+    """Return the features that are possible with these faults and ledgers."""
+    excluded = set() if "p" in dict(ledgers) else {"transactions"}
+    if "take_over" in faults:  # only the actors that exist from the start are taken over
+        excluded |= {"names", "ttl"}
+    return tuple(sorted({*features} - excluded))
 
 
 def draw(seed):
@@ -64,17 +82,13 @@ def draw(seed):
     rng = random.Random(f"configuration {seed}")
     # Heartbeats between nodes cost several times as much CPU as everything else, so those runs are rarer and smaller.
     nodes, stored = rng.choices([1, 3, 4], [15, 4, 1])[0], rng.random() < 0.7
-    weights = FAULTS | (NETWORK_FAULTS if nodes > 1 else {}) | (STORAGE_FAULTS if stored else {})
+    weights = _fault_weights(nodes, stored)
     faults = {*rng.choices([*weights], [*weights.values()], k=rng.randint(3, 6))}
     features = rng.sample(CALLER_FEATURES, rng.randint(3, 7))
     features += [feature for feature in INDEPENDENT_FEATURES if rng.random() < 0.6]
-    if "take_over" in faults:  # only the actors that exist from the start are taken over
-        features = [feature for feature in features if feature not in ("names", "ttl")]
     pooled = [("p", POOL), ("q", POOL), ("r", POOL)]
     layouts = [pooled, [("a", None)]] + [[*pooled, ("a", None)], [("a", None), ("b", None)]] * (nodes == 1)
     ledgers = rng.choice(layouts)
-    if not dict(ledgers).get("p"):
-        features = [feature for feature in features if feature != "transactions"]
     pools = [pool for _, pool in ledgers]
     seconds = rng.choice([1.0, 2.0, 4.0])
     return Configuration(
@@ -85,9 +99,36 @@ def draw(seed):
         primitives_pool=rng.choice([*pools, POOL]),
         permits=rng.choice([1, 1, 2]),
         lease=rng.choice([LEASE_S, LEASE_S, ENDLESS_LEASE_S]),
-        features=tuple(sorted(features)),
+        features=_usable(features, faults, ledgers),
         faults=tuple(sorted(faults)),
         seconds=seconds,
         think_seconds=seconds / rng.choice([8, 20]),
         fault_count=len(faults) + rng.randint(0, 2),
+    )
+
+
+def draw_dense(seed):
+    """Return a configuration with few calls and many faults, which strike during creations and recoveries."""
+    rng = random.Random(f"dense configuration {seed}")
+    nodes, stored = rng.choices([1, 3, 4], [11, 7, 2])[0], rng.random() < 0.8
+    weights = {kind: weight * DENSE_WEIGHTS.get(kind, 1) for kind, weight in _fault_weights(nodes, stored).items()}
+    faults = {*rng.choices([*weights], [*weights.values()], k=rng.randint(3, 5))}
+    features = [*rng.sample(LIFECYCLE_FEATURES, rng.randint(1, 2)), *rng.sample(CALLER_FEATURES, rng.randint(1, 3))]
+    features += [feature for feature in INDEPENDENT_FEATURES if rng.random() < (0.6 if feature == "watches" else 0.2)]
+    pooled = [("p", POOL), ("q", POOL), ("r", POOL)]
+    layouts = [[("r", POOL)], [("a", None)]] * 2 + [[("r", POOL), ("a", None)]]
+    ledgers = pooled if "transactions" in features else rng.choice([pooled, *layouts])
+    return Configuration(
+        nodes=nodes,
+        stored=stored,
+        flush_seconds=rng.choice([0.0, 0.0, 0.5]) if stored else 0.0,
+        ledgers=tuple(ledgers),
+        primitives_pool=rng.choice(ledgers)[1],
+        lease=rng.choice([LEASE_S, ENDLESS_LEASE_S]),
+        features=_usable(features, faults, ledgers),
+        faults=tuple(sorted(faults)),
+        seconds=0.0,
+        think_seconds=1.0,
+        fault_count=rng.randint(6, 12),
+        dense=True,
     )

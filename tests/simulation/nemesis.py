@@ -2,12 +2,16 @@
 
 Half of the faults strike just after a client has started an operation, and many follow another fault closely, because
 that is when a process is between two steps. An actor without storage gets only faults that it must survive.
+
+In a dense run, every fault strikes a few steps into a client's operation or into the life of a new server process.
 """
 
 import math
 import random
+from collections import Counter
 from functools import partial
 
+from rayrdma.testing.world.kernel import WaitQueue
 from tests.simulation.clients import Usurper
 from tests.simulation.history import Fault
 
@@ -16,6 +20,9 @@ DURATIONS_S = 0.02, 0.3, 1.5, 4.5
 PAUSES_S = *DURATIONS_S, *[max(DURATIONS_S)] * 3
 """A paused process costs no CPU time, so long pauses are drawn more often."""
 CLOCK_JUMPS_S = -3600, -5, 5, 3600
+STARTUP_STEPS = 25
+"""A server process counts as starting until it has been scheduled this many times."""
+CUE_TIMEOUT_S = 0.4
 
 
 class Nemesis:
@@ -27,6 +34,7 @@ class Nemesis:
         self.random = random.Random(f"{run.seed} nemesis")
         self._active = set()
         self._last_server = None
+        self._steps, self._startup_step, self._client_step = Counter(), WaitQueue(), WaitQueue()
         self.kernel.on_switch.append(self._note_switch)
 
     def inject_all(self):
@@ -34,20 +42,44 @@ class Nemesis:
         end = self.kernel.now + self.configuration.seconds
         kinds = []
         for remaining in range(self.configuration.fault_count, 0, -1):
-            soon, spread_out = 10 ** self.random.uniform(-3, 0), max(0, end - self.kernel.now) / remaining
-            self.run.sleep(soon if self.random.random() < 0.4 else self.random.uniform(0, spread_out))
-            if self.random.random() < 0.5:
-                self.kernel.wait((self.run.activity,), 0.5, "a client's operation")
-                self.kernel.sleep(10 ** self.random.uniform(-5, -2))
+            if self.configuration.dense:
+                self._wait_for_steps()
+            else:
+                self._wait_for_time(max(0, end - self.kernel.now) / remaining)
             kinds = kinds or self.random.sample(self.configuration.faults, len(self.configuration.faults))
             getattr(self, kinds.pop())()
         while self._active or self.kernel.now < end:
             self.run.sleep(0.1)
         self.run.sleep(self.random.choice([0.0, 0.3]))
 
+    def _wait_for_time(self, spread_out):
+        soon = 10 ** self.random.uniform(-3, 0)
+        self.run.sleep(soon if self.random.random() < 0.4 else self.random.uniform(0, spread_out))
+        if self.random.random() < 0.5:
+            self.kernel.wait((self.run.activity,), 0.5, "a client's operation")
+            self.kernel.sleep(10 ** self.random.uniform(-5, -2))
+
+    def _wait_for_steps(self):
+        """Prompt the clients, and wait for some of their steps, or for some steps of servers that are starting.
+
+        Counting steps instead of time skips the idle periods, which make up most of a recovery.
+        """
+        self.run.prompt.wake_all()
+        cue, max_steps = self.random.choice([(self._client_step, 30), *[(self._startup_step, 5 * STARTUP_STEPS)] * 2])
+        for _ in range(self.random.randint(1, max_steps)):
+            if not self.kernel.wait((cue,), CUE_TIMEOUT_S, "a step"):
+                self.run.prompt.wake_all()
+                self.kernel.sleep(10 ** self.random.uniform(-5, -2))
+                return
+
     def _note_switch(self, process):
         if self._is_server(process):
             self._last_server = process
+            self._steps[process] += 1
+            if self._steps[process] <= STARTUP_STEPS:
+                self._startup_step.wake_all()
+        elif process in self.run.clients:
+            self._client_step.wake_all()
 
     def _is_server(self, process):
         return "RAY_RAYLET_PID" in process.environ  # Ray's workers and their children

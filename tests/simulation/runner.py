@@ -46,6 +46,7 @@ class Run:
         clients: every client that was started, by its process.
         working: the clients that are alive and run the workload, which excludes the founder and the auditor.
         activity: wakes whenever a client starts an operation.
+        prompt: wakes the idle clients of a dense run.
         progress: wakes whenever a client finishes.
         created, contested: the ledgers that callers have created, and the number in the name that they compete for.
         expiring: the names of the actors with a ttl.
@@ -56,7 +57,7 @@ class Run:
         self.seed, self.configuration, self.world, self.kernel = seed, configuration, world, world.kernel
         self.history = History(configuration, lambda: world.kernel.now)
         self.nodes, self.clients, self.working = list(self.kernel.nodes), {}, []
-        self.activity, self.progress, self.stopping = WaitQueue(), WaitQueue(), False
+        self.activity, self.prompt, self.progress, self.stopping = WaitQueue(), WaitQueue(), WaitQueue(), False
         self.created, self.contested, self.expiring, self.upgrading = {}, 0, [], set()
         primitives = [name for feature, name in (("leases", "semaphore"), ("queue", "queue")) if self._has(feature)]
         self.permanent_actors = [*dict(configuration.ledgers), *primitives]
@@ -74,6 +75,7 @@ class Run:
             self.start_client(role)
         Nemesis(self).inject_all()
         self.stopping = True
+        self.prompt.wake_all()
         self.finish(self.working, "a client")
         self.finish([self.start_client(Auditor)], "the audit")
         for check in CHECKS:
@@ -174,7 +176,9 @@ def run_seed(seed, log=None, configuration=None):
             run.execute()
         except Violation as violation:
             signature = violation.signature
-            replay = f"Replay with: python -m tests.simulation --seed {seed} --verbose"
+            replay = (
+                f"Replay with: python -m tests.simulation --seed {seed}{' --dense' * configuration.dense} --verbose"
+            )
             details = [f"Seed {seed}: {violation}", configuration, *run.history.faults, *logged.lines[-8:], replay]
             report = "\n".join(map(str, details))
         if log is not None:

@@ -42,10 +42,11 @@ def test_a_seed_replays_in_this_process_and_under_any_hash_seed():
     assert digests == [digests[0]] * 4
 
 
-def test_a_failure_prints_its_seed_its_configuration_and_how_to_replay_it(monkeypatch, capsys):
+@pytest.mark.parametrize("dense", [False, True])
+def test_a_failure_prints_its_seed_its_configuration_and_how_to_replay_it(monkeypatch, capsys, dense):
     monkeypatch.setattr(runner.Run, "execute", lambda run: require(run.seed != 7, "seven is unlucky"))
-    assert main(["--first", "5", "--seconds", "inf", "--exit-first"]) == 1
+    assert main(["--first", "5", "--seconds", "inf", "--exit-first", *["--dense"] * dense]) == 1
     output = capsys.readouterr().out
     assert "Seed 7: seven is unlucky\nConfiguration(nodes=" in output
-    assert "Replay with: python -m tests.simulation --seed 7 --verbose" in output
+    assert f"dense={dense})\nReplay with: python -m tests.simulation --seed 7{' --dense' * dense} --verbose" in output
     assert output.endswith("1 x seven is unlucky: seeds 7\n3 seeds from 5, 1 failed\n")
