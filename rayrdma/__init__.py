@@ -12,10 +12,12 @@ from .legacy import LegacyFinder
 if TYPE_CHECKING:
     from rayrdma.actors.objects.api.config import init
     from rayrdma.actors.objects.api.context import now, random
-    from rayrdma.actors.objects.api.decorator import Handle, ReplicatedClass, get_actor, read, replicated
+    from rayrdma.actors.objects.api.decorator import read, replicated
     from rayrdma.actors.objects.api.errors import HeadLost
+    from rayrdma.actors.objects.api.handle import Handle, get_actor
     from rayrdma.actors.objects.api.joined import Joined
     from rayrdma.actors.objects.api.messages import cancel, send
+    from rayrdma.actors.objects.api.replicated_class import ReplicatedClass
     from rayrdma.actors.objects.api.status_types import MailStatus, PoolStatus, ReplicaStatus, Status
     from rayrdma.actors.objects.api.transactions import together, transaction
     from rayrdma.actors.objects.primitives.barriers import Barrier
@@ -58,7 +60,9 @@ _MODULES = {
     "actors.objects.primitives.collections": "Agreement Counter Dict",
     "actors.objects.primitives.dead_letters": "DeadLetter",
     "actors.objects.primitives.queues": "Queue",
-    "actors.objects.api.decorator": "Handle ReplicatedClass get_actor read replicated",
+    "actors.objects.api.decorator": "read replicated",
+    "actors.objects.api.handle": "Handle get_actor",
+    "actors.objects.api.replicated_class": "ReplicatedClass",
     "actors.objects.api.status_types": "MailStatus PoolStatus ReplicaStatus Status",
     "actors.objects.api.transactions": "together transaction",
     "actors.objects.api.messages": "cancel send",

@@ -21,73 +21,32 @@ Each call is executed exactly once, and the calls made through one handle are ex
 
 from __future__ import annotations
 
-import copy
-import inspect
-import logging
-import math
-import secrets
-import uuid
 from collections.abc import Callable, Mapping
-from dataclasses import replace
-from functools import lru_cache, wraps
+from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast, overload
+from typing import Any, TypeVar, cast, overload
 
-import cloudpickle
-import msgspec
 from ray.actor import ActorClass
 
 # Stored pickles refer to `Handle` and `Method` through this module, so it must keep exporting both.
 from rayrdma.actors.objects.api.handle import Handle as Handle
 from rayrdma.actors.objects.api.handle import Method as Method
-from rayrdma.actors.objects.code.bundle import bundle_class, user_modules_in
-from rayrdma.actors.objects.code.class_inspection import methods_of
-from rayrdma.actors.objects.code.reference_check import check_no_transient_refs
-from rayrdma.actors.objects.directory.create import (
-    NewMember,
-    accept_existing,
-    check_name_not_reserved,
-    check_pool_name,
-    create_pooled,
-    create_stand_alone,
-    find_in_known_pool,
+from rayrdma.actors.objects.api.replicated_class import (
+    ReplicatedClass,
+    check_not_function,
+    check_pool,
+    pool_argument,
+    validated_ttl,
 )
-from rayrdma.actors.objects.directory.lookup import NamedActor, build_actor_spec, find_or_restore
-from rayrdma.actors.objects.directory.namespaces import resolve_namespace
-from rayrdma.actors.objects.directory.ray_client import run_in_cluster
-from rayrdma.actors.objects.node.shared_credentials import hide_credentials, share_credentials
-from rayrdma.actors.objects.persistence.pool_replay import DEFAULT_SETTINGS
-from rayrdma.actors.objects.persistence.storage_config import check_seconds_options, check_storage_path, resolve_storage
-from rayrdma.actors.objects.refs.actor_ref import ActorRef
-from rayrdma.actors.objects.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS
-from rayrdma.actors.objects.spec.actor_spec import Storage
+from rayrdma.actors.objects.persistence.storage_config import check_seconds_options
 from rayrdma.actors.objects.spec.arguments import reject_ray_options
-from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for, state_capacity_bytes
-from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR, check_actor_name, full_name
+from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
 from rayrdma.actors.objects.spec.settings import Settings
-from rayrdma.actors.ray_support.ray_private import is_called_by_ray_remote
 from rayrdma.model.errors import UsageError, require_integer
-from rayrdma.model.regions import ENCODE
-from rayrdma.process_state import per_process
-from rayrdma.replication.consensus.interface import StateTooLarge
-from rayrdma.replication.pools.dry_run import MAX_MEMBER_BYTES
-from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
-from rayrdma.replication.pools.members import pack_initial_state
-from rayrdma.replication.serde import pickling
-from rayrdma.replication.serde.values import check_copyable
-from rayrdma.replication.state_machine.context import forbid_call_in_method, in_replicated_method
 from rayrdma.replication.state_machine.methods import READ_ONLY_MARKER
-
-logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
-STANDALONE_OPTIONS = "replicas", "memories", "machines", "resources", "labels"
-"""The options that configure an actor's own processes. A pooled actor has none, so they conflict with ``pool=``."""
-SMALL_STATE_BYTES = 1 << 16
-"""An initial state below this size is accepted without checking how much memory the node has free."""
-_warned_classes: set[type] = per_process(set)
-"""The classes for which this process has already warned that an actor runs a different version."""
 
 
 @overload
@@ -168,7 +127,7 @@ def replicated(
     """
     if isinstance(replicas, type | ActorClass):
         return replicated()(replicas)
-    _check_not_function(replicas)
+    check_not_function(replicas)
     if not (isinstance(replicas, int) and isinstance(memories, int) and min(replicas, memories) > 0):
         raise UsageError(
             f"replicas and memories must be integers >= 1, not {replicas!r} and {memories!r}. The default is 3 of each."
@@ -188,59 +147,11 @@ def replicated(
         atomic,
         flush_seconds,
         keep,
-        _validated_ttl(ttl),
+        validated_ttl(ttl),
     )
-    pool = _pool_argument(pool, shares)
-    _check_pool(pool, settings)
+    pool = pool_argument(pool, shares)
+    check_pool(pool, settings)
     return lambda kind: ReplicatedClass(kind, settings, storage_path, pool=pool)
-
-
-def _validated_ttl(ttl: float | None) -> float:
-    if ttl is not None and (isinstance(ttl, bool) or not (isinstance(ttl, int | float) and 0 < ttl < math.inf)):
-        raise UsageError(
-            f"ttl must be a positive number of seconds, not {ttl!r}. Omit it if the actor must not expire."
-        )
-    return float(ttl or 0)
-
-
-def _pool_argument(pool: str | None, shares: str | None) -> str | None:
-    """Return the pool name that was passed as ``pool=`` or as its former name ``shares=``, or None if neither was."""
-    if pool is not None and shares is not None:
-        check_same_pool(pool, shares)
-    return shares if pool is None else pool
-
-
-def check_same_pool(pool: str | None, shares: str | None) -> None:
-    """Raise UsageError if ``pool=`` and its former name ``shares=``, which were both passed, have different values."""
-    if pool != shares:
-        raise UsageError(f"pool={pool!r:.80} conflicts with shares={shares!r:.80}, its former name. Remove shares=.")
-
-
-def _check_pool(pool: str | None, settings: Settings) -> None:
-    """Raise UsageError if the pool name is invalid, or if the settings require a stand-alone actor."""
-    check_pool_name(pool)
-    for option in STANDALONE_OPTIONS:
-        if pool is not None and getattr(settings, option) != getattr(DEFAULT_SETTINGS, option):
-            raise pool_conflict_error(option)
-
-
-def pool_conflict_error(option: str) -> UsageError:
-    """Return the error for an actor that is given both a pool and one of the options in `STANDALONE_OPTIONS`."""
-    return UsageError(f"{option}= applies only to a stand-alone actor and cannot be used with pool=. Remove {option}=.")
-
-
-def _ray_remote_error(class_name: str) -> UsageError:
-    """Return the error for a class that has both decorators, in either order."""
-    return UsageError(f"{class_name} has both @rayrdma.replicated and @ray.remote. Remove @ray.remote.")
-
-
-def _check_not_function(decorated: object) -> None:
-    """Raise UsageError if `replicated` was applied to a function instead of a class."""
-    if inspect.isfunction(decorated):
-        raise UsageError(
-            f"@rayrdma.replicated applies to a class, but {decorated.__name__} is a function. "
-            "Make it a method of a class, and decorate the class."
-        )
 
 
 def _reject_parentheses(decorator: F) -> F:
@@ -269,271 +180,3 @@ def read(method: T) -> T:
     """
     setattr(method, READ_ONLY_MARKER, True)
     return method
-
-
-def get_actor(
-    name: str, namespace: str | None = None, storage_path: str | Path | None = None, take_over: bool = False
-) -> Handle:
-    """Return a handle to the replicated actor with this name, whichever job created it.
-
-    If the actor is not running but exists in storage, for example from an earlier cluster, it is restored first.
-
-    Inside a replicated method, the result can only be used as the receiver of `send`. The name is then resolved when
-    the message is delivered, so the actor need not exist yet.
-
-    Args:
-        name: the actor's name, or its full name such as ``vision::inventory``.
-        namespace: the namespace to look in. None means this job's Ray namespace. An empty string means the one that all
-            jobs without a namespace share.
-        storage_path: the directory or bucket to restore the actor from if it is not running. None uses the path from
-            `rayrdma.init`, or else the environment variable RAYRDMA_STORAGE_PATH.
-        take_over: if True, restore the actor even if another cluster is still running it, for example a cluster that
-            has become unreachable. That cluster then stops serving the actor.
-    Raises:
-        ValueError: no actor has this name, as with `ray.get_actor`.
-        UsageError: ``name`` or ``namespace`` is invalid.
-        EnvironmentProblem: the actor exists in storage but cannot be restored.
-    """
-    if in_replicated_method():
-        check_actor_name(name, namespace)
-        return cast(Handle, NamedActor(name if namespace is None else f"{namespace}{NAMESPACE_SEPARATOR}{name}"))
-    # An actor that is already running may need new storage credentials after a key rotation.
-    share_credentials(storage_path)
-    return Handle(find_or_restore(name, namespace, storage_path, take_over))
-
-
-class ReplicatedClass:
-    """A class decorated with `replicated`. Call `remote` to create an actor, as with a Ray actor class.
-
-    Attributes:
-        label: identifies the class, by default as ``module.QualifiedName``. With ``get_if_exists=True``, an existing
-            actor is returned only if it has the same label.
-        ready_made: True if the class is the state of a built-in primitive, such as `Dict` or `Lock`.
-        __wrapped__: the undecorated class, for unit tests that need no cluster.
-    """
-
-    __wrapped__: type
-
-    def __init__(
-        self,
-        kind: type,
-        settings: Settings,
-        storage_path: str | Path | None,
-        shares: str | None = None,
-        *,
-        pool: str | None = None,
-    ) -> None:
-        if isinstance(kind, ActorClass):
-            raise _ray_remote_error(type(kind).__name__.removeprefix("ActorClass(").removesuffix(")"))
-        _check_not_function(kind)
-        self._kind, self._settings = kind, settings
-        self._shares = _pool_argument(pool, shares)  # the pool name; stored pickles fix the attribute's name
-        self._storage_path = hide_credentials(storage_path)
-        self.ready_made = False
-        self._name, self._get_if_exists = "", False
-        self._namespace: str | None = None
-        self._reads = methods_of(kind)
-        self.label = f"{kind.__module__}.{kind.__qualname__}"
-
-    def __repr__(self) -> str:
-        return f"ReplicatedClass({self._kind.__qualname__})"
-
-    def __call__(self, *args: Any, **kwargs: Any) -> NoReturn:
-        name = self._kind.__name__
-        raise TypeError(f"{name} is a replicated actor class and cannot be instantiated directly. Use {name}.remote().")
-
-    def __mro_entries__(self, bases: tuple[Any, ...]) -> NoReturn:
-        """Raise TypeError. Python calls this method when a class statement lists this object as a base."""
-        raise TypeError(
-            f"cannot inherit from {self._kind.__name__}, which is decorated with @rayrdma.replicated. "
-            "Move its methods to an undecorated base class, and inherit from that."
-        )
-
-    if not TYPE_CHECKING:  # type checkers would otherwise accept any attribute
-
-        def __getattr__(self, name: str) -> type:
-            if name == "__wrapped__":  # a property would make `inspect` unwrap ReplicatedClass itself
-                return self._kind
-            # Give a clear error for ``@ray.remote`` on top of ``@replicated``. Ray offers no hook for that, but it
-            # looks for `__func__` before it rejects an argument that is not a class.
-            if name == "__func__" and is_called_by_ray_remote():
-                raise _ray_remote_error(self._kind.__name__)
-            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
-
-    @reject_ray_options("a replicated class")
-    def options(
-        self,
-        *,
-        name: str | None = None,
-        get_if_exists: bool = False,
-        namespace: str | None = None,
-        storage_path: str | Path | None = None,
-        flush_seconds: float | None = None,
-        keep: float | None = None,
-        pool: str | None = None,
-        ttl: float | None = None,
-        shares: str | None = None,
-    ) -> ReplicatedClass:
-        """Return a copy of this class with different options, as in ``Class.options(name="x").remote()``.
-
-        Args:
-            name: the name under which any job in the namespace can find the actor. None keeps a name from an earlier
-                ``options`` call. An actor without a name gets a generated one and is not stored.
-            get_if_exists: if True and the name is taken, `remote` returns the existing actor instead of raising
-                ValueError. Ignored unless ``name`` is passed in the same call.
-            namespace: the namespace of ``name``. None means this job's Ray namespace. Ignored unless ``name`` is passed
-                in the same call.
-            storage_path: the directory or bucket in which to store the actor. An empty string turns storage off. None
-                keeps the value given to `replicated`.
-            flush_seconds: how many seconds of acknowledged calls may be lost if the whole cluster is lost. None keeps
-                the value given to `replicated`.
-            keep: how many seconds of history to retain for ``rayrdma backup --at``. None keeps the value given to
-                `replicated`.
-            pool: the name of the pool to create the actor in. None keeps the value given to `replicated`.
-            ttl: the seconds without a call after which the actor is stopped. None keeps the value given to
-                `replicated`.
-            shares: the former name of ``pool``.
-        Raises:
-            UsageError: an option is invalid, the name is reserved for rayrdma, or ``pool`` conflicts with an option of
-                `replicated` that needs a stand-alone actor.
-        """
-        check_seconds_options(flush_seconds=flush_seconds, keep=keep)
-        configured = copy.copy(self)
-        if name is not None:
-            check_actor_name(name, namespace)
-            check_name_not_reserved(name)
-            configured._name, configured._get_if_exists, configured._namespace = name, get_if_exists, namespace
-        if (pool := _pool_argument(pool, shares)) is not None:
-            _check_pool(pool, self._settings)
-            configured._shares = pool
-        if storage_path is not None:
-            configured._storage_path = hide_credentials(storage_path)
-        given = {"flush_seconds": flush_seconds, "keep": keep, "ttl": _validated_ttl(ttl) or None}
-        given = {option: value for option, value in given.items() if value is not None}
-        configured._settings = msgspec.structs.replace(self._settings, **given)
-        return configured
-
-    def remote(self, *args: Any, **kwargs: Any) -> Handle:
-        """Create an actor, or get the existing one if ``get_if_exists`` is set, and return a handle to it.
-
-        The actor outlives its handles and this job. It runs until it is stopped, its ``ttl`` expires, or the Ray
-        cluster ends.
-
-        Args:
-            *args: positional arguments for the class's constructor, which runs in the calling process.
-            **kwargs: keyword arguments for the constructor.
-        Raises:
-            UsageError: the initial state cannot be pickled, holds a reference that may not last (such as an ObjectRef),
-                or is too large; ``storage_path`` is set but the actor has no name; the name belongs to an actor of
-                another class; or the cluster has too few nodes.
-            ValueError: the name is taken and ``get_if_exists`` is False, as with Ray actors.
-        """
-        forbid_call_in_method()
-        check_storage_path(self._storage_path)
-        space, name = resolve_namespace(self._name, self._namespace) if self._name else (None, "")
-        if self._storage_path and not name:
-            raise UsageError("a stored actor needs a name, by which it is restored. Add .options(name=...).")
-        storage = resolve_storage(full_name(space or "", name), self._storage_path, self._settings)
-        if self._shares and name and (known := find_in_known_pool(self._shares, full_name(space or "", name), storage)):
-            ref = accept_existing(known, self.label, storage, self._get_if_exists)
-            return self._make_handle(ref, _describe_for_pool(self._kind, b"", self.ready_made)[2])
-        value = self._kind(*args, **kwargs)
-        if self._shares and (handle := self._create_in_pool(self._shares, value, space, name, storage)) is not None:
-            return handle
-        check_copyable(value)
-        name = name or f"{self._kind.__name__}-{uuid.uuid4().hex[:8]}"
-        first = self._validated_state(value, pickling.dumps(value), storage)
-        code = bundle_class(self._kind, self._reads, value)
-        spec = build_actor_spec(self.label, first, code, self._settings, storage, space)
-        return self._make_handle(
-            run_in_cluster(create_stand_alone, name, spec, self._get_if_exists, self._storage_path == ""), code.version
-        )
-
-    def _validated_state(self, value: Any, first: bytes, storage: Storage | None) -> bytes:
-        """Return ``first``, the pickle of the initial state ``value``, after validating it.
-
-        Raises:
-            UsageError: the state holds a reference that may not last, such as an ObjectRef.
-            StateTooLarge: the state exceeds ``state_bytes``, or what the node's free memory allows.
-        """
-        check_no_transient_refs(value, first, "the first state", storage is not None)
-        max_bytes = shape_for(self._settings.state_bytes).limit
-        if len(first) > (
-            max_bytes := max_bytes if len(first) < SMALL_STATE_BYTES else min(max_bytes, state_capacity_bytes())
-        ):
-            raise StateTooLarge(len(first), max_bytes)
-        return first
-
-    def _create_in_pool(
-        self, pool: str, value: Any, space: str | None, name: str, storage: Storage | None
-    ) -> Handle | None:
-        """Create an actor with the initial state ``value`` in a pool, and return its handle.
-
-        Return None if the actor must be stand-alone instead, for example because its state is too large for a pool.
-        """
-        state = self._validated_state(value, pack_initial_state(value), storage)
-        if len(state) > MAX_MEMBER_BYTES:
-            return None
-        origin, settings = secrets.token_hex(POOLED_ACTOR_ID_DIGITS // 2), self._settings
-        name = name or f"{self._kind.__name__}-{origin}"
-        key, pooled, version = _describe_for_pool(self._kind, state, self.ready_made)
-        record = MemberRecord(
-            name=full_name(space or "", name),
-            origin=origin,
-            kind=self.label,
-            namespace=space,
-            atomic=settings.atomic,
-            state_bytes=shape_for(settings.state_bytes).limit,
-            ttl=settings.ttl,
-            key=key,
-            watched=not self.ready_made,
-            state=state,
-        )
-        new = NewMember(pool, record, pooled, storage)
-        ref = run_in_cluster(create_pooled, name, new, self._get_if_exists, self._storage_path == "")
-        return None if ref is None else self._make_handle(ref, version)
-
-    def _make_handle(self, info: ActorRef, version: str) -> Handle:
-        """Return a handle to an actor that was just created or found.
-
-        Warn, once per class, if the actor does not run ``version``, which is this process's version of the class.
-        """
-        # Even with the same class version, a primitive that an earlier release stored may have an outdated table of
-        # methods. Use this process's table.
-        if info.spec.present.version == version:
-            if info.spec.reads != self._reads:
-                info.spec = replace(info.spec, reads=self._reads)
-        elif info.spec.present.version and self._kind not in _warned_classes:
-            _warned_classes.add(self._kind)
-            logger.warning(
-                "%r runs a different version of %s, or of its module, than this program. To deploy this version, "
-                "call upgrade(%s) on its handle.",
-                info.name, self._kind.__name__, self._kind.__name__,
-            )  # fmt: skip
-        return Handle(info)
-
-
-def _describe_for_pool(kind: type, state: bytes, ready_made: bool) -> tuple[str, bytes, str]:
-    """Return what a pool needs to load a class: its key, its encoded `PooledClass`, and its version.
-
-    Args:
-        state: a pickled instance. The user modules that it refers to are shipped with the class.
-        ready_made: True for the state class of a built-in primitive, which needs no user modules.
-    """
-    if ready_made:
-        return _pooled_class(kind, b"", (), True)
-    return _pooled_class(kind, cloudpickle.dumps(kind), user_modules_in(state, kind), False)
-
-
-@lru_cache(maxsize=256)
-def _pooled_class(kind: type, packed: bytes, others: tuple[str, ...], ready_made: bool) -> tuple[str, bytes, str]:
-    """Build and cache the result of `_describe_for_pool`.
-
-    Args:
-        packed: the pickled class, used only as part of the cache key. For a class defined in a script, it changes when
-            the globals that the class uses change.
-        others: the names of additional modules to ship.
-    """
-    code = bundle_class(kind, methods_of(kind), others=others)
-    encoded = ENCODE(PooledClass(ENCODE(code), code.version, code.methods, ready_made))
-    return pooled_class_key(encoded), encoded, code.version

@@ -1,4 +1,4 @@
-"""`Handle`, a reference to a replicated actor, and `Method`, one of its methods.
+"""`Handle`, a reference to a replicated actor; `Method`, one of its methods; and `get_actor`, which finds one by name.
 
 Each handle has a `CallRouter`, which sends its calls and finds the actor again after a move or a restore.
 
@@ -12,7 +12,8 @@ import contextlib
 import copy
 import math
 from collections.abc import Callable
-from typing import Any
+from pathlib import Path
+from typing import Any, cast
 
 import ray
 from ray.exceptions import GetTimeoutError
@@ -21,11 +22,14 @@ from rayrdma.actors.objects.api.joined import Joined, join_actor
 from rayrdma.actors.objects.api.subscriptions import watch
 from rayrdma.actors.objects.api.upgrade import upgrade_actor
 from rayrdma.actors.objects.directory.call_router import CallRouter
+from rayrdma.actors.objects.directory.lookup import NamedActor, find_or_restore
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, can_restore
+from rayrdma.actors.objects.node.shared_credentials import share_credentials
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import MoveFailed, require_here
 from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.spec.arguments import pack_checked_arguments, reject_ray_options
+from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR, check_actor_name
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.state_machine.context import forbid_in_method, in_replicated_method
@@ -248,3 +252,34 @@ class Method:
             An ObjectRef of the method's result.
         """
         return self._handle._router.submit(self._name, args, kwargs)
+
+
+def get_actor(
+    name: str, namespace: str | None = None, storage_path: str | Path | None = None, take_over: bool = False
+) -> Handle:
+    """Return a handle to the replicated actor with this name, whichever job created it.
+
+    If the actor is not running but exists in storage, for example from an earlier cluster, it is restored first.
+
+    Inside a replicated method, the result can only be used as the receiver of `send`. The name is then resolved when
+    the message is delivered, so the actor need not exist yet.
+
+    Args:
+        name: the actor's name, or its full name such as ``vision::inventory``.
+        namespace: the namespace to look in. None means this job's Ray namespace. An empty string means the one that all
+            jobs without a namespace share.
+        storage_path: the directory or bucket to restore the actor from if it is not running. None uses the path from
+            `rayrdma.init`, or else the environment variable RAYRDMA_STORAGE_PATH.
+        take_over: if True, restore the actor even if another cluster is still running it, for example a cluster that
+            has become unreachable. That cluster then stops serving the actor.
+    Raises:
+        ValueError: no actor has this name, as with `ray.get_actor`.
+        UsageError: ``name`` or ``namespace`` is invalid.
+        EnvironmentProblem: the actor exists in storage but cannot be restored.
+    """
+    if in_replicated_method():
+        check_actor_name(name, namespace)
+        return cast(Handle, NamedActor(name if namespace is None else f"{namespace}{NAMESPACE_SEPARATOR}{name}"))
+    # An actor that is already running may need new storage credentials after a key rotation.
+    share_credentials(storage_path)
+    return Handle(find_or_restore(name, namespace, storage_path, take_over))

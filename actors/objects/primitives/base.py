@@ -28,13 +28,9 @@ from typing import Any, ClassVar, TypedDict, Unpack
 import ray
 
 from rayrdma.actors.objects.api.call_targets import ActorWrapper
-from rayrdma.actors.objects.api.decorator import (
-    STANDALONE_OPTIONS,
-    Handle,
-    check_same_pool,
-    pool_conflict_error,
-    replicated,
-)
+from rayrdma.actors.objects.api.decorator import replicated
+from rayrdma.actors.objects.api.handle import Handle
+from rayrdma.actors.objects.api.replicated_class import STANDALONE_OPTIONS, check_same_pool, pool_conflict_error
 from rayrdma.actors.objects.directory.create import DEFAULT_POOL
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, is_final
 from rayrdma.actors.objects.node.errors import ActorStopped

@@ -10,7 +10,7 @@ from rayrdma.actors.objects.primitives.base import Primitive
 from rayrdma.actors.objects.primitives.claims import Claim
 
 # Actors stored by earlier releases refer to the queue classes through this module, so it must keep exporting them.
-from rayrdma.actors.objects.primitives.queues import Items as Items
+from rayrdma.actors.objects.primitives.queue_state import Items as Items
 from rayrdma.actors.objects.primitives.queues import Queue as Queue
 
 

@@ -10,7 +10,7 @@ from msgspec.msgpack import decode
 
 import rayrdma
 from rayrdma.actors.objects.primitives.collections import Count, Entries
-from rayrdma.actors.objects.primitives.locks import Leases
+from rayrdma.actors.objects.primitives.lock_state import Leases
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Batch
 from rayrdma.replication.consensus.interface import UPGRADE, CodeUnavailable, StateTooLarge

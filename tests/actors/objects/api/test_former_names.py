@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import rayrdma
-from rayrdma.actors.objects.api.decorator import ReplicatedClass
+from rayrdma.actors.objects.api.replicated_class import ReplicatedClass
 
 pytestmark = pytest.mark.filterwarnings("error::DeprecationWarning:rayrdma")
 

@@ -14,7 +14,7 @@ from functools import partial
 import pytest
 import ray
 
-from rayrdma.actors.objects.api.decorator import Handle, get_actor
+from rayrdma.actors.objects.api.handle import Handle, get_actor
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import UsageError
 from tests.actors.object_kills import Tally

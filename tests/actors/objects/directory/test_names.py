@@ -8,7 +8,7 @@ import sys
 import pytest
 
 import rayrdma
-from rayrdma.actors.objects.api import decorator
+from rayrdma.actors.objects.api import replicated_class
 from rayrdma.model.errors import UsageError
 from tests.cli.command import environment
 
@@ -32,7 +32,7 @@ def test_each_namespace_has_its_own_names(on_ray: str, monkeypatch: pytest.Monke
     shared = rayrdma.Dict("settings")
     shared["model"] = "of all others"
     with monkeypatch.context() as before:  # releases without namespaces made it so
-        before.setattr(decorator, "resolve_namespace", lambda name, _: (None, name))
+        before.setattr(replicated_class, "resolve_namespace", lambda name, _: (None, name))
         older = rayrdma.Dict("older")
     older["found"] = True
     ran = subprocess.run([sys.executable, "-c", JOB], env=environment(), capture_output=True, text=True)

@@ -14,7 +14,7 @@ from ray.util.queue import Full
 
 import rayrdma
 from rayrdma import UsageError
-from rayrdma.actors.objects.api.decorator import _describe_for_pool
+from rayrdma.actors.objects.api.replicated_class import _describe_for_pool
 from rayrdma.actors.objects.code.bundle import NO_CODE
 from rayrdma.actors.objects.code.cross_version import FOREIGN_CODE_MESSAGE
 from rayrdma.actors.objects.code.importer import BundleImporter, make_pool_class_loader

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 import rayrdma
 from rayrdma.actors.objects.api.decorator import Handle
 from rayrdma.actors.objects.primitives.collections import Entries
-from rayrdma.actors.objects.primitives.queues import Items
+from rayrdma.actors.objects.primitives.queue_state import Items
 
 pytestmark = pytest.mark.live
 

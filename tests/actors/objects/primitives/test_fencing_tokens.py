@@ -13,9 +13,9 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.objects.persistence.backups import back_up, restore
-from rayrdma.actors.objects.primitives import base, locks
-from rayrdma.actors.objects.primitives.locks import Leases
-from rayrdma.actors.objects.primitives.queues import Items
+from rayrdma.actors.objects.primitives import base, lock_state, locks
+from rayrdma.actors.objects.primitives.lock_state import Leases
+from rayrdma.actors.objects.primitives.queue_state import Items
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef
 from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import mutate
@@ -59,7 +59,7 @@ def check_restored_backup(kind: type, restored_at: float = 100.0) -> None:
 
 def test_tokens_do_not_depend_on_the_clock_of_the_creator(monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(locks, "now", lambda: START_S + 86_400.0)
+        patch.setattr(lock_state, "now", lambda: START_S + 86_400.0)
         created_with_a_wrong_clock = ActorMachine(Leases(1))
     assert token_at(created_with_a_wrong_clock, 1, "pool") < token_at(ActorMachine(Leases(1)), 2, "pool")
 
@@ -76,12 +76,7 @@ def check_log_that_is_behind(kind: type) -> None:
 @pytest.mark.parametrize("mutant", read_patches(Path(__file__).with_name("leases.diff")), ids=lambda each: each.name)
 def test_a_mutant_is_caught(mutant: Any) -> None:
     checks = {"restored": check_restored_backup, "behind": check_log_that_is_behind}
-    mutated = mutate(locks, mutant.name, mutant.edits, {})
-    kind = mutated["Leases"]
-    # The mutated client classes stay subclasses of Primitive, whose state classes tests/released/ digests.
-    for client in mutated.values():
-        if isinstance(client, type) and vars(client).get("_replicated") is kind:
-            client._replicated = Leases
+    kind = mutate(lock_state, mutant.name, mutant.edits, {})["Leases"]
     with pytest.raises(AssertionError, match=r"assert \d+ [<>] \d+"):
         checks[mutant.told_by](kind)
 

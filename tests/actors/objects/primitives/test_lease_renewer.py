@@ -16,8 +16,8 @@ from rayrdma.actors.objects.common import background_failures, scheduler
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.primitives.barriers import PARTY_LEASE_S, Gate
 from rayrdma.actors.objects.primitives.lease_renewer import RENEWAL_JOB, LeaseRenewer, Renewal
-from rayrdma.actors.objects.primitives.locks import Leases
-from rayrdma.actors.objects.primitives.queues import Items
+from rayrdma.actors.objects.primitives.lock_state import Leases
+from rayrdma.actors.objects.primitives.queue_state import Items
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.serde.calls import pack, unpack

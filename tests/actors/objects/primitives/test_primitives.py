@@ -61,7 +61,9 @@ def test_dict(on_ray: str) -> None:
 
 def test_one_that_an_earlier_release_has_made_has_the_methods_of_today(clean_world: World) -> None:
     with pytest.MonkeyPatch.context() as earlier:
-        earlier.setattr("rayrdma.actors.objects.api.decorator.methods_of", lambda kind: {"get": False, "put": False})
+        earlier.setattr(
+            "rayrdma.actors.objects.api.replicated_class.methods_of", lambda kind: {"get": False, "put": False}
+        )
         older = rayrdma.Queue(name="jobs", shares=None)
         assert "size" not in older._actor._info.spec.reads
         assert older.qsize() == 0

@@ -12,10 +12,10 @@ from unittest.mock import patch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.actors.objects.primitives import barriers, locks, queues
+from rayrdma.actors.objects.primitives import barriers, lock_state, queue_state
 from rayrdma.actors.objects.primitives.barriers import PARTY_LEASE_S, Gate
-from rayrdma.actors.objects.primitives.locks import Leases
-from rayrdma.actors.objects.primitives.queues import Items
+from rayrdma.actors.objects.primitives.lock_state import Leases
+from rayrdma.actors.objects.primitives.queue_state import Items
 
 SECOND = 1.0
 
@@ -103,7 +103,7 @@ def test_who_was_killed_hears_that_the_barrier_has_opened() -> None:
 @given(st.lists(st.sampled_from(["put", "lend", "get", "well", "badly", "renew", "die", "pause"])))
 def test_an_item_comes_back_unless_it_is_done(steps: list[str]) -> None:
     clock, numbers = Clock(), count()
-    with clock.used_by(queues):
+    with clock.used_by(queue_state):
         queue = Items(0)
         left: deque[int] = deque()
         holders: dict[str, Any] = {}
@@ -146,7 +146,7 @@ def test_an_item_comes_back_unless_it_is_done(steps: list[str]) -> None:
 
 def test_tokens_never_fall() -> None:
     clock = Clock()
-    with clock.used_by(locks):
+    with clock.used_by(lock_state):
         last = 0
         for _ in range(3):  # made anew each time, as after the end of its Ray
             made = Leases(1)
@@ -159,7 +159,7 @@ def test_tokens_never_fall() -> None:
 
 def test_a_permit_has_one_holder() -> None:
     clock = Clock()
-    with clock.used_by(locks):
+    with clock.used_by(lock_state):
         permits = Leases(1)
         token, _ = permits.acquire("driver", 10, None)
         assert permits.take_over(token, "task", 10)
