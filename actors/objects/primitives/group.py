@@ -143,7 +143,7 @@ class Membership:
         self._folder = log_directory = info.log_directory()
         self._leader_callbacks: list[Callable[[int], None]] = []
         claim_id = partial(log_directory.membership.claim_id, process=log_directory.membership.ids[rank])
-        self._replica = LocalReplica(log_directory, spec, claim_id, spec.regions, self._notify_leader_change)
+        self._replica = LocalReplica(log_directory, spec, claim_id, self._notify_leader_change)
         self._joined = Joined(info.name, log_directory, spec, self._replica)
         stored = "operate" in spec.reads
         self.process = (

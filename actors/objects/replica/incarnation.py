@@ -25,6 +25,7 @@ from rayrdma.actors.objects.code.importer import BundleImporter, Modules
 from rayrdma.actors.objects.common.subprocess_call import call_in_subprocess
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
+from rayrdma.actors.objects.node.segments import Segments
 from rayrdma.actors.objects.replica.clock import log_clock
 from rayrdma.actors.objects.replica.idle_heartbeats import IdleAwareOmega
 from rayrdma.actors.objects.replica.machine_factory import build_machine
@@ -40,7 +41,7 @@ from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS, Record, Region, Value
 from rayrdma.model.signatures import Identity, Signer, Verifier
 from rayrdma.model.waits import Change, Watch
-from rayrdma.replication.consensus.entries import LOG, Command, LogShape, MemorySet
+from rayrdma.replication.consensus.entries import LOG, Command
 from rayrdma.replication.consensus.interface import NO_STATE, Call, CodeUnavailable, StateMachine
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.log_clock import LogClock
@@ -127,10 +128,8 @@ class ReplicaProtocol(Protocol):
     Each incarnation creates a subclass that sets the following class attributes.
 
     Attributes:
-        spec: the actor's spec.
         modules: where this process imports the actor's class from.
-        shape: the dimensions of the log.
-        memories: the memory set that the log lives on.
+        segments: has the log's dimensions, and the memory set that it lives on.
         life: the incarnation number.
         clock: supplies the timestamps of log entries.
         socket: the Unix socket on which clients send requests.
@@ -142,8 +141,7 @@ class ReplicaProtocol(Protocol):
     goes_on = True
     spec: ClassVar[ActorSpec]
     modules: ClassVar[Modules]
-    shape: ClassVar[LogShape]
-    memories: ClassVar[MemorySet]
+    segments: ClassVar[Segments]
     life: ClassVar[int]
     clock: ClassVar[LogClock]
     socket: ClassVar[LocalSocket]
@@ -151,7 +149,7 @@ class ReplicaProtocol(Protocol):
 
     @classmethod
     def regions(cls, n: int) -> list[Region]:
-        return cls.shape.regions(n)
+        return cls.segments.shape.regions(n)
 
     async def propose(self, value: Value) -> None:
         process = self.process
@@ -159,8 +157,8 @@ class ReplicaProtocol(Protocol):
         self.replica = Replica(
             process,
             cast(StateMachine, self.machine),
-            self.shape,
-            self.memories,
+            self.segments.shape,
+            self.segments.active_set,
             self.clock,
             self.on_divergence,
             lambda memories: None,
@@ -235,10 +233,7 @@ class Incarnation:
     resources if the start fails.
 
     Args:
-        log_dir: the actor's shared-memory directory on this node.
-        spec: the actor's spec.
         modules: where this process imports the actor's class from.
-        extra_regions: regions that the memories have in addition to those of the log.
         replica_id: the process id and incarnation number that the caller has claimed.
         on_leader_change: called on the heartbeat thread with the new leader's process id, and with whether this
             incarnation has seen a heartbeat of the previous leader.
@@ -256,7 +251,6 @@ class Incarnation:
         log_dir: LogDirectory,
         spec: ActorSpec,
         modules: Modules,
-        extra_regions: Sequence[Region],
         replica_id: ReplicaId,
         on_leader_change: Callable[[int, bool], None],
         create_wal_writer: Callable[[LocalSocket], WalWriter] | None = None,
@@ -266,7 +260,7 @@ class Incarnation:
         with contextlib.ExitStack() as self._resources:
             self._resources.callback(os.close, replica_id.lock)
             self._resources.callback(log_dir.membership.unregister, replica_id.process)
-            self._start(log_dir, spec, modules, extra_regions, replica_id, on_leader_change, create_wal_writer)
+            self._start(log_dir, spec, modules, replica_id, on_leader_change, create_wal_writer)
             self._resources = self._resources.pop_all()
 
     def _start(
@@ -274,7 +268,6 @@ class Incarnation:
         log_dir: LogDirectory,
         spec: ActorSpec,
         modules: Modules,
-        extra_regions: Sequence[Region],
         replica_id: ReplicaId,
         on_leader_change: Callable[[int, bool], None],
         create_wal_writer: Callable[[LocalSocket], WalWriter] | None,
@@ -282,7 +275,7 @@ class Incarnation:
         on_close = self._resources.callback
         segments = log_dir.segments
         id, n, shape = replica_id.process, segments.max_processes, segments.shape
-        regions = [*shape.regions(n), *extra_regions]
+        regions = [*shape.regions(n), *spec.regions]
         local_segments = [segments.attach(memory, id) for memory in segments.local(segments.active_set.memories)]
         direct_segments = local_segments if segments.single_node else []
         fans = {region.name: ShmFan(direct_segments, region, id, 0) for region in regions} if direct_segments else {}
@@ -324,13 +317,7 @@ class Incarnation:
         )
         signer, notes = Signer(id), SharedMarkers(log_dir.path) if spec.is_pool else None
         self.clock = log_clock(log_dir.path, spec.origin)
-        attributes = {
-            "spec": spec,
-            "modules": modules,
-            "shape": shape,
-            "memories": segments.active_set,
-            "socket": socket,
-        }
+        attributes = {"spec": spec, "modules": modules, "segments": segments, "socket": socket}
         attributes |= {"life": replica_id.life, "notes": notes, "clock": self.clock}
         self.process: ReplicaProcess = ReplicaProcess(
             id,
@@ -350,8 +337,7 @@ class Incarnation:
             trace=False,
             pause=MAX_FOLLOWER_POLL_S if segments.single_node else MULTI_NODE_FOLLOWER_POLL_S,
         )
-        if self.wal_writer is not None:
-            self.process.wal_writer = self.wal_writer
+        self.process.wal_writer = self.wal_writer
         self.process.begin(None)
         self._protocol = cast(ReplicaProtocol, self.process.protocol)
         if self.wal_writer is not None:

@@ -12,7 +12,7 @@ actor that sends messages adds the dispatcher's. One lock, `ReplicaSupervisor.lo
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from rayrdma.actors.objects.code.importer import USER_PROCESS_MODULES, Modules
 from rayrdma.actors.objects.code.ray_guard import install_ray_guard
@@ -26,7 +26,6 @@ from rayrdma.actors.objects.replica.outbox_view import OutboxView
 from rayrdma.actors.objects.replica.status_reporter import StatusReporter
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
-from rayrdma.model.regions import Region
 from rayrdma.replication.state_machine.outbox_records import Receiver
 
 
@@ -34,11 +33,7 @@ class LocalReplica:
     """A replica in this process. It starts at once, and runs across restarts until `leave` or until the actor stops.
 
     Args:
-        log_dir: the actor's shared-memory directory on this node.
-        spec: the actor's spec.
         claim_id: claims the process id for each new incarnation.
-        extra_regions: regions that the memories have in addition to those of the log, for
-            `LocalCalls.run_memory_operation`.
         on_leader_change: called with the process id of each new leader, on a background thread.
         modules: where to import the actor's class from. The default, the user's own modules, must match its version.
         directory: starts the outbox dispatcher. If None, this replica delivers no messages and fires no timers.
@@ -54,7 +49,6 @@ class LocalReplica:
         log_dir: LogDirectory,
         spec: ActorSpec,
         claim_id: Callable[[], ReplicaId],
-        extra_regions: Sequence[Region] = (),
         on_leader_change: Callable[[int], None] = lambda leader: None,
         modules: Modules = USER_PROCESS_MODULES,
         directory: Directory | None = None,
@@ -65,9 +59,7 @@ class LocalReplica:
         self._dispatcher: Dispatcher | None = None
         # The leadership term and the outboxes' change counter when the dispatcher was last woken.
         self._woken_for: tuple[object, int] = None, 0
-        self._supervisor = ReplicaSupervisor(
-            log_dir, spec, claim_id, extra_regions, on_leader_change, modules, self._wake_dispatcher
-        )
+        self._supervisor = ReplicaSupervisor(log_dir, spec, claim_id, on_leader_change, modules, self._wake_dispatcher)
         self.calls = LocalCalls(self._supervisor)
         self.reporter = StatusReporter(self._supervisor, self._delivery_error)
         self._supervisor.start()

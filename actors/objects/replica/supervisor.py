@@ -20,7 +20,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 
 from rayrdma.actors.objects.code.importer import USER_PROCESS_MODULES, Modules
@@ -40,7 +40,6 @@ from rayrdma.actors.objects.replica.incarnation import (
 from rayrdma.actors.objects.replica.wal_writer import WalWriter
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.model.regions import Region
 from rayrdma.replication.consensus.interface import CodeUnavailable
 from rayrdma.transports.local_socket import LocalSocket
 
@@ -66,10 +65,7 @@ class ReplicaSupervisor:
     The constructor creates the first incarnation, and `start` starts the thread.
 
     Args:
-        log_dir: the actor's shared-memory directory on this node.
-        spec: the actor's spec.
         claim_id: claims the process id for each new incarnation.
-        extra_regions: regions that the memories have in addition to those of the log.
         on_leader_change: called with the process id of each new leader, on the heartbeat thread.
         modules: where this process imports the actor's class from.
         on_progress: called with the lock held whenever the incarnation may have applied commands.
@@ -87,14 +83,13 @@ class ReplicaSupervisor:
         log_dir: LogDirectory,
         spec: ActorSpec,
         claim_id: Callable[[], ReplicaId],
-        extra_regions: Sequence[Region],
         on_leader_change: Callable[[int], None],
         modules: Modules,
         on_progress: Callable[[Incarnation], None],
     ) -> None:
         self.log_dir, self.spec, self.on_progress = log_dir, spec, on_progress
         self._claim_id, self._on_leader_change = claim_id, on_leader_change
-        self._extra_regions, self._modules = extra_regions, modules
+        self._modules = modules
         self._spin = BusyWait(REQUEST_SPIN_S)
         self.lock, self.stopped = threading.Lock(), threading.Event()
         self.outdated = False
@@ -166,13 +161,7 @@ class ReplicaSupervisor:
                 None if storage is None else partial(self._create_wal_writer, log_dir, replica_id.process, storage)
             )
             return Incarnation(
-                log_dir,
-                self.spec,
-                self._modules,
-                self._extra_regions,
-                replica_id,
-                self._record_leader_change,
-                create_wal_writer,
+                log_dir, self.spec, self._modules, replica_id, self._record_leader_change, create_wal_writer
             )
 
     def _create_wal_writer(
