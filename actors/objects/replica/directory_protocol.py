@@ -35,27 +35,12 @@ class Directory(Protocol):
     def start_dispatcher(
         self, outboxes: OutboxView, calls: LocalCalls, log_dir: LogDirectory, spec: ActorSpec
     ) -> Dispatcher:
-        """Start the outbox dispatcher of a replica.
-
-        Args:
-            outboxes: the replica's pending messages and timers.
-            calls: executes the dispatcher's commands on that replica.
-            log_dir: the actor's shared-memory directory on this node.
-            spec: the spec of the actor or pool that the replica belongs to.
-        """
+        """Start the outbox dispatcher of a replica. `OutboxDispatcher` describes the arguments."""
 
     def start_pool_controller(
         self, name: str, spec: ActorSpec, home: str, stop_pool: Callable[[], None], is_active: Callable[[], bool]
     ) -> None:
-        """Start the controller of a pool in the pool's manager.
-
-        Args:
-            name: the pool's full name.
-            spec: the pool's spec.
-            home: the name of the pool's shared-memory directory on this node.
-            stop_pool: stops the pool's processes.
-            is_active: returns whether the pool's state or membership has changed recently.
-        """
+        """Start the controller of a pool in the pool's manager. `PoolController` describes the arguments."""
 
     def build_spec(
         self,
@@ -66,13 +51,4 @@ class Directory(Protocol):
         storage: Storage | None,
         namespace: str | None,
     ) -> ActorSpec:
-        """Choose nodes for a new actor and return its spec.
-
-        Args:
-            kind: the name of the actor's class.
-            first: the actor's serialized initial state.
-            code: the code of the actor's class.
-            settings: the options that determine the actor's size and placement.
-            storage: where the actor is stored, or None if it is not stored.
-            namespace: the Ray namespace of the jobs that can find the actor by name; None for all jobs.
-        """
+        """Choose nodes for a new actor and return its spec. `ActorSpec` describes the arguments of the same names."""

@@ -37,7 +37,6 @@ def build_machine(
     snapshot.
 
     Args:
-        spec: the spec of the actor or pool.
         modules: where this process imports the actor's class from.
         signalled: returns whether a signal, such as Ctrl-C, can interrupt the current thread.
         notes: where a pool records which pooled actor is running, so that a crash or hang can be blamed on it.

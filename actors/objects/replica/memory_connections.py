@@ -53,7 +53,6 @@ def connect_memories(
     The next set is included because the log may move there while the replica is running.
 
     Args:
-        log_dir: the actor's shared-memory directory on this node.
         replica_id: the process id and incarnation under which the replica connects.
         regions: the regions that each memory holds.
         watch: called with the file descriptor of each TCP connection, so that a response can wake the replica.

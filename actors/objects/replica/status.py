@@ -284,12 +284,7 @@ def tolerated_node_losses(responding: Sequence[int], memories: int) -> int:
 
 
 def outbox_status(outboxes: dict[str, Outbox], delivery_error: DeliveryErrorLookup) -> MailStatus:
-    """Return the combined status of some outboxes.
-
-    Args:
-        outboxes: the outboxes, by the actor id of their sender.
-        delivery_error: returns why a sender's messages to a receiver are delayed.
-    """
+    """Return the combined status of some outboxes, which are keyed by the actor id of their sender."""
     due: collections.Counter[str] = collections.Counter()
     errors: dict[str, str] = {}
     timers, failed, failures = 0, 0, list[str]()
@@ -308,9 +303,7 @@ def pool_status(pool: Pool, members: str, delivery_error: DeliveryErrorLookup) -
     """Return the status of a pool's members.
 
     Args:
-        pool: the pool's state machine.
         members: which members to describe in detail: one actor id, `ALL_MEMBERS`, or an empty string for none.
-        delivery_error: returns why a sender's messages to a receiver are delayed.
     """
     records = pool.records.copy()
     moved = {departure.name: departure.why for departure in pool.moved.copy().values()}

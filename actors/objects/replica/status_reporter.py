@@ -35,12 +35,7 @@ SLOW_METHOD_S = 0.3
 
 
 class StatusReporter:
-    """The source of one replica's `ReplicaStatus`.
-
-    Args:
-        supervisor: the supervisor of the replica to report on.
-        delivery_error: returns why the messages from a sender to a receiver are delayed, or an empty string.
-    """
+    """The source of one replica's `ReplicaStatus`."""
 
     def __init__(self, supervisor: ReplicaSupervisor, delivery_error: DeliveryErrorLookup) -> None:
         self._supervisor, self._delivery_error = supervisor, delivery_error
