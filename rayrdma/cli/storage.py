@@ -106,8 +106,8 @@ def accept_replay(name: Name, storage_path: StoragePath) -> int:
 
     The actor, or its pool, must not be running. Back up that actor or pool first, to keep the original calls.
     """
-    from rayrdma.actors.objects.persistence import replay_acceptance
+    from rayrdma.actors.objects.persistence import backups
 
-    replay_acceptance.accept_replay(storage_path, name)
+    backups.accept_replay(storage_path, name)
     typer.echo(f"{name!r} is now stored with the state that its replay produces here")
     return 0

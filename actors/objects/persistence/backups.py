@@ -1,8 +1,7 @@
-"""Lists, backs up and restores stored actors. It implements the commands ls, backup and restore, and needs no Ray.
+"""Lists, backs up and restores stored actors. It also implements accept-replay. None of these needs Ray.
 
-A *stand-alone* actor has its own directory in the storage path. A *pool* is one replicated actor that hosts many pooled
-actors, its *members*, which are stored together in the pool's directory. A stored state is a snapshot and the *batches*
-of calls after it, one for each slot of the log.
+A stand-alone actor has its own directory in the storage path, and a pool's members are stored together in the pool's
+directory. A stored state is a snapshot and the batches of calls after it, one for each slot of the log.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ import os
 import re
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -264,13 +263,11 @@ def restore(storage_path: str, name: str, file: Path, replace: bool = False) -> 
         raise UsageError(f"{name!r} is already stored in {where}; back it up, then pass --replace to overwrite it")
     for each in path, *pools:
         check_no_live_owner(name, open_storage_files(each), "stop the actor or that cluster first")
-    write_new_epoch(
-        path, msgspec.structs.replace(backup.about, name=name), lambda _: (backup.slot, backup.snapshot), True
-    )
+    _write_new_epoch(path, msgspec.structs.replace(backup.about, name=name), backup)
     for pool in pools:  # remove the replaced actor from its pool, or lookups would find it before the restored one
         description = read_description(pool)
         assert description is not None
-        write_new_epoch(pool, description, partial(_pool_without_actor, description.name, pool, name), False)
+        _write_new_epoch(pool, description, without=[name])
 
 
 def _check_pool_names_unused(storage_path: str, name: str, backup: Backup) -> None:
@@ -294,30 +291,41 @@ def _check_pool_names_unused(storage_path: str, name: str, backup: Backup) -> No
         )
 
 
-def _pool_without_actor(pool: str, path: str, name: str, stored: StoredState | None) -> tuple[int, Snapshot]:
-    """Return the slot and snapshot with which a stored pool starts its next epoch without the actor ``name``."""
-    assert stored is not None
-    return 0, replay_in_subprocess(pool, path, stored, without=[name])
+def accept_replay(storage_path: str, name: str) -> None:
+    """Replay an actor's stored calls on this host, and store the result as its state. Log each difference.
+
+    Args:
+        name: the name of an actor, or the name of a pool to accept the replay of all its actors.
+    Raises:
+        EnvironmentProblem: a running cluster owns the actor or its pool, or the actor cannot be opened.
+        UsageError: no actor of that name is stored.
+    """
+    path = actor_path_of(storage_path, name)
+    if read_description(path) is None:
+        path = next((pool for pool in stored_pools(storage_path).values() if name in read_member_classes(pool)), path)
+    if (description := read_description(path)) is None:
+        names = format_name_list(stored_actor_names(storage_path))
+        raise UsageError(f"there is no actor {name!r} in {display_path(storage_path)}; stored actors: {names}")
+    check_no_live_owner(description.name, open_storage_files(path), "stop that cluster first")
+    _write_new_epoch(path, description, accept=name)
 
 
-def write_new_epoch(
-    path: str,
-    description: Description,
-    first: Callable[[StoredState | None], tuple[int, Snapshot]],
-    discard_stored: bool,
+def _write_new_epoch(
+    path: str, description: Description, backup: Backup | None = None, accept: str = "", without: Sequence[str] = ()
 ) -> None:
     """Claim a new epoch for a stored actor and write its first snapshot, without starting the actor.
 
-    Args:
-        first: a function that takes the currently stored state, and returns the slot and the snapshot to write.
-        discard_stored: whether to skip reading the stored state, which may be damaged, and pass None to ``first``.
+    The snapshot is the backup's, and the stored state, which may be damaged, is then not read. Without a backup, it is
+    the stored state after `replay_in_subprocess`, which takes ``accept`` and ``without``.
     """
-    files, nonce = open_storage_files(path), uuid.uuid4().hex
-    epoch, stored = run_storage_steps(
-        files, claim_epoch(nonce, Claim(time.time(), ENCODE(description)), discard_stored)
-    )
+    files, nonce, claim = open_storage_files(path), uuid.uuid4().hex, Claim(time.time(), ENCODE(description))
+    epoch, stored = run_storage_steps(files, claim_epoch(nonce, claim, backup is not None))
     try:
-        slot, snapshot = first(stored)
+        if backup is not None:
+            slot, snapshot = backup.slot, backup.snapshot
+        else:
+            assert stored is not None
+            slot, snapshot = 0, replay_in_subprocess(description.name, path, stored, accept, without)
         run_storage_steps(files, write_snapshot(epoch, slot, ENCODE(snapshot)))
     except BaseException:
         with suppress(EnvironmentProblem):  # the first error is the one to report

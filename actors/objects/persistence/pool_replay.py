@@ -1,7 +1,6 @@
 """Finds and replays stored pools, and converts pooled actors to the format of stand-alone ones.
 
-A *pool* is one replicated actor that hosts many pooled actors, its *members*. It keeps a *record* for each: the pickled
-state, and any calls that this state does not reflect yet.
+A pool keeps a *record* for each member: the pickled state, and any calls that this state does not reflect yet.
 
 A replay runs user code, so it happens in a subprocess, where `SystemExit` reports a one-line error to the parent. This
 module needs no Ray.
@@ -132,11 +131,8 @@ def format_name_list(names: Iterable[str]) -> str:
 
 def read_member_classes(path: str) -> dict[str, str]:
     """Return the class name of each actor in a stored pool, by actor name."""
-    return (
-        {}
-        if (stored := read_stored_state(path)) is None
-        else call_on_stored_pool(path, stored, member_classes, verify=False)
-    )
+    stored = read_stored_state(path)
+    return {} if stored is None else call_on_stored_pool(path, stored, member_classes, verify=False)
 
 
 def cached_member_classes(path: str) -> dict[str, str]:
@@ -208,8 +204,7 @@ def replay_pool(
     """Replay a stored pool in this process, and return the result as the first snapshot of a new epoch.
 
     Args:
-        accept: the name of an actor or of the pool whose replay may differ from the acknowledged calls; empty for none.
-        without: the names of actors to leave out.
+        accept, without: as for `replay_in_subprocess`.
         packs: whether to pickle the actors' states. Otherwise their records keep the calls that were replayed.
     """
     pool, replayed = _replay_and_verify(stored, name, accept, without)
@@ -354,8 +349,7 @@ def export_as_stand_alone(export: bytes, settings: Settings | None) -> tuple[Des
 def stand_alone_settings(record: MemberRecord, pool: Settings | None) -> Settings:
     """Return a pooled actor's settings as a stand-alone actor: its pool's, with its own limit, atomicity and ttl."""
     limit = NO_LIMIT if record.state_bytes == shape_for(NO_LIMIT).limit else record.state_bytes
-    own = msgspec.structs.replace(pool or DEFAULT_SETTINGS, state_bytes=limit, atomic=record.atomic)
-    return msgspec.structs.replace(own, ttl=record.ttl)
+    return msgspec.structs.replace(pool or DEFAULT_SETTINGS, state_bytes=limit, atomic=record.atomic, ttl=record.ttl)
 
 
 DEFAULT_SETTINGS = Settings(3, 3, None, NO_LIMIT, {}, {}, False)
