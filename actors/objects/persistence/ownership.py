@@ -16,6 +16,7 @@ import msgspec
 
 from rayrdma.actors.objects.persistence.pool_replay import replay_in_subprocess
 from rayrdma.actors.objects.persistence.records import (
+    OWNER_HEARTBEAT_TIMEOUT_S,
     Description,
     Snapshot,
     check_no_live_owner,
@@ -103,15 +104,19 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> Actor
 def write_first_heartbeat(spec: ActorSpec) -> None:
     """Write the epoch's first heartbeat, so that other clusters see at once that the actor has an owner.
 
-    The leader writes the later heartbeats, one per second.
+    The leader writes the later heartbeats, one per second. A takeover first continues them for
+    `OWNER_HEARTBEAT_TIMEOUT_S`, because the previous owner may serve reads until its own next heartbeat is overdue.
 
     Raises:
         Moved: another cluster has claimed a later epoch in the meantime.
     """
     assert spec.storage is not None
-    run_storage_steps(
-        open_storage_files(spec.storage.place), heartbeat_steps(JournalWriter(spec.storage.epoch, "manager"))
-    )
+    files, journal = open_storage_files(spec.storage.place), JournalWriter(spec.storage.epoch, "manager")
+    deadline = time.monotonic() + OWNER_HEARTBEAT_TIMEOUT_S
+    run_storage_steps(files, heartbeat_steps(journal))
+    while spec.storage.take_over and spec.storage.epoch > 1 and time.monotonic() < deadline:
+        time.sleep(OWNER_HEARTBEAT_TIMEOUT_S / 3)
+        run_storage_steps(files, heartbeat_steps(journal))
 
 
 def check_storage_is_shared(storage: Storage) -> None:

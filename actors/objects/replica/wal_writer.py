@@ -19,6 +19,7 @@ lock therefore only tries `_journal_lock` without blocking.
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 import uuid
@@ -133,7 +134,7 @@ class WalWriter:
         self._last_write_was_fast = False
         self._journal = JournalWriter(self._epoch, uuid.uuid4().hex)
         self._term: Leader | None = None  # the leadership term that the journal belongs to
-        self._heartbeat_at = 0.0
+        self._heartbeat_at = -math.inf  # when the last heartbeat began, which found no claim of another cluster
         self.last_error = ""
 
     # Methods that the replica's thread calls
@@ -222,11 +223,14 @@ class WalWriter:
     def _is_overdue(self, seconds: float) -> bool:
         """Return whether responses must wait: a batch has been unstored for over ``seconds``, or is urgent.
 
-        The result is always True if ``seconds`` is 0.
+        They also wait for a heartbeat that is long overdue, because another cluster may own the actor by then. The
+        result is always True if ``seconds`` is 0.
         """
         if not seconds or self._stored_slot < self._urgent_slot:
             return True
-        return bool(self._batches) and time.monotonic() > self._batches[0].since + seconds
+        if (now := time.monotonic()) > self._heartbeat_at + HEARTBEAT_INTERVAL_S + 2 * self._flush_s:
+            return True
+        return bool(self._batches) and now > self._batches[0].since + seconds
 
     # Methods that any thread may call
 
@@ -301,9 +305,9 @@ class WalWriter:
                     self._start_journal(leader)
                 if due:
                     self._store_pending()
-                if time.monotonic() > self._heartbeat_at + HEARTBEAT_INTERVAL_S:
+                if (now := time.monotonic()) > self._heartbeat_at + HEARTBEAT_INTERVAL_S:
                     run_storage_steps(self._files, heartbeat_steps(self._journal))
-                    self._heartbeat_at = time.monotonic()
+                    self._heartbeat_at = now
             self._checkpoints.poll(None if leader is None else self._journal, self._replica.state.sessions.size)
             if self.last_error:
                 self.last_error = ""

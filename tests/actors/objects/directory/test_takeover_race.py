@@ -17,6 +17,10 @@ class Visits:
         self.count += 1
         return self.count
 
+    @rayrdma.read
+    def total(self):
+        return self.count
+
 
 def get(path, take_over):
     rayrdma.init(path)
@@ -60,3 +64,19 @@ def test_a_takeover_outlasts_another_cluster_that_claims_the_actor_meanwhile(wor
     assert get(world.disk.path, False) == 2
     overtaken.set()
     assert takeover.result() == 3
+
+
+@pytest.mark.parametrize(("flush_seconds", "paused"), [(0, False), (1, False), (1, True)])
+def test_a_deposed_cluster_serves_no_read_that_misses_a_call_in_the_new_one(world, flush_seconds, paused):
+    rayrdma.init(world.disk.path, flush_seconds=flush_seconds)
+    visits = rayrdma.replicated(Visits).options(name="visits").remote()
+    assert visits.total() == 0
+    deposed = list(world.ray.actor_processes().values()) * paused
+    for process in deposed:
+        world.kernel.pause(process)
+    world.start_another_cluster([node := world.kernel.add_node()])
+    assert in_client(world, get, world.disk.path, True, node=node).result() == 1
+    for process in deposed:
+        world.kernel.resume(process)
+    with pytest.raises(rayrdma.EnvironmentProblem):
+        visits.total()

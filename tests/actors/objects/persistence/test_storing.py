@@ -227,12 +227,14 @@ def test_who_would_rather_lose_something_does_not_wait(tmp_path: Path, flush_sec
     with log_of(first) as folder:
         replica = LocalReplica(folder, first, partial(folder.membership.claim_id, process=0))
         client = LogClient(LocalDialer(folder))
-        assert result(client.ask(Command(client.open("a"), 1, 1, "sell", pack((3,))))) == 3
+        session = client.open("a")  # a leader's first response waits for its first heartbeat, and is stored with it
+        opened = replica.reporter.status().applied
+        assert result(client.ask(Command(session, 1, 1, "sell", pack((3,))))) == 3
         if stored:
             wait_for(lambda: not replica.reporter.status().unstored, "the storage")
-        status = replica.reporter.status()  # a session was opened too, and a slow machine may have repeated a request
-        assert status.applied >= 2
-        assert status.unstored == (0 if stored else status.applied)
+        status = replica.reporter.status()  # a slow machine may have repeated a request
+        assert status.applied > opened
+        assert status.unstored == 0 if stored else status.unstored >= status.applied - opened
         replica.leave()
     assert begin(spec_of(tmp_path))[1] == stored
 
