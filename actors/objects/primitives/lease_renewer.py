@@ -1,8 +1,4 @@
-"""Renews the leases that this process holds, until it releases them or dies.
-
-A lease is granted by a *primitive*: a built-in replicated actor, such as a `Lock` or a `Queue`. Many primitives may
-share one log and one set of processes, which is called a *pool*.
-"""
+"""Renews the leases that this process holds, until it releases them or dies."""
 
 from __future__ import annotations
 

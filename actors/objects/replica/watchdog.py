@@ -105,11 +105,7 @@ _decode_strike = msgspec.msgpack.Decoder(Strike).decode
 
 
 class SharedMarkers(ExecutionMarkers):
-    """The writer of this process's marker, and the reader of the strikes that other processes have left.
-
-    Args:
-        directory: the pool's shared-memory directory on this node.
-    """
+    """The writer of this process's marker, and the reader of the strikes that other processes have left."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__()

@@ -128,7 +128,6 @@ class OutboxDispatcher:
         find_receiver: looks up a receiver, given the sender's spec. It returns None if the receiver is gone for good.
         outboxes: the replica's pending messages and timers.
         calls: executes the dispatcher's commands on that replica.
-        log_directory: the shared-memory directory of the replica's log.
         spec: the spec of the actor or pool that the replica belongs to.
     """
 

@@ -1,8 +1,7 @@
 """Snapshots, which let the leader reuse the slots of the ring and let a lagging replica catch up.
 
-A memory is a passive store that holds one copy of the log, in a ring of slots. A slot may be overwritten once a
-majority of the memories has a complete snapshot that covers it. A lagging replica can then always find such a snapshot,
-even if all other processes have crashed.
+A slot of the ring may be overwritten once a majority of the memories has a complete snapshot that covers it. A lagging
+replica can then always find such a snapshot, even if all other processes have crashed.
 
 Snapshots are double-buffered: on each memory, a process has a region with two *halves*. It writes a new copy of the
 state to one half while the other keeps the previous snapshot intact. Once the new snapshot is complete, it blanks the

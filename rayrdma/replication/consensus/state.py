@@ -30,10 +30,7 @@ If the state is small, each check also forgets which methods have passed a dry r
 """
 
 CHEAP_DRY_RUN_BYTES = 1 << 16
-"""The state size in bytes below which dry runs are cheap enough to repeat every `LIMIT_REFRESH_INTERVAL_NS`.
-
-A dry run executes a call on a copy of the state, before the leader proposes the call.
-"""
+"""The state size in bytes below which dry runs are cheap enough to repeat every `LIMIT_REFRESH_INTERVAL_NS`."""
 
 DivergenceCallback = Callable[[int, bytes, Sequence[Call]], None]
 """The callback for a replica whose state differs from the leader's, which means that a method is not deterministic.
@@ -54,10 +51,7 @@ class SessionsFactory(Protocol):
 class ReplicaState:
     """The state that one replica has built by applying the log.
 
-    Args:
-        clock: measures log time and outages.
-        room: takes the state's current size, and returns the maximum size in bytes that this node's free memory allows.
-        new_sessions: creates the sessions that wrap the state machine.
+    `Replica` describes the arguments.
 
     Attributes:
         applied: the last applied slot.

@@ -1,8 +1,6 @@
 """The records of messages between actors, and the commands with which a dispatcher delivers them.
 
-A message waits in its sender's outbox, as a timer until it is due. In one delivery *attempt*, a dispatcher collects due
-messages from the sender, has the receiver execute them, and brings the receipts back to the sender, which *settles*
-them by removing the messages. The rules M1 to M7 are defined in `rayrdma.replication.state_machine.outbox`.
+`rayrdma.replication.state_machine.outbox` describes a delivery, and defines the rules M1 to M7.
 """
 
 from __future__ import annotations
