@@ -237,13 +237,8 @@ class PoolWatchdog:
                 continue
             # Do not charge the call for the time that its process spent waiting for a CPU.
             waits = _run_queue_waits_ns(pid)
-            waited = (
-                max(
-                    (waits[thread] - previous_waits[thread] for thread in waits.keys() & previous_waits.keys()),
-                    default=0,
-                )
-                / 1e9
-            )
+            threads = waits.keys() & previous_waits.keys()
+            waited = max((waits[thread] - previous_waits[thread] for thread in threads), default=0) / 1e9
             seconds += 0.0 if marker.collects else max(0.0, elapsed_s - waited)
             self._running_calls[pid] = marker, seconds, waits
             if seconds >= marker.seconds:

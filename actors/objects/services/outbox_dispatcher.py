@@ -167,13 +167,9 @@ class OutboxDispatcher:
         """Return why a route's messages are delayed, or an empty string if nothing has failed."""
         cause, tries, _ = self._retry_states.get(route, RetryState())
         waited = time.monotonic() - self._active_routes.get(route, math.inf)
-        return (
-            f"try {tries} failed: {cause}"
-            if cause
-            else f"no response for {waited:.0f} s"
-            if waited > DELIVERY_CALL_TIMEOUT_S
-            else ""
-        )
+        if cause:
+            return f"try {tries} failed: {cause}"
+        return f"no response for {waited:.0f} s" if waited > DELIVERY_CALL_TIMEOUT_S else ""
 
     def _dispatch(self) -> float:
         """Poll the outboxes if this replica leads, and return the seconds until the next poll."""

@@ -383,10 +383,8 @@ class Sessions:
             return (request,)
         if self.expired:
             return (request,)
-        (method, arguments), moment = (
-            call,
-            Moment(time, slot * POSITIONS_PER_SLOT, self.outages_at(time, outage_ns), False),
-        )
+        method, arguments = call
+        moment = Moment(time, slot * POSITIONS_PER_SLOT, self.outages_at(time, outage_ns), False)
         if method == UPGRADE:
             self.vetted_methods.clear()
             outcome = self.machine.try_upgrade(arguments, moment)

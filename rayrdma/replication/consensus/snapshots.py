@@ -154,11 +154,8 @@ class Snapshots:
         while True:
             while self.slot <= done or self.slot < base:
                 if there > 0 and self._complete_slots[memory] >= done + ring:  # superseded, so free its chunks
-                    blank, there, self._increment_budget_bytes = (
-                        [Chunk(self._complete_slots[memory], b"")] * there,
-                        0,
-                        0,
-                    )
+                    blank = [Chunk(self._complete_slots[memory], b"")] * there
+                    there = self._increment_budget_bytes = 0
                     await process.write_range(memory, region, half * size, blank)
                 else:
                     await self.changed.next()

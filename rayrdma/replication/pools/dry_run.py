@@ -113,12 +113,8 @@ class ShadowCopies(MemberGroup):
         self._nested_ns = 0  # the nanoseconds that the current method has spent in calls to other members
 
     def _mark_call(self, origin: str, method: str, arguments: bytes) -> None:
-        self._current_marker = (
-            origin,
-            method,
-            LOAD_MEMBER_TIMEOUT_S if method == UPGRADE else DRY_RUN_TIMEOUT_S,
-            arguments,
-        )
+        seconds = LOAD_MEMBER_TIMEOUT_S if method == UPGRADE else DRY_RUN_TIMEOUT_S
+        self._current_marker = origin, method, seconds, arguments
         self.markers.start_call(*self._current_marker)
 
     def load_member(self, origin: str) -> ShadowCopy | None:

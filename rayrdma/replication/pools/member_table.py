@@ -342,10 +342,9 @@ class MemberTable(MemberGroup):
 
     def _maintain_next_member(self, time: int) -> None:
         """Maintain the next loaded member in turn: pickle it if calls have piled up, and unload it if it is idle."""
-        if (
-            not self._maintenance_queue
-            or (member := self.loaded.get(origin := self._maintenance_queue.popleft())) is None
-        ):
+        if not self._maintenance_queue:
+            return
+        if (member := self.loaded.get(origin := self._maintenance_queue.popleft())) is None:
             return
         idle = time > member.record.used + UNLOAD_AFTER_IDLE_NS or len(self.loaded) > MAX_LOADED_MEMBERS
         if member.unsaved_bytes > (0 if idle else member.record.size):

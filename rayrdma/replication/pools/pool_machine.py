@@ -144,7 +144,7 @@ class Pool(MemberTable):
             CREATE_MEMBER: self._create,
             STOP_MEMBER: self._stop,
             EXPIRE_MEMBER: self._expire,
-            TRANSACTION: self._transaction,
+            TRANSACTION: lambda moment, calls: self.run_transaction(calls, moment),
             LOCATE_MEMBER: self._locate,
             START_MOVE: self._start_move,
             FINISH_MOVE: self._finish_move,
@@ -225,10 +225,6 @@ class Pool(MemberTable):
         if origin in self.records and not self.records[origin].leaves:
             self.remove(origin)
         raise self._not_here(origin)
-
-    def _transaction(self, moment: Moment, calls: Sequence[tuple[str, str, str, bytes]]) -> list[bytes]:
-        """Execute calls to several members as one transaction, and return their packed results."""
-        return self.run_transaction(calls, moment)
 
     def _locate(self, moment: Moment, origin: str) -> bool | str | bytes:
         """Return where a member is, and renew its ttl.

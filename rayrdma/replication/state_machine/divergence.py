@@ -60,11 +60,7 @@ def explain_divergence(
 
 
 def _first_difference(commands: Sequence[Call], ours: Sequence[int], theirs: Sequence[int]) -> str | None:
-    return next(
-        (
-            command[0].removeprefix(OUTBOX_PREFIX)
-            for command, a, b in zip(commands, ours, theirs, strict=True)
-            if a != b
-        ),
-        None,
-    )
+    for (method, _, _), a, b in zip(commands, ours, theirs, strict=True):
+        if a != b:
+            return method.removeprefix(OUTBOX_PREFIX)
+    return None

@@ -104,12 +104,8 @@ class Outbox:
 
     def __init__(self, snapshot: bytes = b"") -> None:
         state = _decode(snapshot) if snapshot else _Snapshot()
-        self._last_number, self._sent_hash, self.failed, self.failures = (
-            state.last,
-            state.sent,
-            state.failed,
-            state.failures,
-        )
+        self._last_number, self._sent_hash = state.last, state.sent
+        self.failed, self.failures = state.failed, state.failures
         self._inbox = Inbox(state.heard, state.pinned, state.idle)
         self.due = {receiver: deque(messages) for receiver, messages in state.due}
         self.timers = {timer.name: timer for timer in state.timers}
