@@ -1,9 +1,6 @@
 """The client sessions of a pool, which also decide what its leader proposes and which replicas serve its reads.
 
-A call to a member has the method name ``method@origin``, where ``origin`` is the member's actor id. In a member's
-record, ``watched`` means that its calls may run user code, and ``social`` that it may call other members. A member that
-is too large, or *suspected* of hanging or killing a process, is *moved* out of the pool and becomes a stand-alone
-actor.
+`pool_machine` describes how calls address members, and `MemberRecord` the flags ``watched`` and ``social``.
 """
 
 from __future__ import annotations
