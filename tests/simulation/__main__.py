@@ -11,12 +11,7 @@ from collections import defaultdict
 from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
 from functools import partial
 
-from tests.simulation.configuration import draw, draw_dense
 from tests.simulation.runner import run_seed
-
-
-def run_drawn(dense, seed, log=None):
-    return run_seed(seed, log, draw_dense(seed) if dense else draw(seed))
 
 
 def outcomes(run, seeds, seconds, workers):
@@ -46,7 +41,7 @@ def main(arguments=None):
     parser.add_argument("--verbose", action="store_true", help="print each seed's result; with --seed, its whole trace")
     options = parser.parse_args(arguments)
 
-    run = partial(run_drawn, options.dense)
+    run = partial(run_seed, dense=options.dense)
     if options.seed is not None:
         first, results = options.seed, [run(options.seed, print if options.verbose else None)]
     else:

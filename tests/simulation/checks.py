@@ -278,6 +278,27 @@ def check_leases(history):
         require(history.free_permits >= configuration.permits - lasting, "a permit is leaked", history.free_permits)
 
 
+def check_refusals(history):
+    """An acquire fails only if other clients may hold every permit. This notices a leak before its lease expires."""
+    releases, acquires = (
+        {release.value[0]: release for release in history.of_kind("release")},
+        history.of_kind("acquire"),
+    )
+    refusals = [acquire for acquire in acquires if acquire.succeeded and not acquire.value]
+
+    def held_until(acquire):
+        if release := releases.get(acquire.id):
+            return release.ended if release.succeeded and release.value[1] else math.inf
+        undone = isinstance(acquire.error, acquire.expected) and acquire.end - acquire.start < UNDO_WAIT_S
+        return acquire.ended if undone else math.inf
+
+    holds = [(acquire.started, held_until(acquire)) for acquire in acquires if acquire.value or not acquire.succeeded]
+    for refusal in refusals:
+        if not history.faults_during((*LOSSES, *STORAGE_FAILURES), 0.0, refusal.end):  # those may defeat a release
+            holders = sum(started < refusal.ended and refusal.started < until for started, until in holds)
+            require(holders >= history.configuration.permits, "a permit is leaked", refusal)
+
+
 def _outcome_is_unknown(history, operation):
     """Return whether a call that did not return may still have consumed an item or a permit."""
     if operation.end == math.inf or _may_be_rolled_back(history, operation):
@@ -364,5 +385,5 @@ def _is_explained_by_faults(history, operation):
 CHECKS = (
     *(check_errors, check_exactly_once, check_durability, check_strict_serializability),
     *(check_messages, check_timers, check_watches, check_upgrades, check_names),
-    *(check_tokens, check_leases, check_queue, check_expiry, check_thread_order),
+    *(check_tokens, check_leases, check_refusals, check_queue, check_expiry, check_thread_order),
 )

@@ -82,7 +82,8 @@ class Client:
         if "interrupts" not in self.features or fiber is not self.process.main or self.random.random() < 0.6:
             yield
             return
-        timer = self.kernel.call_later(self.moment(), partial(self.kernel.interrupt, fiber, Interrupt()))
+        delay = min(self.moment(), self.moment())  # most calls take less than a millisecond
+        timer = self.kernel.call_later(delay, partial(self.kernel.interrupt, fiber, Interrupt()))
         try:
             yield
         finally:
@@ -308,7 +309,7 @@ class Caller(Client):
         handle = self.handle(name)
         refusal = (rayrdma.UsageError,) if "timers" in self.features else ()
         with self.operation("upgrade", name, expected=refusal) as upgrade:
-            wanted = handle.class_version() + 1
+            wanted = handle.class_version() + self.random.randint(1, 2)
             handle.upgrade(ledger_class(wanted))
             upgrade.value = wanted, handle.class_version()
         if upgrade.succeeded or isinstance(upgrade.error, refusal):

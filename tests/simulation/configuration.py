@@ -7,6 +7,8 @@ everything enabled would spend little time on any one combination.
 import random
 from dataclasses import dataclass
 
+from tests.simulation.history import LOSSES
+
 CALLER_FEATURES = (
     *("reads", "remote", "async", "join", "transactions", "slow", "awkward"),
     *("messages", "timers", "upgrades", "names"),
@@ -25,7 +27,7 @@ STORAGE_FAULTS = {
     "slow_disk": 1,
     "failed_syncs": 1,
 }
-DENSE_WEIGHTS = {"kill": 3, "empty_shared_memory": 2, "take_over": 2, "full_shared_memory": 3, "clock": 0.5}
+DENSE_WEIGHTS = {"kill": 3, "empty_shared_memory": 2, "take_over": 2, "full_shared_memory": 5, "full_disk": 3}
 """The factors by which `draw_dense` changes those weights, in favor of the faults that start or hinder a recovery."""
 LIFECYCLE_FEATURES = "join", "slow", "upgrades", "names"
 """The features that create an actor, move it out of its pool, or change its replicas."""
@@ -112,6 +114,8 @@ def draw_dense(seed):
     rng = random.Random(f"dense configuration {seed}")
     nodes, stored = rng.choices([1, 3, 4], [11, 7, 2])[0], rng.random() < 0.8
     weights = {kind: weight * DENSE_WEIGHTS.get(kind, 1) for kind, weight in _fault_weights(nodes, stored).items()}
+    if rng.random() < 0.35:  # a restore replaces every process, and so hides the damage of earlier faults
+        weights = {kind: weight for kind, weight in weights.items() if kind not in LOSSES}
     faults = {*rng.choices([*weights], [*weights.values()], k=rng.randint(3, 5))}
     features = [*rng.sample(LIFECYCLE_FEATURES, rng.randint(1, 2)), *rng.sample(CALLER_FEATURES, rng.randint(1, 3))]
     features += [feature for feature in INDEPENDENT_FEATURES if rng.random() < (0.6 if feature == "watches" else 0.2)]

@@ -208,10 +208,17 @@ class Nemesis:
     def full_shared_memory(self):
         fill = partial(self.world.host.fill_shared_memory, node := self.random.choice(self.run.nodes))
         self._for_a_while("full_shared_memory", node, partial(fill, True), partial(fill, False))
+        self._force_restarts()
 
     def full_disk(self):
         switch = partial(setattr, self.world.disk, "full")
         self._for_a_while("full_disk", "", partial(switch, True), partial(switch, False))
+        self._force_restarts()
+
+    def _force_restarts(self):
+        """Follow a shortage with a kill in a dense run, because processes allocate mostly when they start."""
+        if self.configuration.dense and self.random.random() < 0.7:
+            self.kill()
 
     def slow_disk(self):
         slow = self.world.disk.slow

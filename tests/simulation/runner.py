@@ -15,7 +15,7 @@ from rayrdma.testing.world.world import World
 from tests.simulation.auditor import Auditor
 from tests.simulation.checks import CHECKS, Violation, require
 from tests.simulation.clients import Caller, Founder
-from tests.simulation.configuration import draw
+from tests.simulation.configuration import draw, draw_dense
 from tests.simulation.history import History
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.primitive_clients import Holder, Tenant, Worker
@@ -165,9 +165,9 @@ def _captured_log():
         logger.propagate = propagate
 
 
-def run_seed(seed, log=None, configuration=None):
+def run_seed(seed, log=None, configuration=None, dense=False):
     """Run one seed and return its `Outcome`. ``log`` receives the trace and then the history, line by line."""
-    configuration, started = configuration or draw(seed), time.process_time()
+    configuration, started = configuration or (draw_dense if dense else draw)(seed), time.process_time()
     signature = report = ""
     with _captured_log() as logged, World(seed, configuration.nodes) as world:
         logged.kernel = kernel = world.kernel

@@ -228,6 +228,19 @@ def test_only_a_killed_client_may_keep_a_permit():
     story.accepted()
 
 
+def test_an_acquire_fails_only_while_the_permit_may_be_held():
+    story = Story()
+    story.hold(1, 1, 3)
+    story.add("acquire", at=(2, 2.5), value=0)
+    story.add("acquire", at=(4, 5), error=KeyboardInterrupt(), expected=(KeyboardInterrupt,))
+    story.add("acquire", at=(4.5, 6), value=0)
+    story.accepted()
+    story.add("acquire", at=(7, 8), value=0)
+    story.rejected("leaked")
+    story.add("acquire", at=(6, math.inf))
+    story.accepted()
+
+
 def test_only_a_killed_get_may_lose_an_item():
     story = Story()
     story.add("put")

@@ -42,9 +42,11 @@ def test_a_snippet_must_occur_exactly_once(snippet):
 
 
 def test_the_workload_finds_a_mutant_that_shows_under_any_schedule(capsys):
-    first = next(seed for seed in itertools.count() if "upgrades" in draw(seed).features and not draw(seed).stored)
+    first = next(seed for seed in itertools.count(0, 2) if "upgrades" in draw(seed).features and not draw(seed).stored)
     assert main(["upgrade_ignores_captured_values", "--first", str(first), "--seconds", "200"]) == 0
-    assert capsys.readouterr().out.endswith("an upgrade had no effect\n1 of 1 mutants were found\n")
+    lines = capsys.readouterr().out.splitlines()
+    assert lines[0].endswith("an upgrade had no effect")
+    assert lines[-1] == "1 of 1 mutants were found"
 
 
 def test_a_missing_name_does_not_count():
@@ -58,6 +60,6 @@ def test_a_violation_that_is_not_the_symptom_does_not_count():
 
 
 def test_a_seed_that_the_shipped_code_fails_too_does_not_count(monkeypatch):
-    monkeypatch.setattr(mutant, "run_seed", lambda seed: Outcome(seed, 0, "", "a bug"))
+    monkeypatch.setattr(mutant, "run_seed", lambda seed, dense: Outcome(seed, 0, "", "a bug"))
     found = failing_with("raise KeyError").search(ONE_SEED_S)
     assert (found.violation, found.unrelated) == ("", [[0, "the shipped code fails too: a bug"]])

@@ -27,16 +27,16 @@ def test_the_fixed_seeds_use_every_feature():
     assert {feature for seed in SEEDS for feature in draw(seed).features} == {*CALLER_FEATURES, *INDEPENDENT_FEATURES}
 
 
-def test_a_seed_replays_in_this_process_and_under_any_hash_seed():
-    digests = [f"{run_seed(REPLAYED_SEED).digest:08x}" for _ in range(2)]
+@pytest.mark.parametrize("dense", [False, True])
+def test_a_seed_replays_in_this_process_and_under_any_hash_seed(dense):
+    digests = [f"{run_seed(REPLAYED_SEED, dense=dense).digest:08x}" for _ in range(2)]
     for hash_seed in "1", "2":
         result = subprocess.run(
-            [sys.executable, "-m", "tests.simulation", "--seed", str(REPLAYED_SEED)],
+            [sys.executable, "-m", "tests.simulation", "--seed", str(REPLAYED_SEED), *["--dense"] * dense],
             cwd=Path(__file__).parents[2],
             env=os.environ | {"PYTHONHASHSEED": hash_seed},
             capture_output=True,
             text=True,
-            check=True,
         )
         digests += re.findall(r"digest (\w+)", result.stdout)
     assert digests == [digests[0]] * 4

@@ -4,6 +4,7 @@ import argparse
 import sys
 
 from tests.simulation.mutants.mutant import MUTANTS
+from tests.simulation.mutants.search import is_dense
 
 
 def main(arguments=None):
@@ -22,7 +23,7 @@ def main(arguments=None):
     if options.seed is not None:
         for name in names:
             with MUTANTS[name].installed() as run:
-                run("tests.simulation", "--seed", options.seed, "--verbose")
+                run("tests.simulation", "--seed", options.seed, "--verbose", *["--dense"] * is_dense(options.seed))
         return 0
     for name in names:
         found = MUTANTS[name].search(options.seconds, options.first)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import StaleMutant
+from tests.simulation.mutants.search import is_dense
 from tests.simulation.runner import run_seed
 
 ROOT = Path(__file__).parents[3]
@@ -84,7 +85,7 @@ class Mutant:
                 found = Search(**json.loads(child.stdout.splitlines()[-1]))
                 seed, cpu_seconds = found.seed, cpu_seconds + found.cpu_seconds
                 unrelated += found.unrelated
-                if found.violation and (shipped := run_seed(seed).signature):
+                if found.violation and (shipped := run_seed(seed, dense=is_dense(seed)).signature):
                     unrelated.append([seed, f"the shipped code fails too: {shipped}"])
                 elif found.violation and cpu_seconds <= max_cpu_seconds:
                     return Search(seed, cpu_seconds, found.violation, unrelated)
