@@ -139,7 +139,8 @@ def _format_notes(error: object) -> str:
 
 def _format_usage_error(error: Exception) -> str:
     message: str = error.format_message() if hasattr(error, "format_message") else str(error)
-    if message.startswith("Missing") and (variable := getattr(getattr(error, "param", None), "envvar", None)):
+    is_missing = hasattr(error, "param_type")  # Click's MissingParameter, which Typer does not export
+    if is_missing and (variable := getattr(getattr(error, "param", None), "envvar", None)):
         message = f"{message.rstrip('.')}: pass it, or set {variable}"
     context = getattr(error, "ctx", None)
     return f"{message.rstrip('.')}; see {context.command_path if context else 'rayrdma'} --help"

@@ -66,9 +66,14 @@ class Crash:
         if not isinstance(self.at, After) and not 0 <= self.at < math.inf:
             raise UsageError(f"a crash cannot happen at time {self.at:g}; times count from 0")
 
+    @property
+    def party(self) -> str:
+        """The name of the process or memory that crashes, such as ``p0`` or ``m1``."""
+        return f"m{self.memory}" if self.process is None else f"p{self.process}"
+
     def __str__(self) -> str:
         at = self.at if isinstance(self.at, After) else f"{self.at:g}"
-        return f"{'m' if self.process is None else 'p'}{self.memory if self.process is None else self.process}@{at}"
+        return f"{self.party}@{at}"
 
 
 @dataclass(frozen=True)

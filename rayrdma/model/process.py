@@ -39,7 +39,7 @@ from .permissions import Permission
 from .regions import Record, Region, Value
 from .signatures import Signatures, Signed, T
 from .stable import Stable
-from .tasks import Completion, Event, First, Nursery, Signal, Task, Winner
+from .tasks import Completion, Event, First, Nursery, Shortfall, Signal, Task, Winner
 from .waits import Deposition, Leadership, Quorum, Receive, Sleep, WaitContext, Watch
 
 COUNTS_PER_INCARNATION = 1 << 40
@@ -509,13 +509,9 @@ class Process(WaitContext):
         # Report a memory quorum, unless this is a race between a memory and some other kind of wait.
         if memories and (need > 1 or len(memories) == len(missing)):
             dead = sum(not self.memory_answers(memory) for memory in memories)
-            return f"needs {need} of {len(members)} memories, {len(members) - dead} alive"
+            return Shortfall(f"needs {need} of {len(members)} memories, {len(members) - dead} alive")
         waits = dict.fromkeys(member.waiting_for() for member in missing)
         # Prefer an unmet quorum, because it is the most useful explanation.
-        lacking = [wait for wait in waits if reports_unmet_quorum(wait)]
-        return " or ".join(lacking or waits) or "nothing"
-
-
-def reports_unmet_quorum(wait: str) -> bool:
-    """Return whether a wait's description reports an unmet quorum ("needs 2 of 3"), not just the awaited event."""
-    return "needs " in wait
+        if lacking := [wait for wait in waits if isinstance(wait, Shortfall)]:
+            return Shortfall(" or ".join(lacking), lacking[0].brief)
+        return " or ".join(waits) or "nothing"

@@ -31,6 +31,21 @@ from .errors import ProtocolError, RayrdmaError
 T = TypeVar("T")
 
 
+class Shortfall(str):
+    """The description of a wait that reports an unmet quorum ("needs 2 of 3"), and not just the awaited event.
+
+    Attributes:
+        brief: the description without its details, for tables.
+    """
+
+    brief: str
+
+    def __new__(cls, text: str, brief: str = "") -> Shortfall:
+        shortfall = super().__new__(cls, text)
+        shortfall.brief = brief or (text.brief if isinstance(text, Shortfall) else text)
+        return shortfall
+
+
 class Scheduler(ABC):
     """The part of a process that runs its tasks.
 
@@ -102,7 +117,7 @@ class Completion(Generic[T]):
         self.waiter = None
 
     def waiting_for(self) -> str:
-        """Describe the awaited event, to explain a blocked run."""
+        """Describe the awaited event, to explain a blocked run. Return a `Shortfall` if a quorum is not met."""
         return "an event"
 
     def awaited_memory(self) -> int | None:
@@ -273,7 +288,7 @@ class First(Completion[Any]):
             self.complete(self.values, self.depth)
 
     def waiting_for(self) -> str:
-        return self.lacking() if self.lacking is not None else self.process.describe_wait(self.need, self.members)
+        return Shortfall(self.lacking()) if self.lacking else self.process.describe_wait(self.need, self.members)
 
 
 class Winner(First):

@@ -8,7 +8,7 @@ from typing import Any
 
 from .outcomes import ACK, NAK, Outcome
 from .regions import Record
-from .tasks import Completion, Scheduler
+from .tasks import Completion, Scheduler, Shortfall
 
 _EMPTY_ITERATOR: Any = iter(())
 
@@ -97,9 +97,10 @@ class Receive(Completion[tuple[int, Any]]):
 
     def waiting_for(self) -> str:
         if self.lacking is not None:
-            return self.lacking()
+            return Shortfall(self.lacking())
         if self.quorum:
-            return f"needs {self.quorum} of {self.process.n} processes, {self.process.processes_alive()} alive"
+            alive = self.process.processes_alive()
+            return Shortfall(f"needs {self.quorum} of {self.process.n} processes, {alive} alive")
         return f"a message {' or '.join(kind.__name__ for kind in self.types)}"
 
 

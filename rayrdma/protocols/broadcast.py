@@ -40,7 +40,7 @@ from rayrdma.model.process import Process
 from rayrdma.model.regions import ENCODE, Record, Region, view
 from rayrdma.model.replicated import ReplicatedMemory
 from rayrdma.model.signatures import SIGNATURE_BYTES, Signed
-from rayrdma.model.tasks import Completion
+from rayrdma.model.tasks import Completion, Shortfall
 
 from .sizes import MAX_PROPOSAL_BYTES
 
@@ -421,7 +421,7 @@ class Certified(Broadcast):
     def lacks(self) -> str:
         process = self.process
         if any(len(page) > delivered for page, delivered in zip(self.pages, self.delivered, strict=True)):
-            return f"needs {self.needed} of {process.n} processes, {process.processes_alive()} alive"
+            return Shortfall(f"needs {self.needed} of {process.n} processes, {process.processes_alive()} alive")
         return super().lacks()
 
     def deliverable(self, origin: int, published: Slot[Any]) -> Signed[Sent[Any]] | None:

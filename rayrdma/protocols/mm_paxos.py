@@ -34,6 +34,7 @@ from typing import ClassVar
 
 from rayrdma.model.permissions import everyone
 from rayrdma.model.regions import Record, Region
+from rayrdma.model.tasks import Shortfall
 
 from .disk_paxos import BLOCKS, Block
 from .dissemination import Decision
@@ -153,7 +154,8 @@ class MMPaxos(Paxos):
         named = " ".join(f"m{acceptor}" for acceptor in missing[:MAX_LISTED_MEMORIES]) + (
             " ..." if len(missing) > MAX_LISTED_MEMORIES else ""
         )
-        return f"represented {n - len(missing)} of {n}, needs > {n // 2}; nobody answers for {named}"
+        brief = f"represented {n - len(missing)} of {n}, needs > {n // 2}"
+        return Shortfall(f"{brief}; nobody answers for {named}", brief)
 
 
 class MMPaxosOptimal(MMPaxos):

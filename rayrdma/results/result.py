@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from rayrdma.checks.observation import Observation, Violation
-from rayrdma.model.process import reports_unmet_quorum
+from rayrdma.model.tasks import Shortfall
 from rayrdma.version import VERSION
 
 DECIDED, DONE, VIOLATED, BLOCKED, UNKNOWN = "decided", "done", "violated", "blocked", "unknown"
@@ -178,7 +178,7 @@ def _describe_waits(undecided: Mapping[int, str]) -> Iterator[str]:
 
 
 def _wait(what: str) -> str:
-    return what if reports_unmet_quorum(what) else f"waits for {what}"
+    return what if isinstance(what, Shortfall) else f"waits for {what}"
 
 
 def versions() -> dict[str, str]:

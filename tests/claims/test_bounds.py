@@ -41,6 +41,12 @@ def test_why_it_blocks_is_said_by_the_run() -> None:
     assert "needs 3 of 5 agents, 2 alive" in why["aligned-paxos", 3, 2]
 
 
+def test_a_blocked_bound_has_its_shortfall_in_brief() -> None:
+    measured = [measure(bound, range(1)) for bound in BOUNDS if bound.expected == BLOCKED]
+    assert all(each.shortfall in each.why and ";" not in each.shortfall for each in measured)
+    assert "needs 3 of 5 agents, 2 alive" in {each.shortfall for each in measured}
+
+
 def test_a_partition_is_told_by_its_quorums() -> None:
     [bound] = [bound for bound in BOUNDS if bound.protocol is ForcedPaxos and bound.processes == 4]
     measured = measure(bound, MANY)

@@ -132,14 +132,11 @@ class Primitive(ActorWrapper):
         self._actor: Handle = actor_class.remote(*args)
 
     def __repr__(self) -> str:
-        state = self._safe_summary()
-        return f"<rayrdma.{type(self).__name__} at {self._actor._info.name!r}{state and ': '}{state}>"
-
-    def _safe_summary(self) -> str:
         try:
-            return self._summary()
+            state = self._summary()
         except Exception:  # repr must not fail, for example when a debugger shows a stopped primitive
-            return "no response"
+            state = "no response"
+        return f"<rayrdma.{type(self).__name__} at {self._actor._info.name!r}{state and ': '}{state}>"
 
     def _summary(self) -> str:
         """Return a summary of the primitive's state for `repr`, or "" to show none."""

@@ -313,12 +313,12 @@ class Lock(Semaphore):
         return bool(self._call("holders"))
 
     def __repr__(self) -> str:
-        state, _, held = self._safe_summary().partition(", ")
-        return f"<{state} rayrdma.Lock object at {self._actor._info.name!r}{held and ', '}{held}>"
-
-    def _summary(self) -> str:
-        holders = self._call_for_repr("holders")
-        return f"{'locked' if holders else 'unlocked'}{_held_by(holders)}"
+        try:
+            holders = self._call_for_repr("holders")
+            state, held = "locked" if holders else "unlocked", _held_by(holders)
+        except Exception:  # repr must not fail, for example when a debugger shows a stopped lock
+            state, held = "no response", ""
+        return f"<{state} rayrdma.Lock object at {self._actor._info.name!r}{held}>"
 
 
 class Election(LeasedPrimitive):

@@ -41,7 +41,9 @@ def pack_checked_arguments(args: Sequence[Any], kwargs: Mapping[str, Any], store
     if not (args or kwargs):
         return PACKED_NO_ARGUMENTS
     data = pack(args, dict(kwargs))
-    check_no_transient_refs((args, kwargs), data, "an argument", stored)
+    check_no_transient_refs(
+        (args, kwargs), data, "an argument", stored, ", or pass the ObjectRef as a top-level argument"
+    )
     return data
 
 

@@ -15,7 +15,7 @@ from rayrdma.model.process import Process
 from rayrdma.model.protocol import Failures, Protocol
 from rayrdma.model.quorums import majority
 from rayrdma.model.regions import Record, Region, Value
-from rayrdma.model.tasks import Event, Signal
+from rayrdma.model.tasks import Event, Shortfall, Signal
 from rayrdma.replication.client.failover import Request
 from rayrdma.replication.client.session import Session
 from rayrdma.replication.consensus.entries import LogShape, MemorySet, Open
@@ -167,7 +167,7 @@ class PendingResponse(Event[Any]):
         memories = self.process.memories
         alive = sum(map(self.process.memory_answers, memories))
         if alive < majority(len(memories)):
-            return f"needs {majority(len(memories))} of {len(memories)} memories, {alive} alive"
+            return Shortfall(f"needs {majority(len(memories))} of {len(memories)} memories, {alive} alive")
         return "an answer"
 
 

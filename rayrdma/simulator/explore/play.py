@@ -365,7 +365,7 @@ outputs of Omega.
 
 
 def _crash_line(fault: Crash) -> str:
-    return f"{fault}".partition("@")[0] + " crashes"
+    return f"{fault.party} crashes"
 
 
 def play_line(entry: Entry) -> str:

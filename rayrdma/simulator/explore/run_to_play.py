@@ -241,7 +241,7 @@ def _plan(
 
 def _crashed_by_header(header_scenario: Scenario) -> set[str]:
     """Return the processes and memories ("p0", "m1") whose crash is declared in the play's headers."""
-    return {str(fault).partition("@")[0] for fault in header_scenario.faults if isinstance(fault, Crash)}
+    return {fault.party for fault in header_scenario.faults if isinstance(fault, Crash)}
 
 
 def _is_in_flight(entry: Entry | None) -> bool:

@@ -31,6 +31,7 @@ from rayrdma.model.process import Process
 from rayrdma.model.protocol import Failures, Protocol
 from rayrdma.model.quorums import majority
 from rayrdma.model.regions import Value
+from rayrdma.model.tasks import Shortfall
 from rayrdma.model.trace import Crashed, Decided, Delivered, Sent
 from rayrdma.protocols.aligned_paxos import AlignedPaxos
 from rayrdma.protocols.broadcast import Certified
@@ -295,6 +296,7 @@ class BoundMeasured(msgspec.Struct, frozen=True):
             with a disagreement count. Empty if there was no such schedule.
         seed: the seed of the schedule that ``why`` describes, or else the first seed.
         faults: the faults injected in the schedule that ``why`` describes.
+        shortfall: the first unmet quorum in ``why``, in brief; empty if there is none.
         holds: True if the outcome was the expected one.
         topology: the name of the shared-memory graph; empty if there is none.
     """
@@ -316,13 +318,14 @@ class BoundMeasured(msgspec.Struct, frozen=True):
     faults: list[str]
     holds: bool
     topology: str = ""
+    shortfall: str = ""
 
 
 def measure(bound: Bound, seeds: Sequence[int], progress: Callable[[], None] = lambda: None) -> BoundMeasured:
     """Simulate ``bound`` once per seed and aggregate the verdicts. ``progress`` is called after each run."""
     verdicts: dict[str, int] = {}
     all_crashed = disagreements = 0
-    first_failure: tuple[int, str, list[str]] | None = None
+    first_failure: tuple[int, str, str, list[str]] | None = None
     for seed in seeds:
         scenario = bound.scenario(seed)
         simulated = next(simulate(scenario, by=bound.schedule_of(seed)))
@@ -336,9 +339,11 @@ def measure(bound: Bound, seeds: Sequence[int], progress: Callable[[], None] = l
         all_crashed += struck == bound.crashed_processes + bound.crashed_memories
         if first_failure is None and verdict != DECIDED and (disagreed or bound.expected != VIOLATED):
             why = explain_disagreement(observation) if disagreed else reason
-            first_failure = seed, why, [str(fault) for fault in scenario.faults]
+            waits = observation.undecided.values() if verdict == BLOCKED else ()
+            shortfall = next((wait.brief for wait in waits if isinstance(wait, Shortfall)), "")
+            first_failure = seed, why, shortfall, [str(fault) for fault in scenario.faults]
         progress()
-    seed, why, faults = first_failure or (seeds[0], "", [])
+    seed, why, shortfall, faults = first_failure or (seeds[0], "", "", [])
     return BoundMeasured(
         protocol=bound.protocol.name,
         side=bound.side,
@@ -353,6 +358,7 @@ def measure(bound: Bound, seeds: Sequence[int], progress: Callable[[], None] = l
         verdicts=verdicts,
         disagreements=disagreements,
         why=why,
+        shortfall=shortfall,
         seed=seed,
         faults=faults,
         holds=disagreements > 0 if bound.expected == VIOLATED else verdicts == {bound.expected: len(seeds)},

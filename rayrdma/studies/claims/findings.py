@@ -7,7 +7,6 @@ must not succeed.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 
 from rayrdma.model.protocol import Protocol
@@ -203,9 +202,8 @@ def _trips(delays: int | None) -> str:
 
 
 def explain(bound: BoundMeasured) -> str:
-    """Return a short reason for a failure past a bound, extracted from the full text in ``bound.why``."""
-    lacking = re.search(r"needs \d+ of \d+ \w+, \d+ alive|(represented|answers) [\w ]+, needs [> ]*\d+", bound.why)
-    return lacking[0] if lacking else bound.why
+    """Return a short reason for a failure past a bound."""
+    return bound.shortfall or bound.why
 
 
 def format_latency(latency: Latency) -> str:
