@@ -107,9 +107,12 @@ def test_what_survives_its_processes(on_ray: str, name: str, says: list[str], tm
 
 @pytest.mark.live
 def test_the_readme_shows_the_output_of_its_example(on_ray: str, tmp_path: Path) -> None:
+    program = tmp_path / "inventory.py"
+    program.write_text((EXAMPLES / program.name).read_text() + "inventory.stop()\n")  # the shared Ray outlives it
+    (here := tmp_path / "here").mkdir()
     # Ray's report of the killed worker can share a line with the example's output.
-    lines = re.findall(r"(?:before|after) the kill: \d+", run("inventory.py", tmp_path))
-    assert lines == ["before the kill: 3", "after the kill: 4"]
+    lines = re.findall(r"apples after the kill: \d+", run(str(program), here))
+    assert lines == ["apples after the kill: 3"]
     assert "\n".join(["$ python examples/inventory.py", *lines, "```"]) in (ROOT / "README.md").read_text("utf-8")
 
 
