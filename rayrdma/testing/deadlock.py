@@ -1,6 +1,6 @@
-"""Detecting a test that waits for something that cannot happen.
+"""Detects a deadlocked test, whose callers all wait for something that cannot happen.
 
-Heartbeats keep a simulation busy for ever, so a deadlock does not show as an idle scheduler. Instead, the detector
+Heartbeats keep a simulation busy forever, so a deadlock does not show as an idle scheduler. Instead, the detector
 samples the stacks of the test's callers. They are deadlocked if each stays in one call, without a timeout, between two
 samples, and no actor has a message or a timer that could end the wait.
 """
@@ -28,7 +28,7 @@ LIBRARIES = ("rayrdma", "asyncio", "concurrent", "contextlib", "selectors", "ray
 
 
 class Deadlock(BaseException):
-    """The test's callers wait for something that cannot happen. The message says who waits for what.
+    """The test's callers wait for something that cannot happen. The message lists each blocked call.
 
     Like a failure in pytest, this is not an `Exception`, so that a retry loop under test cannot swallow it.
     """
@@ -59,11 +59,11 @@ class Wait(NamedTuple):
 
     @property
     def is_for_lock(self) -> bool:
-        """Whether the call waits for a `rayrdma.Lock`, which its holder releases and no timer."""
+        """Whether the call waits for a `rayrdma.Lock`. An actor's timer cannot end such a wait."""
         return self.call is not None and isinstance(self.call.f_locals.get("self"), Lock)
 
     def describe(self) -> str:
-        """Return who waits for what. The description of a primitive calls its actor."""
+        """Describe the caller and the call in which it is blocked. Describing a primitive calls its actor."""
         code = self.caller.f_code
         who = "a caller" if self.caller is self.call else f"{code.co_name} ({Path(code.co_filename).name}:{self.line})"
         if self.call is None:

@@ -10,7 +10,7 @@ FAULT_PROBABILITY = 0.05
 MAX_FAULT_DELAY_S = 0.001
 MAX_PAUSE_S = 0.3
 KILL_INTERVAL_S = 3.0
-"""The time between two kills of one actor's processes, in which Ray restarts the first."""
+"""The minimum time between two kills of one actor's processes, so that Ray can restart the first one."""
 STALL_PROBABILITY = 0.002
 
 

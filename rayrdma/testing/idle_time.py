@@ -28,11 +28,11 @@ from rayrdma.testing.world.kernel import END_OF_SLEEP, Process, Timer
 from rayrdma.testing.world.world import World
 
 MIN_POLL_S, MAX_POLL_S = 0.017, 5.0
-"""A framework's wait with such a timeout is a poll. A shorter one belongs to an operation that is in flight."""
+"""A wait whose timeout is in this range counts as a poll. A shorter one belongs to an operation in flight."""
 SETTLE_S = 0.5
 """How long the processes and the test's waits must be unchanged before the first jump."""
 MAX_GROWTH = 8
-"""A jump is at most this many times as long as they have been unchanged, so a job with many steps gets many turns."""
+"""The maximum ratio of a jump to the time since the last change, so that a job with many steps can run them all."""
 MIN_JUMP_S = 0.1
 STEPPING_S = 0.03
 """The time between two attempts to jump. It lets every poll finish, including its round trips to other nodes."""

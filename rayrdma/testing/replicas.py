@@ -48,7 +48,7 @@ class Replicas:
             settle(outbox, receiver, message, receipt, time)
             called = f"{receiver.name or 'self'}.{message.method}"
             if receipt.error and message.then is None and (message.number, called) not in logged:
-                logged.add((message.number, called))  # every replica gets here, and so does a replay
+                logged.add((message.number, called))  # runs in every replica, and also in a replay
                 logger.warning("the message or timer that called %s failed: %s", called, receipt.error)
 
         world.linker.patch(ReplicaSupervisor, "__init__", record)
@@ -65,7 +65,7 @@ class Replicas:
         return any(outbox.pending_count for machine in machines for outbox in machine.outboxes.values())
 
     def catch_up(self) -> None:
-        """Give one follower of each actor a moment to start, and to apply what its leader has applied."""
+        """Wait briefly for one follower of each actor to start, and to apply what its leader has applied."""
         deadline = self._kernel.now + CATCH_UP_TIMEOUT_S
         while self._kernel.now < deadline:
             running = [replica for _, replica in self if replica.incarnation.running]
@@ -80,7 +80,7 @@ class Replicas:
         kernel, digests = self._kernel, dict[tuple[object, str], set[int]]()
 
         def collect(replica: ReplicaSupervisor) -> None:
-            # A state that cannot be loaded or hashed is the framework's to report.
+            # The framework itself reports a state that cannot be loaded or hashed.
             with replica.lock, contextlib.suppress(Exception):
                 for name, digest in _digests(replica) if replica.incarnation.running else ():
                     digests.setdefault((_position(replica), name), set()).add(digest)

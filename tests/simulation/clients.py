@@ -20,7 +20,7 @@ MAY_MOVE = "r"
 
 
 class Interrupt(BaseException):
-    """What a signal handler raises in a client's main thread."""
+    """The exception that a signal handler raises in a client's main thread."""
 
 
 class Client:
@@ -62,7 +62,7 @@ class Client:
         raise NotImplementedError
 
     def begin(self, kind, *actors, expected=(), thread=None):
-        """Record the start of an operation, which the nemesis may take as its cue."""
+        """Record the start of an operation, which may trigger a fault."""
         thread = f"{self.name}/{thread or self.kernel.current.name}"
         self.run.activity.wake_all()
         return self.history.begin(kind, self.name, thread, actors, (*expected, Interrupt))
@@ -124,7 +124,7 @@ class Founder(Client):
 
 
 class Usurper(Client):
-    """Takes those actors over from another cluster."""
+    """Takes the initial actors over from another cluster."""
 
     def work(self):
         for name in self.run.permanent_actors:

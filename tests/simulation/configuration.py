@@ -1,6 +1,6 @@
 """The configuration that a seed draws.
 
-Each seed enables only some features and faults (swarm testing). A few of them then meet often, whereas a run with
+Each seed enables only some features and faults (swarm testing). Those few then interact often, whereas a run with
 everything enabled would spend little time on any one combination.
 """
 
@@ -28,7 +28,7 @@ STORAGE_FAULTS = {
     "failed_syncs": 1,
 }
 DENSE_WEIGHTS = {"kill": 3, "empty_shared_memory": 2, "take_over": 2, "full_shared_memory": 5, "full_disk": 3}
-"""The factors by which `draw_dense` changes those weights, in favor of the faults that start or hinder a recovery."""
+"""The factors by which `draw_dense` scales `FAULTS`, in favor of the faults that start or hinder a recovery."""
 LIFECYCLE_FEATURES = "join", "slow", "upgrades", "names"
 """The features that create an actor, move it out of its pool, or change its replicas."""
 
@@ -41,7 +41,7 @@ POOL = "simulated"
 
 @dataclass(frozen=True)
 class Configuration:
-    """What one run does.
+    """The features, faults and sizes of one run.
 
     Attributes:
         ledgers: the pool of each ledger that exists from the start, by name. None means stand-alone.

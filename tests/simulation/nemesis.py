@@ -16,9 +16,9 @@ from tests.simulation.clients import Usurper
 from tests.simulation.history import Fault
 
 DURATIONS_S = 0.02, 0.3, 1.5, 4.5
-"""The longest outlasts a lease and a ttl, but not the 5 s for which a frozen process keeps the lock on a name."""
+"""The durations of faults. The longest outlasts a lease and a ttl, but not a frozen process's 5 s lock on a name."""
 PAUSES_S = *DURATIONS_S, *[max(DURATIONS_S)] * 3
-"""A paused process costs no CPU time, so long pauses are drawn more often."""
+"""The durations of pauses. A paused process costs no CPU time, so long pauses are drawn more often."""
 CLOCK_JUMPS_S = -3600, -5, 5, 3600
 STARTUP_STEPS = 25
 """A server process counts as starting until it has been scheduled this many times."""
@@ -26,7 +26,7 @@ CUE_TIMEOUT_S = 0.4
 
 
 class Nemesis:
-    """Runs on the simulation's main thread. Each kind of fault is the method of that name."""
+    """Injects faults from the simulation's main thread. Each kind of fault has a method with its name."""
 
     def __init__(self, run):
         self.run, self.world, self.kernel = run, run.world, run.world.kernel
@@ -38,7 +38,7 @@ class Nemesis:
         self.kernel.on_switch.append(self._note_switch)
 
     def inject_all(self):
-        """Return when the run's time is up, and every fault has been repaired."""
+        """Inject the run's faults. Return when its time is up and every fault has been repaired."""
         end = self.kernel.now + self.configuration.seconds
         kinds = []
         for remaining in range(self.configuration.fault_count, 0, -1):

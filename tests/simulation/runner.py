@@ -1,4 +1,4 @@
-"""Runs one seed: starts the world and the clients, lets the nemesis work, waits for recovery, and checks the result."""
+"""Runs one seed: starts the world and the clients, injects faults, waits for recovery, and checks the result."""
 
 import contextlib
 import gc
@@ -23,7 +23,7 @@ from tests.simulation.primitive_clients import Holder, Tenant, Worker
 RECOVERY_S = 120.0
 """The virtual time within which each phase must finish without faults. Ray needs a minute to notice a lost node."""
 MAX_SWITCHES = 1_500_000
-"""A run that switches threads more often is in a busy loop."""
+"""The limit on thread switches in one run. A run that exceeds it is in a busy loop."""
 POLL_S = 0.25
 
 

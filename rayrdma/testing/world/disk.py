@@ -27,7 +27,7 @@ SURVIVAL_RATES = 0.0, 0.5, 0.9, 1.0
 _SYNC_CALLS = "fsync", "fdatasync"
 _CACHED_CALLS = "open", "read", "pwrite", "posix_fallocate", "listdir", "mkdir", "rmdir", "rename", "unlink"
 _INSTANT_CALLS = "close", "ftruncate", "stat", "fstat"
-"""These never switch fibers. The garbage collector calls the first two, at moments that the seed does not determine."""
+"""The calls that never switch fibers. The garbage collector makes the first two, at times that the seed cannot fix."""
 
 
 class Disk:
@@ -64,7 +64,7 @@ class Disk:
             folders.add(new)
 
         def forget_open_files() -> None:
-            """Otherwise a finalizer would pass a simulated descriptor to whichever ``os`` is linked by then."""
+            """Drop the open files, so that no finalizer passes a simulated descriptor to another ``os`` later."""
             for each in list(folders):
                 each._stream = None
 

@@ -31,7 +31,7 @@ _real_exit, _real_getpid = os._exit, os.getpid
 
 
 class Host:
-    """What the framework asks of a node's operating system, except for clocks, threads, sockets and storage."""
+    """The system calls that the framework makes on a node, except those for clocks, threads, sockets and storage."""
 
     def __init__(self, kernel: Kernel) -> None:
         self._kernel = kernel

@@ -57,7 +57,7 @@ class Pollable(ABC):
         """Return the mask of the events that are ready."""
 
     def notify(self, events: int) -> None:
-        """Wake whoever waits for the file, because these events have occurred."""
+        """Wake the fibers that are blocked on this file, and report these events to its epoll objects."""
         self.changed.wake_all()
         for epoll, mask in self.watchers.items():
             if mask & events:
@@ -91,7 +91,7 @@ def find(kernel: Kernel, number: int) -> Pollable | None:
 
 
 def wait_for_events(kernel: Kernel, collect: Callable[[], Events], queues: Sequence[WaitQueue], ms: float) -> Events:
-    """Block until `collect` returns events. A negative timeout means none; others are rounded up, as Python does."""
+    """Block until `collect` returns events. A negative timeout never expires; others are rounded up."""
     deadline_ns = math.inf if ms < 0 else kernel.now_ns + math.ceil(ms) * 1_000_000
     while kernel.now_ns < deadline_ns:
         kernel.wait(queues, (deadline_ns - kernel.now_ns) / 1e9, "a socket")
@@ -172,12 +172,12 @@ class Epoll(Pollable):
         file.watchers.pop(self, None)
 
     def mark(self, file: Pollable) -> None:
-        """Note that a file may have events."""
+        """Record that a file may have events, so that `collect` checks it."""
         self._marked[file] = None
         self.notify(POLLIN)
 
     def collect(self, max_events: int = 1023) -> Events:
-        """Return the ready events without blocking. A level-triggered file goes to the back of the line."""
+        """Return the ready events without blocking. A level-triggered file moves to the end of the ready list."""
         found: Events = []
         for file in list(self._marked):
             del self._marked[file]

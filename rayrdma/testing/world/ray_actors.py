@@ -29,7 +29,7 @@ OVERTAKE_PROBABILITY, MAX_OVERTAKE_S = 0.02, 0.003
 
 @dataclass(frozen=True)
 class ActorDefinition:
-    """What Ray keeps to start an actor again: the plain class, Ray's options and the constructor's arguments."""
+    """The data from which Ray restarts an actor: the plain class, Ray's options and the constructor's arguments."""
 
     cls: type
     options: Mapping[str, Any]

@@ -17,7 +17,7 @@ HEAD_TIMEOUT_S = 60.0
 
 
 class RegisteredActor(Protocol):
-    """What the head needs of an actor."""
+    """The interface through which the head manages an actor."""
 
     id: str
     ray_node: RayNode | None

@@ -139,7 +139,7 @@ class Executor:
         try:
             data = cloudpickle.dumps(task.arguments.call(getattr(self._instance, task.method)))
         except SystemExit:
-            self._kernel.kill(self.process)  # as Ray ends the worker
+            self._kernel.kill(self.process)  # Ray ends the worker too
         except Exception as error:
             is_retried = isinstance(error, task.retried_errors) and task.sent_to is self and task.take_retry()
             failure = None if is_retried else cloudpickle.dumps(self._wrap(task.result.description, error))

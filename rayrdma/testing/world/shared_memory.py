@@ -1,4 +1,4 @@
-"""The /dev/shm of each simulated node: real files in a scratch directory, so that the real C kernel runs on them.
+"""The /dev/shm of each simulated node: real files in a scratch directory, so that the real C code runs on them.
 
 The framework gets simulated descriptors for those files, which close when their process dies. No page is allocated
 before it is written, and all processes share one mapping of each file.

@@ -1,4 +1,4 @@
-"""What all simulated sockets share, and Unix sockets of the type SOCK_SEQPACKET."""
+"""The base class of the simulated sockets, and Unix sockets of the type SOCK_SEQPACKET."""
 
 from __future__ import annotations
 

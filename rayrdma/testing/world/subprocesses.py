@@ -22,7 +22,7 @@ START_S = 0.05, 0.3
 
 @dataclass
 class _Child:
-    """What a child process leaves for its parent, and its pending alarm."""
+    """A child process's outcome, which its parent collects, and its pending alarm."""
 
     response: bytes = b""
     stderr: str = ""

@@ -16,7 +16,7 @@ from pathlib import PurePath
 from types import SimpleNamespace
 
 SECTOR_BYTES = 16
-"""Small, so that every write can be torn."""
+"""The unit in which data becomes durable. It is small, so that every write can be torn."""
 SYNCS = "fsync", "fdatasync", "fsync directory"
 ALLOCATING = "create", "mkdir", "rename", "pwrite", "fallocate", "fsync", "fdatasync"
 """The calls that fail on a full disk. With delayed allocation, that includes syncing a file."""

@@ -118,7 +118,7 @@ class World:
         return process
 
     def lose_node(self, node: Node) -> None:
-        """Switch a node off for good. Its peers get no response, not even a reset."""
+        """Switch a node off permanently. Its peers get no response, not even a reset."""
         self.kernel.trace(f"lose {node}")
         node.up = False
         self._kill_processes([node])
