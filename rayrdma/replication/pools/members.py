@@ -26,7 +26,7 @@ from rayrdma.replication.serde import pickling
 from rayrdma.replication.serde.calls import may_import
 from rayrdma.replication.serde.conversion import is_importable, missing_field_error
 from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.values import check_copyable, dump, load
+from rayrdma.replication.serde.values import check_copyable, dump, load, load_own
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.outbox import Outbox, removed_positions
 from rayrdma.replication.state_machine.outbox_records import Outgoing
@@ -447,13 +447,13 @@ def pack_initial_state(value: Any) -> bytes:
     """Pickle a new member's instance. Raise UsageError if it cannot be pickled, or if its copy differs."""
     state = pack_state(value)
     with suppress(Exception):
-        if digest(load_state(state, type(value))) == digest(value):
+        if digest(load_state(state, type(value), load_own)) == digest(value):
             return state
     check_copyable(value)  # this slower check raises an error that names the attribute at fault
     return state
 
 
-def load_state(state: bytes, kind: type) -> Any:
+def load_state(state: bytes, kind: type, load: Callable[[bytes], Any] = load) -> Any:
     """Load an instance that `pack_state` has pickled, given the member's class."""
     token = _LOADING_CLASS.set(kind)
     try:

@@ -83,6 +83,17 @@ def is_smaller(value: Any, max_bytes: int) -> bool:
     return True
 
 
+def load_keeping_classes(data: bytes) -> Any:
+    """Load a pickle whose classes all exist in this process, without letting cloudpickle overwrite their attributes."""
+    return _KeepingUnpickler(BytesIO(data)).load()
+
+
+class _KeepingUnpickler(pickle.Unpickler):
+    def find_class(self, module: str, name: str) -> Any:
+        found = super().find_class(module, name)
+        return (lambda kind, _: kind) if found is cloudpickle.cloudpickle._class_setstate else found
+
+
 def load_repairing(data: bytes) -> Any:
     """Load a pickle whose exceptions were written by a standard pickler and fail to load. This is a slow fallback."""
     return _RepairingUnpickler(BytesIO(data)).load()

@@ -16,7 +16,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.serde.conversion import is_importable
 from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.pickling import Pickler, dumps, load_repairing, recreate_exception
+from rayrdma.replication.serde.pickling import Pickler, dumps, load_keeping_classes, load_repairing, recreate_exception
 
 MSGPACK_TYPES = frozenset({type(None), bool, int, float, str, bytes})
 """The types that MessagePack copies as faithfully as pickle does, in a quarter of the time."""
@@ -89,6 +89,11 @@ def load(data: bytes) -> Any:
     return pickle.loads(data) if data[:1] == PICKLE_PREFIX else _decode(data)
 
 
+def load_own(data: bytes) -> Any:
+    """Load what this process has just dumped. `load` would give a script's classes methods with frozen globals."""
+    return load_keeping_classes(data) if data[:1] == PICKLE_PREFIX else _decode(data)
+
+
 def load_snapshot(data: bytes) -> Any:
     """Load the state in a snapshot, even if release 5ff93e9 wrote an exception into it that pickle cannot recreate."""
     try:
@@ -131,7 +136,7 @@ def check_copyable(value: Any) -> None:
 
 def _copy_error(value: Any) -> str | None:
     try:
-        return None if digest(load(dump(value, "it"))) == digest(value) else "the copy differs"
+        return None if digest(load_own(dump(value, "it"))) == digest(value) else "the copy differs"
     except UsageError as error:
         return str(error.__cause__).rstrip(".")
     except Exception as error:

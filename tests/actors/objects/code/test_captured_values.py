@@ -149,7 +149,6 @@ def test_a_new_value_reaches_the_actor_and_does_not_repeat_the_migration(tmp_pat
 
 SAME_PROCESS = """
 from rayrdma.actors.objects.code.bundle import bundle_class, bundle_upgrade
-from rayrdma.replication.serde.values import check_copyable
 import cloudpickle
 
 FEE = 1
@@ -162,7 +161,7 @@ class Till:
     def fees(self):
         return FEE, Item().price()
 
-check_copyable(Till())  # as when an actor is created
+cloudpickle.loads(cloudpickle.dumps(Till()))  # as when a method returns an instance
 code = bundle_class(Till, {}, Till())
 print(bundle_upgrade(Till, {}, code))
 globals()["FEE"] = 2
@@ -173,6 +172,35 @@ print(cloudpickle.loads(bundle_upgrade(Till, {}, code).kind)().fees())
 def test_a_global_counts_that_changes_in_the_process_that_created_the_actor(tmp_path):
     (tmp_path / "script.py").write_text(SAME_PROCESS)
     assert run(tmp_path) == ["None", "(2, 2)"]
+
+
+LIVE_GLOBALS = """
+from rayrdma.replication.pools.members import pack_initial_state
+from rayrdma.replication.serde.values import check_copyable
+
+FEE = 1
+
+class Item:
+    def price(self):
+        return FEE
+
+class Till:
+    def __init__(self):
+        self.item = Item()
+
+    def fee(self):
+        return FEE
+
+{check}(Till())  # as when an actor is created
+globals()["FEE"] = 2
+print(Till().fee(), Item().price())
+"""
+
+
+@pytest.mark.parametrize("check", ["check_copyable", "pack_initial_state"])
+def test_creating_an_actor_leaves_a_scripts_classes_their_live_globals(check, tmp_path):
+    (tmp_path / "script.py").write_text(LIVE_GLOBALS.format(check=check))
+    assert run(tmp_path) == ["2 2"]
 
 
 STATE_MODULE = """
