@@ -1,6 +1,7 @@
 """What a user's test does by accident: unusual waits, signals, and an event loop of its own."""
 
 import asyncio
+import gc
 import logging
 import os
 import signal
@@ -13,6 +14,7 @@ from types import SimpleNamespace
 import pytest
 
 import rayrdma
+from rayrdma.actors.objects.api import subscriptions
 from rayrdma.storage.folder import Folder
 from rayrdma.storage.operations import Append
 from rayrdma.testing import Deadlock, SimulatedCluster
@@ -110,3 +112,23 @@ def test_the_garbage_of_a_simulation_makes_no_real_system_call(monkeypatch):
     monkeypatch.setattr("rayrdma.storage.folder.os", SimpleNamespace(getpid=os.getpid, close=closed.append))
     del folder
     assert not closed
+
+
+@pytest.mark.parametrize("stalls", [0, 1], ids=["before its loop runs", "before it has a task"])
+def test_a_process_that_is_killed_as_a_watch_starts_causes_no_warning(stalls, recwarn):
+    async def watch():
+        pytest.fail("the process was killed too late")
+
+    def start():
+        kernel.preemption, kernel.stalls = 0, stalls
+        kernel.call_later(0, lambda: kernel.kill(process))
+        subscriptions._thread.run(watch())
+
+    with World(0) as world:
+        kernel = world.kernel
+        process = world.start_client(kernel.nodes[0], "client", start)
+        time.sleep(1)
+        assert (process.alive, kernel.crashes) == (False, [])
+    world = kernel = process = None
+    gc.collect()
+    assert not [each for each in recwarn if "never awaited" in str(each.message)]

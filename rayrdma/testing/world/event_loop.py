@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import sys
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Executor
@@ -13,6 +14,7 @@ from select import POLLIN, POLLOUT
 from threading import get_ident
 from typing import Any, TypeVar, TypeVarTuple
 
+from rayrdma.actors.objects.api.subscriptions import LoopThread
 from rayrdma.model.errors import UsageError
 from rayrdma.testing.world.kernel import Kernel
 from rayrdma.testing.world.linker import Linker
@@ -149,9 +151,23 @@ class EventLoop(asyncio.BaseEventLoop):
                 task.get_coro().close()
 
 
+def _is_unstarted(coroutine: Coroutine[Any, Any, Any]) -> bool:
+    return inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED
+
+
 def install(kernel: Kernel, linker: Linker) -> None:
     """Make asyncio create simulated loops, for the framework and for the test. Other real threads are not affected."""
     new_real_loop, real_submit, real_tasks = asyncio.new_event_loop, asyncio.run_coroutine_threadsafe, asyncio.all_tasks
+    run_on_thread, watches = LoopThread.run, list[Coroutine[Any, Any, Any]]()
+
+    def run_recorded(thread: LoopThread, coroutine: Coroutine[Any, Any, Any]) -> object:
+        watches[:] = [*filter(_is_unstarted, watches), coroutine]
+        return run_on_thread(thread, coroutine)
+
+    def close_unstarted() -> None:
+        """Close the coroutines whose process ended before its loop could start them. Python would warn about them."""
+        for coroutine in filter(_is_unstarted, watches):
+            coroutine.close()
 
     def new_event_loop() -> asyncio.AbstractEventLoop:
         return EventLoop(kernel) if get_ident() == kernel.real_thread and not kernel.closed else new_real_loop()
@@ -168,6 +184,8 @@ def install(kernel: Kernel, linker: Linker) -> None:
         return asyncio.BaseEventLoop.create_future(loop)
 
     linker.patch(asyncio.selector_events.BaseSelectorEventLoop, "create_future", create_real_future)
+    linker.patch(LoopThread, "run", run_recorded)
+    linker.on_unlink(close_unstarted)
     linker.patch(asyncio, "run_coroutine_threadsafe", run_coroutine_threadsafe)
     for module in (asyncio, asyncio.events):
         linker.patch(module, "new_event_loop", new_event_loop)
