@@ -3,29 +3,22 @@
 from __future__ import annotations
 
 import inspect
-import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import ExitStack
-from functools import cache, wraps
 from types import TracebackType
-from typing import Any, NoReturn, Self
-
-import ray
+from typing import Any, Self
 
 from rayrdma.actors.objects.api.handle import Handle
-from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.recovery import restore_all
 from rayrdma.actors.objects.persistence.storage_config import STORAGE_PATH_VARIABLE
 from rayrdma.actors.objects.primitives.base import Primitive
 from rayrdma.model.errors import EnvironmentProblem, UsageError, require_integer
-from rayrdma.testing import user_locks
+from rayrdma.testing import ended, real_locks, user_locks
 from rayrdma.testing.deadlock import DeadlockDetector
 from rayrdma.testing.faults import FaultInjector
 from rayrdma.testing.idle_time import IdleTimeSkipper
 from rayrdma.testing.interleaving import run_interleaved
 from rayrdma.testing.replicas import Replicas
-from rayrdma.testing.world.kernel import ENDED
-from rayrdma.testing.world.ray_objects import SimulatedObjectRef
 from rayrdma.testing.world.world import World
 
 LEADER_TIMEOUT_S, LEADER_POLL_S = 20.0, 0.05
@@ -62,15 +55,14 @@ class SimulatedCluster:
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:
-            routers: weakref.WeakSet[CallRouter] = weakref.WeakSet()
-            stack.callback(_invalidate, routers)
-            _guard_real_ray()
+            ended.guard_real_ray()
             self._running = world = stack.enter_context(World(self.seed, self._nodes))
             stack.callback(setattr, self, "_running", None)
             if self._storage:
                 world.kernel.process.environ[STORAGE_PATH_VARIABLE] = str(world.disk.path)
-            world.linker.patch(CallRouter, "__init__", _recording(CallRouter.__init__, routers))
+            ended.install(world.linker)
             user_locks.install(world.kernel, world.linker)
+            real_locks.install(world.kernel, world.linker)
             self._replicas = Replicas(world)
             self._deadlocks = DeadlockDetector(world.kernel, self._replicas)
             self._idle_time = IdleTimeSkipper(world, self._deadlocks, self._replicas)
@@ -160,41 +152,3 @@ class SimulatedCluster:
         world.start_cluster()
         for path in list(self._replicas.storage_paths):
             list(restore_all(path))
-
-
-def _recording(initialize: Callable[..., None], routers: weakref.WeakSet[CallRouter]) -> Callable[..., None]:
-    def record(router: CallRouter, *args: Any) -> None:
-        initialize(router, *args)
-        routers.add(router)
-
-    return record
-
-
-class _EndedRouter(CallRouter):
-    """The router of a handle whose simulation has ended. Without it, the handle would start a real Ray."""
-
-    def __getattribute__(self, name: str) -> NoReturn:
-        raise UsageError(ENDED)
-
-
-def _invalidate(routers: weakref.WeakSet[CallRouter]) -> None:
-    for router in list(routers):
-        router.__class__ = _EndedRouter
-
-
-@cache
-def _guard_real_ray() -> None:
-    """Make Ray's functions refuse a simulated reference from now on. They would start Ray before they looked at it."""
-    for name in "get", "wait", "cancel":
-        setattr(ray, name, _refusing_simulated_refs(getattr(ray, name)))
-
-
-def _refusing_simulated_refs(function: Callable[..., Any]) -> Callable[..., Any]:
-    @wraps(function)
-    def checked(*args: Any, **kwargs: Any) -> Any:
-        for argument in *args, *kwargs.values():
-            if SimulatedObjectRef in map(type, argument if isinstance(argument, list) else [argument]):
-                raise UsageError(ENDED)
-        return function(*args, **kwargs)
-
-    return checked

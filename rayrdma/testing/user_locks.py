@@ -1,7 +1,10 @@
-"""The standard library's locks, events and queues on virtual time, if the test's own code creates them.
+"""The standard library's locks, events and queues on virtual time, for the test's own code.
 
 A real lock would block the one thread on which all fibers run. Conditions, events, semaphores, barriers and queues are
 built from ``threading.Lock``, so only the locks and the clock need replacing. Libraries and real threads get real ones.
+
+Of those that are older than the simulation, a condition waits in virtual time when the test waits for it, and a lock is
+wrapped if it is a global of the user's module. `real_locks` reports a wait for any other lock.
 """
 
 from __future__ import annotations
@@ -12,8 +15,10 @@ import queue
 import sys
 import threading
 import weakref
+from collections.abc import Mapping
+from concurrent.futures import Future, ThreadPoolExecutor
 from time import monotonic
-from types import FrameType, GenericAlias
+from types import FrameType, GenericAlias, ModuleType
 from typing import Any
 
 from rayrdma.actors.objects.code.bundle import INSTALL_DIRECTORIES
@@ -23,9 +28,16 @@ from rayrdma.testing.world.linker import Linker
 USER_LOCK = "a lock of the test"
 REAL_WAIT_S = 0.01
 """While a real thread that the test started is alive, a wait alternates this much real and virtual time."""
+REAL_FUTURE_WAIT_S = 1.0
+"""A wait for a real thread's future begins with this much real time, so that short work takes no virtual time."""
+ALIAS_POLL_S = 1.0
+"""How often a waiter checks a wrapped lock, which may also be released under a name that was not wrapped."""
+_WAITING_PACKAGES = ("threading", "queue", "concurrent")
 _REAL_RLOCK, _REAL_SIMPLE_QUEUE = threading.RLock, queue.SimpleQueue
 _simulations: list[tuple[Kernel, weakref.WeakSet[threading.Thread]]] = []
 """The running simulation, if there is one, and the real threads that are older than it."""
+_submitted: weakref.WeakSet[Future[Any]] = weakref.WeakSet()
+"""The work that the simulation's thread has given to real executors."""
 
 
 def install(kernel: Kernel, linker: Linker) -> None:
@@ -38,21 +50,62 @@ def install(kernel: Kernel, linker: Linker) -> None:
     linker.patch(threading, "_time", _read_clock)
     linker.patch(queue, "time", _read_clock)
     linker.patch(queue, "SimpleQueue", _AnySimpleQueue)
+    submit = ThreadPoolExecutor.submit
+
+    def record(executor: ThreadPoolExecutor, /, *args: Any, **kwargs: Any) -> Future[Any]:
+        future: Future[Any] = submit(executor, *args, **kwargs)
+        if _current_kernel() is not None:
+            _submitted.add(future)
+        return future
+
+    linker.patch(ThreadPoolExecutor, "submit", record)
+    linker.on_unlink(_submitted.clear)
+    _wrap_global_locks(linker)
+
+
+def _wrap_global_locks(linker: Linker) -> None:
+    wrappers: dict[type, type[Lock]] = {_thread.LockType: _WrappedLock, _thread.RLock: _WrappedRLock}
+    wrapped: dict[object, Lock] = {}
+    for module in list(sys.modules.values()):
+        if type(module) is ModuleType and is_user_module(vars(module)):
+            for name, value in list(vars(module).items()):
+                if type(value) in wrappers:
+                    linker.patch(module, name, wrapped.setdefault(value, wrappers[type(value)](value)))
+
+
+def has_real_work() -> bool:
+    """Return whether a real thread may yet release a lock: it is new, has been given work, or runs the user's code."""
+    for kernel, older in list(_simulations):
+        if _has_new_threads(older):
+            return True
+        frames: list[FrameType] = [f for ident, f in sys._current_frames().items() if ident != kernel.real_thread]
+        for frame in frames:  # the loop appends the callers
+            if is_user_module(frame.f_globals):
+                return True
+            frames += filter(None, [frame.f_back])
+    return False
+
+
+def _has_new_threads(older: weakref.WeakSet[threading.Thread]) -> bool:
+    return any(thread not in older for thread in threading.enumerate()) or not all(map(Future.done, list(_submitted)))
 
 
 class Lock:
     """A lock that blocks only the calling fiber. On other threads and after the simulation, it is a real lock."""
 
-    def __init__(self) -> None:
-        self._real, self._released = _thread.allocate_lock(), WaitQueue()
+    _poll_s = math.inf
+
+    def __init__(self, real: Any = None) -> None:
+        self._real: _thread.LockType = real or _thread.allocate_lock()
+        self._released = WaitQueue()
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         if not blocking or (kernel := _current_kernel()) is None:
             return self._real.acquire(blocking, timeout)
         deadline = math.inf if timeout < 0 else kernel.now + timeout
         while True:
-            has_threads = any(thread not in _simulations[0][1] for thread in threading.enumerate())
-            left_s = max(0.0, min(deadline - kernel.now, REAL_WAIT_S if has_threads else math.inf))
+            has_threads = self._has_threads()
+            left_s = max(0.0, min(deadline - kernel.now, REAL_WAIT_S if has_threads else self._poll_s))
             if (acquired := self._real.acquire(timeout=left_s if has_threads else 0)) or not left_s:
                 return acquired
             kernel.wait((self._released,), left_s, USER_LOCK)
@@ -70,6 +123,9 @@ class Lock:
 
     def __exit__(self, *_: object) -> None:
         self.release()
+
+    def _has_threads(self) -> bool:
+        return _has_new_threads(_simulations[0][1])
 
 
 class RLock(Lock):
@@ -102,6 +158,62 @@ class RLock(Lock):
     def _acquire_restore(self, depth: int) -> None:
         self.acquire()
         self._depth = depth
+
+
+class _WrappedLock(Lock):
+    """A `Lock` around a real lock that is older than the simulation."""
+
+    _poll_s = ALIAS_POLL_S
+
+    def _has_threads(self) -> bool:
+        return self.locked() and has_real_work()
+
+
+class _WrappedRLock(RLock):
+    """An `RLock` that also takes a real one. The real one alone excludes other real threads, but not other fibers."""
+
+    def __init__(self, real: Any) -> None:
+        super().__init__()
+        self._shared = real
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        if not super().acquire(blocking, timeout):
+            return False
+        if not (acquired := bool(self._shared.acquire(blocking, timeout))):
+            super().release()
+        return acquired
+
+    def release(self) -> None:
+        super().release()
+        self._shared.release()
+
+    def _release_save(self) -> int:
+        for _ in range(self._depth):
+            self._shared.release()
+        return super()._release_save()
+
+    def _acquire_restore(self, depth: int) -> None:
+        for _ in range(depth):
+            self.acquire()
+
+
+class _RealConditionWaiter(Lock):
+    """The waiter of a condition that was not created by the test inside the block. Older threads may notify it too."""
+
+    def __init__(self, is_for_future: bool) -> None:
+        super().__init__()
+        self._is_for_future = is_for_future
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        if blocking and self._is_for_future:
+            real_s = REAL_FUTURE_WAIT_S if timeout < 0 else min(timeout, REAL_FUTURE_WAIT_S)
+            if (acquired := self._real.acquire(timeout=real_s)) or real_s == timeout:
+                return acquired
+            timeout = timeout if timeout < 0 else timeout - real_s
+        return super().acquire(blocking, timeout)
+
+    def _has_threads(self) -> bool:
+        return self._is_for_future or has_real_work()
 
 
 class _LockType(type):
@@ -141,12 +253,18 @@ def _create_rlock() -> object:
 
 def _create_waiter() -> object:
     """Return the lock on which ``Condition.wait`` blocks."""
-    return Lock() if _is_virtual(sys._getframe(1)) else _thread.allocate_lock()
+    frame = sys._getframe(1)
+    if _is_virtual(frame):
+        return Lock()
+    if (entry := _test_wait_of(frame)) is not None:
+        return _RealConditionWaiter(entry.f_globals["__name__"].startswith("concurrent."))
+    return _thread.allocate_lock()
 
 
 def _read_clock() -> float:
     """Return the time from which a condition, a semaphore or a queue computes the rest of a timeout."""
-    return _simulations[0][0].read_clock() / 1e9 if _is_virtual(sys._getframe(1)) else monotonic()
+    frame = sys._getframe(1)
+    return _simulations[0][0].read_clock() / 1e9 if _is_virtual(frame) or _test_wait_of(frame) else monotonic()
 
 
 def _current_kernel() -> Kernel | None:
@@ -169,14 +287,31 @@ def _is_virtual(frame: FrameType) -> bool:
     return isinstance(getattr(condition, "_lock", None), Lock)
 
 
+def _test_wait_of(frame: FrameType) -> FrameType | None:
+    """Return the call of the standard library that has led to a frame, if the test made it or had it run."""
+    if (kernel := _current_kernel()) is None or kernel.process is not kernel.main.process:
+        return None
+    while (caller := frame.f_back) and not isinstance(frame.f_locals.get("self"), threading.Thread):
+        if (module := caller.f_globals.get("__name__", "")).partition(".")[0] not in _WAITING_PACKAGES:
+            is_callers = module in ("rayrdma.testing.interleaving", "rayrdma.testing.world.threads")
+            return frame if is_callers or is_user_module(caller.f_globals) else None
+        frame = caller
+    return None
+
+
 def _is_created_by_test(frame: FrameType) -> bool:
     """Return whether the user's code, in the test's process, calls the constructor that runs in a frame."""
     if (kernel := _current_kernel()) is None or kernel.process is not kernel.main.process:
         return False
-    while (module := frame.f_globals.get("__name__", "")) in ("threading", "queue", __name__) and frame.f_back:
+    while frame.f_globals.get("__name__", "") in ("threading", "queue", __name__) and frame.f_back:
         if isinstance(frame.f_locals.get("self"), threading.Thread):
             return False
         frame = frame.f_back
-    package, file = module.partition(".")[0], frame.f_globals.get("__file__") or ""
+    return is_user_module(frame.f_globals)
+
+
+def is_user_module(namespace: Mapping[str, Any]) -> bool:
+    """Return whether these are the globals of the user's code, and not of a library."""
+    package, file = str(namespace.get("__name__", "")).partition(".")[0], namespace.get("__file__") or ""
     is_library = package == "rayrdma" or package in sys.stdlib_module_names
     return not is_library and not any(directory in file for directory in INSTALL_DIRECTORIES)

@@ -318,5 +318,5 @@ def test_replicated_methods_cannot_call_ray_and_the_real_ray_is_left_as_it_was()
     assert real_state() == before
     with pytest.raises(UsageError, match="has ended"):
         old.future()
-    with simulated(), pytest.raises(UsageError, match="not from this simulated cluster"):
+    with simulated(), pytest.raises(UsageError, match="this simulated cluster has ended"):
         ray.get(old)

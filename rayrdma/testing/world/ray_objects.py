@@ -175,8 +175,10 @@ def check_simulated(kernel: Kernel, ref: object) -> None:
     """Raise unless `ref` is an ObjectRef of this simulation."""
     if not isinstance(ref, ray.ObjectRef):
         raise TypeError(f"expected an ObjectRef, not {type(ref).__name__}")
-    if not isinstance(ref, SimulatedObjectRef) or ref._kernel is not kernel:
+    if not isinstance(ref, SimulatedObjectRef):
         raise UsageError("this ObjectRef is not from this simulated cluster; repeat the call inside the `with` block")
+    if ref._kernel is not kernel:
+        raise UsageError(ENDED)
 
 
 def _begin_wait(kernel: Kernel, refs: Sequence[object], timeout: float | None) -> float:

@@ -1,0 +1,106 @@
+"""Refusing whatever a test has obtained from a simulation that has ended. It would otherwise start a real Ray."""
+
+from __future__ import annotations
+
+import sys
+import uuid
+import weakref
+from collections.abc import Callable
+from functools import cache, wraps
+from types import FrameType
+from typing import Any
+
+import ray
+
+from rayrdma.actors.objects.api import handle
+from rayrdma.actors.objects.api.joined import Joined
+from rayrdma.actors.objects.api.subscriptions import watch
+from rayrdma.actors.objects.directory.call_router import CallRouter
+from rayrdma.actors.objects.primitives.group import Membership
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.refs.pooled_ref import PooledRef
+from rayrdma.actors.objects.replica.local_calls import LocalCalls
+from rayrdma.model.errors import UsageError
+from rayrdma.testing.world.kernel import ENDED
+from rayrdma.testing.world.linker import Linker
+from rayrdma.testing.world.ray_objects import SimulatedObjectRef
+
+PICKLING_PACKAGES = ("pickle", "copy", "copyreg", "cloudpickle", "ray")
+_running: set[str] = set()
+"""The id of the running simulation. It is random, because two runs of one seed create actors with the same ids."""
+
+
+def install(linker: Linker) -> None:
+    """Make the simulation's handles, groups, joined replicas, watches and references unusable once it has ended."""
+    run_id, obtained = uuid.uuid4().hex, weakref.WeakSet[Any]()
+
+    def end() -> None:
+        _running.clear()
+        for each in list(obtained):
+            each.__class__ = _ended_class(each.__class__)
+
+    def checked_watch(*args: Any) -> Callable[[], None]:
+        stop = watch(*args)
+        return lambda: _call_if_running(run_id, stop, ())
+
+    _running.add(run_id)
+    linker.on_unlink(end)
+    linker.patch(handle, "watch", checked_watch)
+    for kind in CallRouter, ActorRef, Joined, Membership, LocalCalls:
+        linker.patch(kind, "__init__", _recording(vars(kind)["__init__"], obtained))
+    for reference in ActorRef, PooledRef, SimulatedObjectRef:
+        linker.patch(reference, "__reduce__", _reducing_with_id(vars(reference)["__reduce__"], run_id))
+
+
+def _recording(initialize: Callable[..., None], obtained: weakref.WeakSet[Any]) -> Callable[..., None]:
+    def record(self: object, *args: Any, **kwargs: Any) -> None:
+        initialize(self, *args, **kwargs)
+        obtained.add(self)
+
+    return record
+
+
+@cache
+def _ended_class(kind: type) -> type:
+    def refuse(self: object, name: str) -> Any:
+        if name == "__class__":  # isinstance reads this
+            return type(self)
+        raise UsageError(ENDED)
+
+    return type(f"Ended{kind.__name__}", (kind,), {"__getattribute__": refuse})
+
+
+def _reducing_with_id(reduce: Callable[[Any], tuple[Any, ...]], run_id: str) -> Callable[[Any], tuple[Any, ...]]:
+    """Add the simulation's id to the test's own pickles. The framework's stay inside, and depend only on the seed."""
+
+    def reduce_with_id(reference: object) -> tuple[Any, ...]:
+        frame: FrameType | None = sys._getframe(1)
+        while frame and (package := frame.f_globals.get("__name__", "").partition(".")[0]) in PICKLING_PACKAGES:
+            frame = frame.f_back
+        return reduce(reference) if package == "rayrdma" else (_call_if_running, (run_id, *reduce(reference)))
+
+    return reduce_with_id
+
+
+def _call_if_running(run_id: str, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
+    if run_id not in _running:
+        raise UsageError(ENDED)
+    return function(*args)
+
+
+@cache
+def guard_real_ray() -> None:
+    """Make Ray's functions refuse a simulated reference from now on. They would start Ray before they looked at it."""
+    for name in "get", "wait", "cancel":
+        setattr(ray, name, _refusing_simulated_refs(getattr(ray, name)))
+
+
+def _refusing_simulated_refs(function: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(function)
+    def checked(*args: Any, **kwargs: Any) -> Any:
+        for argument in *args, *kwargs.values():
+            if SimulatedObjectRef in map(type, argument if isinstance(argument, list) else [argument]):
+                raise UsageError(ENDED)
+        return function(*args, **kwargs)
+
+    return checked
