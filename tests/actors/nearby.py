@@ -39,7 +39,7 @@ class Nearby:
         self.outages: tuple[tuple[int, int], ...] = ()
         self.before: Callable[[str], object] = lambda method: None
         self._sessions, self._answers = count(1), dict[int, bytes]()
-        self.client = SimpleNamespace(ask=self._execute_once)
+        self.ask = self._execute_once
         birth = uuid.uuid4().hex
         spec = SimpleNamespace(reads=reads, ttl=0, birth=birth, origin=birth, storage=None, pack=pack_checked_arguments)
         callers = SimpleNamespace(
@@ -65,7 +65,7 @@ class Nearby:
     def command(
         self, method: str, arguments: bytes, _: None, event: WaitCall | None, until: float, issued: list[Command]
     ) -> bytes:
-        """Act as `BlockingSession.command`."""
+        """Act as `LogClient.command`."""
         issued.append(command := Command(next(self._sessions), 1, 1, method, arguments))
         if event is not None:
             self._wait(event, until)

@@ -11,7 +11,6 @@ Threads and locks: there are no locks. `AbandonedRayCalls` is thread-local.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import threading
 import time
@@ -21,11 +20,9 @@ from weakref import WeakValueDictionary
 import ray
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.actors.ray_support.nodes import connection
 from rayrdma.process_state import per_process
-from rayrdma.replication.client.session import AbandonedCommands, noop_for, with_pending
-from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused
+from rayrdma.replication.client.session import AbandonedCommands, with_pending
 
 _by_log: WeakValueDictionary[str, AbandonedCommands] = per_process(WeakValueDictionary)
 
@@ -33,25 +30,6 @@ _by_log: WeakValueDictionary[str, AbandonedCommands] = per_process(WeakValueDict
 def abandoned_commands(instance_id: str) -> AbandonedCommands:
     """Return the process-wide `AbandonedCommands` of the log with this instance id; a new one if the id is empty."""
     return _by_log.setdefault(instance_id, AbandonedCommands()) if instance_id else AbandonedCommands()
-
-
-def settle_abandoned(abandoned: AbandonedCommands, client: LogClient, timeout: float | None) -> float | None:
-    """Settle all pending commands, and return the remaining timeout in seconds, or None if there is no timeout.
-
-    Raises:
-        GetTimeoutError: the log did not respond in time. The commands stay pending.
-    """
-    deadline = None if timeout is None else time.monotonic() + timeout
-    try:
-        for _, command in sorted(abandoned.pending.copy().items()):
-            # AskAgain means that an earlier sequence number was rejected, so this command can never execute.
-            with contextlib.suppress(AskAgain):
-                if isinstance(client.ask(command, seconds_until(deadline)), RequestRefused):
-                    client.ask(noop_for(command), seconds_until(deadline))
-            abandoned.discard(command)
-    except GetTimeoutError:
-        raise GetTimeoutError(f"the actor did not respond within {timeout} seconds") from None
-    return seconds_until(deadline)
 
 
 class RayCall(NamedTuple):

@@ -10,16 +10,16 @@ import asyncio
 import contextlib
 import math
 import time
-import uuid
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import count
 from typing import Any
 
-from rayrdma.actors.objects.client.connections import Connection, Connections, decode_reply, is_lost
+from rayrdma.actors.objects.client.connections import Connection, Connections, decode_reply, is_lost, new_nonce
 from rayrdma.actors.objects.node.dialing import Dialer
 from rayrdma.model.cached import cached_property
 from rayrdma.replication.client.pipeline import Call, Pipeline
-from rayrdma.replication.client.session import AbandonedCommands
+from rayrdma.replication.client.session import AbandonedCommands, Session
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.serving import ReadCall, Redirect
 from rayrdma.replication.consensus.waits import WaitCall
@@ -45,7 +45,7 @@ class AsyncSession:
     ) -> None:
         self._dialer, self._abandoned, self._check_replicas = dialer, abandoned, check_replicas
         self._connections = Connections(dialer, self._start_replica_check)
-        self._pipeline = Pipeline(self._connections.failover, abandoned, lambda: uuid.uuid4().hex)
+        self._pipeline = Pipeline(self._connections.failover, Session(), abandoned, count(1), new_nonce)
         self._calls: dict[asyncio.Future[Any], Call] = {}  # the calls whose callers are waiting
         self._current: tuple[int | None, Connection] | None = None  # the pid and connection that the loop watches
         self._socket_full = False
@@ -55,7 +55,7 @@ class AsyncSession:
         """Start a call, and return a future for its response. The call is sent even if the future is never awaited."""
         if reads and stale and self._abandoned.pending:
             return self._stale_reads.call(method, arguments, reads, stale)
-        return self._submit(method, arguments, ReadCall(method, arguments, stale) if reads else None)
+        return self._submit(Call(read=ReadCall(method, arguments, stale)) if reads else Call(method, arguments))
 
     @cached_property
     def _stale_reads(self) -> AsyncSession:
@@ -71,20 +71,15 @@ class AsyncSession:
     async def wait(self, event: WaitCall) -> Any:
         """Return the response to a read once it differs from the one that the caller has seen."""
         with self._own_connection():
-            return await self._submit("", b"", event)
+            return await self._submit(Call(read=event))
 
     async def command(self, method: str, arguments: bytes, event: WaitCall, until: float, issued: list[Command]) -> Any:
-        """Execute a command after an event or a deadline. The arguments are those of `BlockingSession.command`."""
-        timeout = None if until == math.inf else until - time.monotonic()
-        if not (attaches := self._dialer.single_node):
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(timeout):
-                    await self.wait(event)
+        """Execute a command after an event or a deadline. The arguments are those of `LogClient.command`."""
         with self._own_connection() as loop:
-            future = self._submit(method, arguments, None, event if attaches else None, issued)
-            if attaches and timeout is not None:
-                await asyncio.wait([future], timeout=timeout)
-                if not future.done() and self._pipeline.stop_waiting(self._calls[future]):
+            future = self._submit(call := Call(method, arguments, issued, event, self._dialer.single_node))
+            if until < math.inf:
+                await asyncio.wait([future], timeout=until - time.monotonic())
+                if self._pipeline.stop_waiting(call, time.monotonic()):
                     self._disconnect(loop)
                     self._tick()
             return await future
@@ -98,10 +93,9 @@ class AsyncSession:
             self._calls.clear()
             self._fail_all(asyncio.CancelledError(), loop)
 
-    def _submit(self, *fields: Any) -> asyncio.Future[Any]:
-        """Submit a `Call` with these fields after ``on_response``, and return a future for its response."""
+    def _submit(self, call: Call) -> asyncio.Future[Any]:
         future = asyncio.get_running_loop().create_future()
-        self._calls[future] = call = Call(partial(self._complete, future), *fields)
+        self._calls[future], call.on_response = call, partial(self._complete, future)
         self._pipeline.submit(call, time.monotonic())
         if self._current is not None:
             self._flush(self._current[1])

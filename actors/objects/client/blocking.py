@@ -1,4 +1,8 @@
-"""The blocking driver of the client protocol: it sends a request to the leader and retries across failovers.
+"""The blocking driver of the client protocol: it makes one call at a time, on the caller's thread.
+
+Nearly every call needs one request, which succeeds at the first attempt. `LogClient` makes that attempt itself, and
+leaves everything else to a `Pipeline`. Each call gets a new pipeline, because Ctrl-C may interrupt one anywhere. Only
+the `Session` outlives a call.
 
 Threads and locks: this module starts no threads. A `LogClient` has no lock, and must be used by one thread at a time. A
 `BestEffortSender` has a lock and may be shared.
@@ -6,24 +10,28 @@ Threads and locks: this module starts no threads. A `LogClient` has no lock, and
 
 from __future__ import annotations
 
+import contextlib
 import math
 import threading
 import time
 from collections.abc import Callable, Iterable
-from typing import Any
+from itertools import count
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.objects.client.connections import Connection, Connections, decode_reply, is_lost
+from rayrdma.actors.objects.client.connections import Connection, Connections, decode_reply, is_lost, new_nonce
 from rayrdma.actors.objects.common.spin import BusyWait
 from rayrdma.actors.objects.node.dialing import Dialer
+from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.process_state import per_process
 from rayrdma.replication.client.failover import Request
-from rayrdma.replication.client.session import noop_for
+from rayrdma.replication.client.pipeline import Call, Pipeline
+from rayrdma.replication.client.session import AbandonedCommands, Session, noop_for
 from rayrdma.replication.consensus.entries import Command, Open
-from rayrdma.replication.consensus.serving import ClientRequest, Redirect, Response
+from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, UnknownSession
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import unpack
@@ -33,6 +41,8 @@ RESPONSE_SPIN_S = 0.0005
 """How long a thread spins for its response before it sleeps, if no other thread is waiting. This is long enough to
 cover a write to a fast disk.
 """
+FOLLOWER_READ_TIMEOUT_S = 0.02
+"""How long a read waits for a replica on this node to catch up, before the read is sent to the leader instead."""
 _waiting_clients: set[LogClient] = per_process(set, reset_on_fork=True)
 """The clients in this process that are currently waiting for a response."""
 
@@ -46,16 +56,43 @@ class SessionExpired(RayrdmaError, RuntimeError):
     exit_code = 69
 
 
+class InProcessReplica(Protocol):
+    """A replica that runs in the caller's own process, and can serve requests without a socket."""
+
+    @property
+    def leader(self) -> int:
+        """The process id of the leader, as far as this replica knows."""
+
+    def try_execute(self, request: Command | ReadCall) -> Any:
+        """Execute a request in this process, if that is possible right away.
+
+        Returns:
+            The response. None if the request was not executed and must be sent to the leader. `AskAgain` if it must
+            be sent to the leader but may already have been applied.
+        """
+
+
+class _Attempt(NamedTuple):
+    """A request's first attempt, which has not produced a result."""
+
+    started_at: float
+    message: ClientRequest
+    reply: Response | Redirect | None
+
+
 class LogClient:
-    """A client that sends one request at a time to the leader, and blocks until the response arrives.
+    """A client with a session of its own, which can also relay the requests of other sessions.
+
+    Its methods wait for at most ``timeout`` seconds, or indefinitely if that is None. They raise GetTimeoutError after
+    that, and EnvironmentProblem if the actor was stopped or no replica is left that could respond.
 
     Args:
         dialer: chooses replicas and connects to them.
         known_leader: returns the leader's process id as known to a replica in this process, or None if there is no such
-            replica.
+            replica. The default is to consult ``replica``.
         check_replicas: raises an error if no replica will ever respond. It is called when a request takes long.
-    Attributes:
-        repeated: whether the last request was sent more than once.
+        replica: the replica in this process, if `command` and `read` should try it first.
+        abandoned: this process's abandoned commands for the actor's log.
     """
 
     def __init__(
@@ -63,55 +100,86 @@ class LogClient:
         dialer: Dialer,
         known_leader: Callable[[], int | None] | None = None,
         check_replicas: Callable[[], None] = lambda: None,
+        replica: InProcessReplica | None = None,
+        abandoned: AbandonedCommands | None = None,
     ) -> None:
-        self._known_leader = known_leader or (lambda: None)
+        self._dialer, self._replica, self._abandoned = dialer, replica, abandoned or AbandonedCommands()
+        self._known_leader = known_leader or ((lambda: None) if replica is None else lambda: replica.leader)
         self._last_known_leader = self._known_leader()
         self._connections = Connections(dialer, check_replicas, self._last_known_leader)
-        self._failover = self._connections.failover
-        self._last_request_number = 0
+        self._failover, self._session, self._numbers = self._connections.failover, Session(), count(1)
         self._spin = BusyWait(RESPONSE_SPIN_S)
-        self.repeated = False
 
-    def ask(self, request: Request, timeout: float | None = None, reorder_timeout: float = 0) -> Any:
-        """Send a request to the leader, retrying across failovers, and return the response.
+    def command(
+        self,
+        method: str,
+        arguments: bytes,
+        timeout: float | None = None,
+        event: WaitCall | None = None,
+        until: float = 0.0,
+        issued: list[Command] | None = None,
+    ) -> Any:
+        """Execute a call that may change the actor. After a timeout it may still execute, but not after a later call.
 
         Args:
-            request: the request to send.
-            timeout: the total seconds to wait, or None to wait indefinitely.
-            reorder_timeout: seconds to retry a command that arrived before an earlier command of its session.
-        Raises:
-            AskAgain: an earlier command of the session is still missing after ``reorder_timeout`` seconds.
-            EnvironmentProblem: the actor was stopped, or no replica is left that could respond.
-            GetTimeoutError: there was no response within ``timeout`` seconds.
+            event: if given, the command is delayed until the result of this read changes.
+            until: the monotonic time at which a delayed command is sent even without a change.
+            issued: receives each command before it is sent, so that an interrupted caller can look up its outcome.
         """
-        self._last_request_number += 1
-        numbered = ClientRequest(self._last_request_number, request)
-        started_at = time.monotonic()
-        give_up_at = math.inf if timeout is None else started_at + timeout
-        self._failover.on_progress(started_at)
-        self.repeated = False
-        while True:
-            # If the replica in this process has seen a leader change, follow it. None means that replica has stopped.
-            if (leader := self._known_leader()) != self._last_known_leader:
-                if leader is not None:
-                    self._failover.replica = leader
-                self._last_known_leader = leader
-            reply = self._attempt(numbered, give_up_at)
-            if isinstance(reply, Response):
-                return reply.answer
-            self.repeated = True
-            if time.monotonic() >= give_up_at:
-                raise GetTimeoutError(f"the actor did not respond within {timeout} seconds")
-            if reply is not None and reply.early and time.monotonic() > started_at + reorder_timeout:
-                raise AskAgain(early=True)
-            self._connections.switch(reply)
-            time.sleep(self._failover.next_retry_delay())
+        session, attempt = self._session, None
+        try:
+            if event is None and session.id and not session.unsettled and not self._abandoned.pending:
+                command = session.next_command(method, arguments)
+                if issued is not None:
+                    issued.append(command)
+                if isinstance(attempt := self._try_once(command, timeout, self._replica), bytes):
+                    session.on_response(command, attempt, False)
+                    return attempt
+            call = Call(method, arguments, [] if issued is None else issued, event, self._dialer.single_node)
+            return self._drive(call, timeout, attempt, until)
+        except BaseException:
+            self._abandoned.add_unsettled(session)
+            raise
 
-    def poll(self, call: WaitCall, until: float) -> Any:
-        """Repeat a long poll until it has a result. Raise GetTimeoutError at the monotonic time ``until``."""
-        while (response := self.ask(call, until - time.monotonic())) is None:
-            pass
-        return response
+    def read(self, method: str, arguments: bytes, timeout: float | None = None, stale: bool = False) -> Any:
+        """Execute a read-only call. If ``stale``, the nearest replica responds from its state, even with no leader."""
+        if stale:
+            return self._nearest_client.ask(ReadCall(method, arguments, stale), timeout)
+        if self._abandoned.pending:
+            timeout = self.settle(timeout)
+        if self._replica is None and self._dialer.prefers_local_reads:
+            # Try a replica on this node first. A follower may wait for a log slot that is never decided, so fall back
+            # to the leader after a short timeout.
+            with contextlib.suppress(GetTimeoutError):
+                return self._nearest_client.ask(ReadCall(method, arguments), FOLLOWER_READ_TIMEOUT_S)
+        attempt = self._try_once(ReadCall(method, arguments), timeout, self._replica)
+        return attempt if isinstance(attempt, bytes) else self._drive(Call(), timeout, attempt)
+
+    @cached_property
+    def _nearest_client(self) -> LogClient:
+        """A client for the nearest replica, which need not be the leader."""
+        nearest = self._dialer.nearest()
+        return LogClient(self._dialer, lambda: nearest)
+
+    def wait(self, event: WaitCall, timeout: float) -> Any:
+        """Return the response to a read once it differs from the one that the caller has seen."""
+        return self._drive(Call(read=event), timeout)
+
+    def settle(self, timeout: float | None) -> float | None:
+        """Settle this process's abandoned commands, and return the remaining timeout."""
+        started_at = time.monotonic()
+        self._drive(Call(), timeout)
+        return None if timeout is None else max(0.0, started_at + timeout - time.monotonic())
+
+    def ask(self, request: Request, timeout: float | None = None, reorder_timeout: float = 0) -> Any:
+        """Relay a request to the leader as it is, and return the response.
+
+        Raises:
+            AskAgain: an earlier command of the request's session is still missing after ``reorder_timeout`` seconds.
+        """
+        if isinstance(attempt := self._try_once(request, timeout, None), bytes):
+            return attempt
+        return self._drive(Call(is_relayed=True, reorder_until=attempt.started_at + reorder_timeout), timeout, attempt)
 
     def fill(self, command: Command) -> Any:
         """Consume every sequence number of a session up to this command's, and return the response for that number.
@@ -139,9 +207,58 @@ class LogClient:
             raise UsageError(opened.why)
         return opened.session  # type: ignore[no-any-return]
 
+    def _try_once(self, request: Any, timeout: float | None, replica: InProcessReplica | None) -> bytes | _Attempt:
+        """Make a request's first attempt, on ``replica`` if possible. Return the method's result if there is one."""
+        response = None if replica is None else replica.try_execute(request)
+        if type(response) is bytes:
+            return response
+        message, started_at = ClientRequest(next(self._numbers), request), time.monotonic()
+        self._failover.on_progress(started_at)
+        if response is None:
+            reply = self._attempt(message, math.inf if timeout is None else started_at + timeout)
+            if type(reply) is Response and type(reply.answer) is bytes:
+                return reply.answer
+        elif isinstance(response, AskAgain):
+            reply = Redirect(message.number, self._failover.replica)
+        else:
+            reply = Response(message.number, response)
+        return _Attempt(started_at, message, reply)
+
+    def _drive(self, call: Call, timeout: float | None, first: _Attempt | None = None, until: float = math.inf) -> Any:
+        """Drive a pipeline until a call has its response, and return that. Stop waiting for its event at ``until``."""
+        pipeline = Pipeline(self._failover, self._session, self._abandoned, self._numbers, new_nonce)
+        outcomes: list[Any] = []
+        started_at, message, reply = first or (time.monotonic(), None, None)
+        call.on_response, give_up_at = outcomes.append, math.inf if timeout is None else started_at + timeout
+        if message is None:
+            pipeline.submit(call, started_at)
+        else:
+            pipeline.adopt(call, message)
+        while not outcomes:
+            if message is None:
+                message = pipeline.next_attempt()
+                deadline = min(give_up_at, until) if type(message.request) is WaitCall else give_up_at
+                reply = self._attempt(message, deadline)
+            message, redirect, now = None, None, time.monotonic()
+            if reply is not None and (redirect := pipeline.on_reply(reply, now)) is None:
+                continue
+            if now >= give_up_at:
+                raise GetTimeoutError(f"the actor did not respond within {timeout} seconds")
+            if not (now >= until and pipeline.stop_waiting(call, now)):
+                self._connections.switch(redirect)
+                time.sleep(self._failover.next_retry_delay())
+        if isinstance(outcomes[0], BaseException):
+            raise outcomes.pop()
+        return outcomes[0]
+
     def _attempt(self, numbered: ClientRequest, give_up_at: float) -> Response | Redirect | None:
         """Send a request to the presumed leader once. Return its reply, or None if it is unreachable or times out."""
         connections, failover = self._connections, self._failover
+        # If the replica in this process has seen a leader change, follow it. None means that replica has stopped.
+        if (leader := self._known_leader()) != self._last_known_leader:
+            if leader is not None:
+                failover.replica = leader
+            self._last_known_leader = leader
         if (entry := connections.open.get(failover.replica) or connections.connect()) is None:
             return None
         pid, connection = entry
@@ -190,6 +307,8 @@ class LogClient:
     def close(self) -> None:
         """Close all connections."""
         self._connections.close()
+        if "_nearest_client" in vars(self):
+            self._nearest_client.close()
 
 
 class BestEffortSender:

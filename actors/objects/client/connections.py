@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
+import uuid
 from collections.abc import Callable
 
 import msgspec
@@ -78,6 +79,11 @@ class Connections:
         """Close the connections to all replicas but ``keep``."""
         for replica in [replica for replica in self.open if replica != keep]:
             self.open.pop(replica)[1].close()
+
+
+def new_nonce() -> str:
+    """Return a nonce with which to open a session."""
+    return uuid.uuid4().hex
 
 
 def is_lost(pid: int | None, connection: Connection) -> bool:

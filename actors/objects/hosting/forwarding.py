@@ -71,7 +71,7 @@ class Forwarder:
             callers, session = self._session(command.session)
             forwarded = Command(session, command.number, command.done_below, command.method, command.arguments)
             with callers.borrow() as caller:
-                return caller.client.ask(forwarded, FORWARD_ATTEMPT_TIMEOUT_S)
+                return caller.ask(forwarded, FORWARD_ATTEMPT_TIMEOUT_S)
         raise AskAgain(early=True)
 
     def _open_session(self, session_key: int) -> tuple[SessionPool, int]:
@@ -91,4 +91,4 @@ class Forwarder:
             raise EnvironmentProblem(f"the actor cannot accept calls: {location}") if location else GetTimeoutError
         callers: SessionPool = pickle.loads(location).callers
         with callers.borrow() as caller:
-            return callers, caller.client.open(f"{self._pool_instance_id} {session_key}", FORWARD_ATTEMPT_TIMEOUT_S)
+            return callers, caller.open(f"{self._pool_instance_id} {session_key}", FORWARD_ATTEMPT_TIMEOUT_S)

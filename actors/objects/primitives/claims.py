@@ -356,7 +356,7 @@ class _InFlight:
 
     Attributes:
         callers: the session pool to which the session is returned.
-        session: a `BlockingSession`, or its counterpart for an event loop.
+        session: a `LogClient`, or its counterpart for an event loop.
         issued: the commands that may have been sent. Only the last one can have been executed.
     """
 
@@ -377,7 +377,7 @@ class _InFlight:
         if not self.issued:
             return None
         with self.callers.borrow() as caller:
-            response = caller.client.ask(noop_for(self.issued[-1]))
+            response = caller.ask(noop_for(self.issued[-1]))
         if not isinstance(response, bytes):
             result(response)  # A response that is not bytes reports a failure, which `result` raises.
         return None if error_in(response) else response

@@ -203,13 +203,13 @@ class RemoteCalls:
             get(self._ref.gateways.current().fill.remote(ENCODE(last)))
             return self._open_session(self._nonce) == self._session.id
         with callers.borrow() as caller:
-            return not isinstance(caller.client.fill(last), UnknownSession | RequestRefused)
+            return not isinstance(caller.fill(last), UnknownSession | RequestRefused)
 
     def _open_session(self, nonce: str) -> int:
         if (callers := self._ref.callers) is None:
             return get(self._ref.gateways.current().open.remote(nonce))  # type: ignore[no-any-return]
         with callers.borrow() as caller:
-            return caller.client.open(nonce)
+            return caller.open(nonce)
 
     def _forget_disconnected(self, current: tuple[str, str] | None) -> None:
         """Drop the calls and the session of an earlier connection to Ray, whose ObjectRefs are invalid now."""
@@ -246,7 +246,7 @@ class RemoteCalls:
         try:
             with callers.borrow() as caller:
                 # A response to the last command proves that all earlier ones are in the log.
-                caller.client.ask(overdue[-1], RESEND_TIMEOUT_S)
+                caller.ask(overdue[-1], RESEND_TIMEOUT_S)
         except GetTimeoutError:  # there is no leader; move on, because other actors may have overdue calls too
             return True
         except AskAgain:
@@ -278,7 +278,7 @@ class RemoteCalls:
             get(self._ref.gateways.current().fill.remote(ENCODE(last_finished)))
             return True
         with self._ref.callers.borrow() as caller:
-            caller.client.fill(last_finished)
+            caller.fill(last_finished)
         with self._lock:
             if self._session.id == last_finished.session:
                 self._last_logged = max(self._last_logged, last_finished.number)
@@ -292,7 +292,7 @@ class RemoteCalls:
         """
         with contextlib.suppress(AskAgain, GetTimeoutError), callers.borrow() as caller:
             for command in overdue:
-                caller.client.ask(command, RESEND_TIMEOUT_S)
+                caller.ask(command, RESEND_TIMEOUT_S)
 
     @property
     def any_in_flight(self) -> bool:

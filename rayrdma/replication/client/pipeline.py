@@ -1,18 +1,19 @@
-"""A client with many calls in flight, on one connection and in one session.
+"""The client protocol: the requests that a client's calls need, their order, and what each reply means.
 
 Calls execute in the order of their submission. If the leader dies, the requests in flight are resent to the next leader
 in the same order, and the log discards those that were already applied. Calls are held back, in order, while a session
 is being opened and while abandoned commands are being settled.
 
-The driver reports events through `Pipeline.submit`, `on_connect`, `on_reply` and `on_tick`, and then calls `flush`.
+A driver reports events through `Pipeline.submit`, `on_connect`, `on_reply` and `on_tick`, and then calls `flush`. A
+driver that waits for each reply before its next request needs only `submit`, `next_attempt` and `on_reply`.
 """
 
 from __future__ import annotations
 
+import math
 from collections import deque
-from collections.abc import Callable
-from dataclasses import dataclass, field
-from itertools import count
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import Any
 
 import msgspec
@@ -22,29 +23,33 @@ from rayrdma.replication.client.failover import Failover, Request
 from rayrdma.replication.client.session import AbandonedCommands, Session, noop_for
 from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response
-from rayrdma.replication.consensus.sessions import Opened, RequestRefused
+from rayrdma.replication.consensus.sessions import AskAgain, Opened, RequestRefused
 from rayrdma.replication.consensus.waits import WaitCall
 
 
-@dataclass(slots=True)
-class Call:
-    """A read, or a command that gets its sequence number when it is sent.
+class Call(msgspec.Struct):
+    """A command, which gets its sequence number when it is sent, or a read. An empty call only awaits its turn.
 
     Attributes:
+        issued: receives each command before it is sent, so that an interrupted caller can look up its outcome.
+        event: a long poll that must end before the command executes.
+        attaches: whether the command travels with ``event``, so that the leader executes it as soon as that poll ends.
         on_response: called once, with the response or with an exception.
-        read: the request if the call is a read or a long poll; None if it is a command.
-        event: the long poll to which the command is attached. The leader executes the command when that poll ends.
-        issued: receives each command before it is sent, so that a cancelled caller can look up its outcome.
+        is_relayed: whether the caller has built the request, in a session of its own, and interprets the response.
+        reorder_until: the time after which a command that arrives before its predecessor fails with `AskAgain`.
         position: the call's place in the order of submission.
         is_abandoned: whether the caller has stopped waiting.
     """
 
-    on_response: Callable[[Any], None]
     method: str = ""
     arguments: bytes = b""
-    read: ReadCall | WaitCall | None = None
+    issued: list[Command] = []
     event: WaitCall | None = None
-    issued: list[Command] = field(default_factory=list)
+    attaches: bool = True
+    read: ReadCall | WaitCall | None = None
+    on_response: Callable[[Any], object] = lambda outcome: None
+    is_relayed: bool = False
+    reorder_until: float = math.inf
     position: int = 0
     is_abandoned: bool = False
 
@@ -64,21 +69,33 @@ class _Pending:
 
 
 class Pipeline:
-    """The state of a pipelining client.
+    """The calls and requests that a client has in flight.
 
-    Attributes:
-        is_active: whether the driver must keep a connection and call `on_tick`. After `fail_all` it need not, although
-            no-ops remain in flight. They are sent ahead of the next call.
+    Args:
+        session: it may outlive the pipeline. Its unsettled commands are then replaced by no-ops before the next call.
+        numbers: yields the request numbers, which must be unique on a connection.
     """
 
-    def __init__(self, failover: Failover, abandoned: AbandonedCommands, new_nonce: Callable[[], str]) -> None:
-        self._failover, self._abandoned, self._new_nonce = failover, abandoned, new_nonce
-        self._session, self._numbers = Session(), count(1)
+    def __init__(
+        self,
+        failover: Failover,
+        session: Session,
+        abandoned: AbandonedCommands,
+        numbers: Iterator[int],
+        new_nonce: Callable[[], str],
+    ) -> None:
+        self._failover, self._session, self._abandoned = failover, session, abandoned
+        self._numbers, self._new_nonce = numbers, new_nonce
         self._held: list[Call] = []
         self._in_flight: dict[int, _Pending] = {}  # by request number, in ascending order
         self._unsent: deque[_Pending] = deque()
         self._abandoned_up_to = (0, 0)  # the session and sequence number of the latest abandoned command
-        self.is_active = self._leader_confirmed = False
+        self._leader_confirmed = False
+
+    @property
+    def is_active(self) -> bool:
+        """Whether a request is in flight, so that the driver must keep a connection and call `on_tick`."""
+        return bool(self._in_flight)
 
     @property
     def oldest(self) -> Request:
@@ -87,11 +104,25 @@ class Pipeline:
 
     def submit(self, call: Call, now: float) -> None:
         """Accept a call."""
-        if not self.is_active:
-            self._failover.on_progress(now)
         call.position = next(self._numbers)
+        if not self._in_flight:
+            self._failover.on_progress(now)
+            if self._session.unsettled:  # their calls failed, were interrupted or were rejected
+                for command in list(self._session.unsettled.values()):
+                    self._replace_by_noop(command)
+                return self._held.append(call)
         self._dispatch(call)
-        self.is_active = bool(self._in_flight)
+
+    def adopt(self, call: Call, message: ClientRequest) -> None:
+        """Accept a call whose request the driver has already sent once. The pipeline must not be active."""
+        self._in_flight[message.number] = _Pending(message, call, send_count=1)
+
+    def next_attempt(self) -> ClientRequest:
+        """Return the oldest request, and count it as sent. This replaces `on_connect` and `flush`."""
+        self._unsent.clear()
+        pending = next(iter(self._in_flight.values()))
+        pending.send_count += 1
+        return pending.message
 
     def on_connect(self, now: float) -> None:
         """Start an attempt, which resends all requests in flight."""
@@ -118,28 +149,30 @@ class Pipeline:
         """Handle a reply. Return it if it is a redirect that the driver must follow."""
         if (pending := self._in_flight.get(reply.number)) is None:
             return None
-        command, response = pending.command, reply.answer if isinstance(reply, Response) else None
-        # An abandoned command of another session is early only after a rejection, so it can never execute.
-        if isinstance(reply, Redirect) and not (
-            reply.early and pending.call is None and command is not None and command.session != self._session.id
-        ):
+        call, command = pending.call, pending.command
+        if isinstance(reply, Redirect) and not (reply.early and self._gives_up_early(pending, now)):
             return reply
+        response = reply.answer if isinstance(reply, Response) else AskAgain(early=True)
         self._leader_confirmed = True
         self._failover.on_progress(now)
-        if response is None and isinstance(reply, Response):  # the long poll has expired
-            self._enqueue(pending.message.request, pending.call, reply.number)
+        if call is not None and call.is_relayed:
+            del self._in_flight[reply.number]
+            call.on_response(response)
+        elif response is None:  # the long poll has expired
+            self._enqueue(pending.message.request, call, reply.number)
         elif command is not None:
             self._on_command_response(pending, command, response)
+        elif call is not None and call.method:  # the event has occurred
+            self.stop_waiting(call, now)
         else:
             del self._in_flight[reply.number]
-            if pending.call is not None:
-                pending.call.on_response(response)
+            if call is not None:
+                call.on_response(response)
             elif isinstance(response, Opened):
                 self._session.open(response.session)
             else:
                 self._fail_held(response)
         self._release_held()
-        self.is_active = bool(self._in_flight)
         return None
 
     def on_tick(self, now: float) -> float | None:
@@ -162,33 +195,44 @@ class Pipeline:
                 self._abandoned.add(session.unsettled[number])
                 self._abandoned_up_to = session.id, number
 
-    def stop_waiting(self, call: Call) -> bool:
+    def stop_waiting(self, call: Call, now: float) -> bool:
         """Send a command without waiting for its event. Return whether the driver must reconnect to end a long poll."""
         call.event = None
         for number, pending in self._in_flight.items():
-            if pending.call is call and type(pending.message.request) is WaitCall and pending.command is not None:
-                self._enqueue(pending.command, call, number)
+            if pending.call is call and type(pending.message.request) is WaitCall:
+                self._failover.on_progress(now)
+                if pending.command is None:
+                    del self._in_flight[number]
+                    self._dispatch(call)
+                else:
+                    self._enqueue(pending.command, call, number)
                 return True
         return False
 
     def fail_all(self, error: BaseException) -> None:
-        """Fail every call. Commands may still reach the log or may never do so, so no-ops take their places."""
+        """Fail every call, and abandon the commands in flight."""
+        self._abandoned.add_unsettled(self._session)
+        self._held += [pending.call for pending in self._in_flight.values() if pending.call is not None]
+        self._in_flight.clear()
         self._fail_held(error)
-        for number, pending in list(self._in_flight.items()):
-            if (command := pending.command) is not None and command.session == self._session.id:
-                self._abandoned.add(self._replace_by_noop(number, command))
-            else:
-                del self._in_flight[number]
-            if pending.call is not None:
-                pending.call.on_response(error)
-        self.is_active = False
+
+    def _gives_up_early(self, pending: _Pending, now: float) -> bool:
+        """Return whether to stop resending a command that has arrived before its predecessor."""
+        if pending.call is not None:
+            return now >= pending.call.reorder_until
+        # An abandoned command of another session is early only after a rejection, so it can never execute.
+        return pending.command is not None and pending.command.session != self._session.id
 
     def _dispatch(self, call: Call) -> None:
-        if self._held or self._abandoned.pending or not (self._session.id or call.read):
+        if self._held or self._abandoned.pending or (call.method and not self._session.id):
             self._held.append(call)
             self._release_held()
         elif call.read is not None:
             self._enqueue(call.read, call)
+        elif not call.method:
+            call.on_response(None)
+        elif call.event is not None and not call.attaches:
+            self._enqueue(call.event, call)
         else:
             call.issued.append(command := self._session.next_command(call.method, call.arguments))
             self._enqueue(command if call.event is None else msgspec.structs.replace(call.event, command=command), call)
@@ -200,7 +244,7 @@ class Pipeline:
         self._held = sorted((call for call in self._held if not call.is_abandoned), key=lambda call: call.position)
         if self._held and (abandoned := self._abandoned.pending.copy()):
             self._enqueue(abandoned[min(abandoned)], None)
-        elif not self._session.id and any(call.read is None for call in self._held):
+        elif not self._session.id and any(call.method for call in self._held):
             self._enqueue(Open(self._new_nonce()), None)
         else:
             calls, self._held = self._held, []
@@ -215,7 +259,7 @@ class Pipeline:
         resubmit = self._session.on_response(command, response, repeated)
         is_refused = isinstance(response, RequestRefused)
         if is_refused and (pending.call is not None or command != noop_for(command)):
-            self._replace_by_noop(pending.message.number, command)
+            self._replace_by_noop(command, pending.message.number)
         else:
             del self._in_flight[pending.message.number]
             if self._abandoned.pending:
@@ -241,12 +285,11 @@ class Pipeline:
         for call in calls:
             call.on_response(outcome)
 
-    def _replace_by_noop(self, number: int, command: Command) -> Command:
+    def _replace_by_noop(self, command: Command, number: int = 0) -> None:
         noop = noop_for(command)
         if command.session == self._session.id:
             self._session.unsettled[command.number] = noop
         self._enqueue(noop, None, number)
-        return noop
 
     def _enqueue(self, request: Request, call: Call | None, number: int = 0) -> None:
         """Queue a request. With a ``number`` it replaces that request, and keeps its place for the next leader."""

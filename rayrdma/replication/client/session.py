@@ -95,6 +95,11 @@ class AbandonedCommands:
         self.pending[command.session, command.number] = command
         with_pending.add(self)
 
+    def add_unsettled(self, session: Session) -> None:
+        """Abandon a session's unsettled commands. They may never reach the log, so no-ops take their places."""
+        for command in session.unsettled.values():
+            self.add(noop_for(command))
+
     def discard(self, command: Command) -> None:
         """Mark a command as settled."""
         self.pending.pop((command.session, command.number), None)

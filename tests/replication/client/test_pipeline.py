@@ -36,7 +36,7 @@ class Client:
     """A pipeline with its connection."""
 
     def __init__(self, abandoned, nonces):
-        self.core = Pipeline(Failover(0), abandoned, nonces.__next__)
+        self.core = Pipeline(Failover(0), Session(), abandoned, count(1), nonces.__next__)
         self.requests, self.replies = deque(), deque()
 
 
@@ -59,7 +59,8 @@ class Run:
 
         name, draw = len(self.calls), self.random.random()
         read, event = ReadCall("get", b"%d" % name) if draw < 0.2 else None, WaitCall("get", b"", b"")
-        call = Call(on_response, "add", b"%d" % name, read, event if draw > 0.9 else None)
+        call = Call(read=read) if read else Call("add", b"%d" % name, event=event if draw > 0.9 else None)
+        call.on_response = on_response
         self.calls.append((client, call))
         client.core.submit(call, 0.0)
 
@@ -99,7 +100,7 @@ class Run:
         elif fault == 2 and name not in self.outcomes:
             owner.core.abandon(call)
             self.given_up.setdefault(name, len(self.calls))
-        elif fault == 3 and owner.core.stop_waiting(call):
+        elif fault == 3 and owner.core.stop_waiting(call, 0.0):
             self.reconnect(owner)
         elif fault == 4 and self.random.random() < 0.3:
             client.core.fail_all(OSError("no replica"))

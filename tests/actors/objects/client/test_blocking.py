@@ -37,9 +37,9 @@ def test_replicas_that_are_gone_do_not_make_it_wait_longer_for_the_next() -> Non
 
 def test_it_waits_for_answers_after_the_replica_beside_it_has_left() -> None:
     elected: list[int | None] = [3]
-    client = LogClient(dialer_with(None, None, ENCODE(Response(1, b"late"))), lambda: elected[0])
+    client = LogClient(dialer := dialer_with(None, None, ENCODE(Response(1, b"late"))), lambda: elected[0])
     elected[0] = None
-    assert (client.ask(ReadCall("get", b"")), client.repeated) == (b"late", False)
+    assert (client.ask(ReadCall("get", b"")), dialer.connect(3).send.call_count) == (b"late", 1)
 
 
 def test_it_has_no_patience_with_a_machine_that_does_not_answer() -> None:

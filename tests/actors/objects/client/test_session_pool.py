@@ -7,19 +7,22 @@ import os
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 import pytest
 
 from rayrdma.actors.objects.client.async_session import AsyncSession
-from rayrdma.actors.objects.client.blocking import BestEffortSender, LogClient
-from rayrdma.actors.objects.client.session_pool import BlockingSession
+from rayrdma.actors.objects.client.blocking import BestEffortSender, LogClient, result
 from rayrdma.replication.client.session import AbandonedCommands
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Response
-from rayrdma.replication.consensus.sessions import Opened, RequestRefused
+from rayrdma.replication.consensus.sessions import AskAgain, Opened, RequestRefused, UnknownSession
+from rayrdma.replication.serde.calls import pack
 from rayrdma.transports.local_socket import LocalSocket, LocalSocketClient
+from tests.actors.leftovers import PATIENCE
+from tests.actors.log_double import LogDouble, log  # noqa: F401
 
 _decode = msgspec.msgpack.Decoder(ClientRequest).decode
 
@@ -69,33 +72,28 @@ def async_caller(path: Path, pid: int) -> AsyncSession:
     return AsyncSession(Folder(path, pid), AbandonedCommands())  # type: ignore[arg-type]
 
 
-class RefusingReplica:
-    """Leads, and refuses everything while the log is full."""
-
-    leader = 0
-
-    def __init__(self) -> None:
-        self.full, self.carried_out = False, []
-
-    def try_execute(self, request: Any) -> Any:
-        if self.full:
-            return RequestRefused("full")
-        if isinstance(request, Command):
-            self.carried_out.append((request.number, request.method))
-            return b""
-        return Opened(1)
+@pytest.mark.parametrize("refusals", [1, 2, 3])
+def test_a_refused_number_does_not_block_later_calls(log: LogDouble, refusals: int) -> None:  # noqa: F811
+    """The log waits for that number. After the first refusal, the no-op that takes its place is refused too."""
+    client = LogClient(log)
+    client.command("add", pack(["first"]))
+    log.refusing = True
+    for _ in range(refusals):
+        assert client.command("add", pack(["refused"])) == RequestRefused("the log is full")
+    log.refusing = False
+    assert result(client.command("add", pack(["later"]), PATIENCE)) == ["first", "later"]
 
 
-def test_a_number_that_was_refused_twice_is_used_before_the_next_one(tmp_path: Path) -> None:
-    """Else the log would wait for it, and refuse all later calls of that thread."""
-    replica = RefusingReplica()
-    caller = BlockingSession(Folder(tmp_path, 0), replica, lambda: None, AbandonedCommands())  # type: ignore[arg-type]
-    caller._session.open(1)
-    replica.full = True
-    assert [caller.command("add", b""), caller.command("add", b"")] == [RequestRefused("full")] * 2
-    replica.full = False
-    assert caller.command("add", b"") == b""
-    assert replica.carried_out == [(1, "nothing"), (2, "add")]
+@pytest.mark.parametrize("local_response", [AskAgain(), UnknownSession(), None])
+def test_a_call_in_an_expired_session_is_repeated_unless_the_local_replica_may_have_applied_it(
+    log: LogDouble,  # noqa: F811
+    local_response: Any,
+) -> None:
+    replica = SimpleNamespace(leader=0, try_execute=lambda request: local_response)
+    client = LogClient(log, replica=replica)
+    client._session.open(1 << 40)
+    response = client.command("add", pack(["entry"]), PATIENCE)
+    assert response == UnknownSession() if isinstance(local_response, AskAgain) else result(response) == ["entry"]
 
 
 def test_after_an_interrupted_call_the_next_one_has_a_connection_of_its_own(tmp_path: Path) -> None:

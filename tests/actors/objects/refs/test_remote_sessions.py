@@ -52,7 +52,7 @@ def spy(monkeypatch: pytest.MonkeyPatch, name: str) -> list[Any]:
 def open_sessions(tally: Any, count: int) -> None:
     with tally._info.callers.borrow() as caller:
         for _ in range(count):
-            caller.client.open(uuid.uuid4().hex)
+            caller.open(uuid.uuid4().hex)
 
 
 @pytest.mark.parametrize("tally", [None, "pool"], indirect=True)
