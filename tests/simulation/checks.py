@@ -364,6 +364,9 @@ def _is_explained_by_faults(history, operation):
     deposed = any(operation.client in fault.clients for fault in after("take_over"))
     if deposed and isinstance(error, Moved | ActorDiedError | rayrdma.EnvironmentProblem):
         return True
+    if type(error) is RuntimeError and operation.kind == "take":  # the item's lease has expired, or was never stored
+        disturbed = history.disturbed(operation.client, operation.start, operation.end)
+        return disturbed or _may_be_rolled_back(history, operation)
     if isinstance(error, StateTooLarge):
         return after("full_shared_memory")
     if isinstance(error, rayrdma.UsageError):

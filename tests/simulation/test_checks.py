@@ -251,6 +251,15 @@ def test_only_a_killed_get_may_lose_an_item():
     story.accepted()
 
 
+def test_only_a_disturbed_worker_may_lose_the_lease_of_its_item():
+    story = Story()
+    story.add("take", at=(1, 6), error=RuntimeError())
+    story.faults.append(Fault("pause", 2, 5))
+    story.rejected("take raised RuntimeError")
+    story.faults.append(Fault("pause_client", 2, 5, clients=("c",)))
+    story.accepted()
+
+
 def test_an_item_that_is_delivered_twice():
     story = Story()
     story.add("put"), story.add("get", value=0)
