@@ -8,20 +8,23 @@ does the dry run, and all of them must produce the same new state.
 from __future__ import annotations
 
 import contextlib
+import copy
 import time
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 import ray
-from ray.exceptions import ActorUnschedulableError
+from ray.exceptions import RayError
 
 from rayrdma.actors.objects.code.bundle import bundle_upgrade, read_code
 from rayrdma.actors.objects.code.class_inspection import methods_of
+from rayrdma.actors.objects.common.background_failures import describe
 from rayrdma.actors.objects.directory.call_router import CallRouter
-from rayrdma.actors.objects.directory.recovery import RECOVERABLE_ERRORS
 from rayrdma.actors.objects.hosting.gateway import gateways_of
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef, pool_of
+from rayrdma.actors.objects.refs.ray_calls import get_result
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import UPGRADE
@@ -48,8 +51,9 @@ def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
         raise UsageError(f"upgrade() takes the new version of the class, not {cls!r}")
     if not (methods := methods_of(cls)):
         raise UsageError(f"{cls.__name__} has no public method, so {ref.name!r} could no longer be called. Add one.")
+    attempt = partial(_upgrade_class, cls, methods, timeout)
     if not ref.spec.is_pool:
-        _upgrade_class(current, cls, methods, timeout)
+        current.with_recovery(attempt, repeatable=True)
         router.refresh_version()
         return None
     label = f"{cls.__module__}.{cls.__qualname__}"
@@ -58,33 +62,39 @@ def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
         raise UsageError(f"pool {ref.name!r} has no actor of class {label}. Its status().objects lists its classes.")
     for member in members:
         with contextlib.suppress(ActorStopped):
-            _upgrade_class(CallRouter(member).locate(), cls, methods, timeout)
+            CallRouter(member).locate().with_recovery(attempt, repeatable=True)
 
 
-def _upgrade_class(router: CallRouter, cls: type, methods: dict[str, bool], timeout: float) -> None:
-    """Upgrade one actor that ``router`` has just located, unless it already runs this version of its class."""
+def _upgrade_class(cls: type, methods: dict[str, bool], timeout: float, router: CallRouter) -> None:
+    """Make one attempt to upgrade an actor. It is safe to repeat, because it first compares the versions."""
     running = router.refresh_version()
-    ref = router.ref  # only now, because the read above follows a move
+    # Fix the location, now that the read has followed any move. The command's argument differs in a pool, and another
+    # thread may switch the original router.
+    ref = (router := copy.copy(router)).ref
     old_code = read_code(running) if running else ref.gateways.spec.code
     if (code := bundle_upgrade(cls, methods, old_code)) is None:
         return
+    version = ENCODE(code)
     # For a pooled actor, the pool's leader does the dry run itself, on a separate copy of the actor's state.
     if isinstance(ref, PooledRef):
-        try:
-            router.call_once(UPGRADE, (ENCODE(PooledClass(ENCODE(code), code.version, methods)),), {}, None, False)
-        # Retrying is safe: the retry compares versions first, and does nothing if this attempt succeeded.
-        except RECOVERABLE_ERRORS as error:
-            upgrade_actor(router.recover(ref, error, repeatable=True), cls, timeout)
+        version = ENCODE(PooledClass(version, code.version, methods))
     else:
-        version, gateways = ENCODE(code), gateways_of(ref.name)
-        try:
-            state = next(filter(None, (ray.get(gateway.snapshot.remote()) for gateway in gateways.values())), None)
-            if state is None:
-                raise EnvironmentProblem("nothing was upgraded, because no replica is running at the moment; try again")
-            dry_run_on_gateways(gateways, state, version, timeout)
-        except ActorUnschedulableError as error:
-            raise EnvironmentProblem("nothing was upgraded, because the dry run lost a node; try again") from error
-        router.call(UPGRADE, (version,), {}, None, False)
+        gateways = gateways_of(ref.name)
+        state = next(filter(None, (_dry_run_step(gateway.snapshot.remote()) for gateway in gateways.values())), None)
+        if state is None:
+            raise EnvironmentProblem("nothing was upgraded, because no replica is running at the moment; try again")
+        dry_run_on_gateways(gateways, state, version, timeout)
+    router.call_once(UPGRADE, (version,), {}, None, False)
+
+
+def _dry_run_step(call: ray.ObjectRef) -> Any:
+    """Return a gateway's response, or raise EnvironmentProblem if the gateway or its node has failed."""
+    try:
+        return get_result(call)
+    except (RayError, EnvironmentProblem, OSError) as error:
+        raise EnvironmentProblem(
+            f"nothing was upgraded, because a process of the dry run failed ({describe(error)}); try again"
+        ) from error
 
 
 def dry_run_on_gateways(gateways: Mapping[str, Any], state: bytes, version: bytes, timeout: float) -> None:
@@ -102,7 +112,7 @@ def dry_run_on_gateways(gateways: Mapping[str, Any], state: bytes, version: byte
         UsageError: the gateways produced different states.
     """
     pending = {name: gateway.try_upgrade.remote(version, state, timeout) for name, gateway in gateways.items()}
-    outcomes = dict(zip(pending, ray.get(list(pending.values())), strict=True))
+    outcomes = {name: _dry_run_step(call) for name, call in pending.items()}
     # An outcome is the new state's digest (int), an encoded exception (bytes), or why there is neither (str).
     if all(isinstance(outcome, bytes) for outcome in outcomes.values()):
         unpack(next(iter(outcomes.values())))

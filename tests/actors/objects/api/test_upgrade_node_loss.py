@@ -1,10 +1,14 @@
-"""An upgrade whose dry run loses a node says that nothing was upgraded."""
+"""An upgrade survives a move of its actor. If its dry run loses a process, it says that nothing was upgraded."""
 
 import time
+from unittest.mock import Mock
 
 import pytest
+import ray
 
 import rayrdma
+from rayrdma.actors.objects.api import upgrade
+from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from tests.simulation.actors import ledger_class
 
@@ -25,3 +29,31 @@ def test_an_upgrade_is_refused_while_no_replica_has_a_snapshot(world, monkeypatc
     monkeypatch.setattr(LocalReplica, "snapshot", lambda replica: None)
     with pytest.raises(rayrdma.EnvironmentProblem, match="nothing was upgraded, because no replica is running"):
         ledger.upgrade(ledger_class(1))
+
+
+@pytest.mark.world(nodes=3)
+@pytest.mark.parametrize("fault", ["stopped gateway", "stopped replica"])
+def test_an_upgrade_whose_dry_run_loses_a_gateway_fails_in_one_line(world, monkeypatch, fault):
+    def list_and_fail(name):
+        gateways = gateways_of(name)
+        if fault == "stopped replica":
+            monkeypatch.setattr(LocalReplica, "snapshot", Mock(side_effect=ActorStopped))
+        else:
+            ray.kill([*gateways.values()][-1])  # as the manager does when the log leaves a node
+        return gateways
+
+    ledger, gateways_of = rayrdma.replicated(ledger_class(0)).remote(), upgrade.gateways_of
+    monkeypatch.setattr(upgrade, "gateways_of", list_and_fail)
+    with pytest.raises(rayrdma.EnvironmentProblem, match=r"^nothing was upgraded, .*; try again\Z"):
+        ledger.upgrade(ledger_class(1))
+
+
+def test_an_upgrade_follows_a_move_that_another_thread_has_followed_first(world, monkeypatch):
+    def move_and_bundle(*args):
+        with ledger.join():
+            return bundle_upgrade(*args)
+
+    ledger, bundle_upgrade = rayrdma.replicated(ledger_class(0)).options(pool="pool").remote(), upgrade.bundle_upgrade
+    monkeypatch.setattr(upgrade, "bundle_upgrade", move_and_bundle)
+    ledger.upgrade(ledger_class(1))
+    assert ledger.class_version() == 1
