@@ -74,9 +74,12 @@ class PoolRef:
     def call(self, method: str, *args: Any, timeout: float | None = None) -> Any:
         """Execute one of the pool's own commands or reads, such as `FIND_MEMBER`, and return its result."""
         forbid_call_in_method()
-        if (callers := self.ref.callers) is None:
-            return get_result(self._control_calls.call(method, args, {}), timeout)
-        return result(callers.call(method, pack(args), self.ref.spec.skips_log(method), timeout))
+        is_read = self.ref.spec.skips_log(method)
+        if (callers := self.ref.callers) is not None:
+            return result(callers.call(method, pack(args), is_read, timeout))
+        # Behind another thread's call, a read would be sent as a command, and the pool has no command of that name.
+        calls = RemoteCalls(self.ref) if is_read else self._control_calls
+        return get_result(calls.call(method, args, {}), timeout)
 
     def find(self, name: str, short_name: str = "", *, timeout: float) -> PooledRef | bool:
         """Return the member with this name. If there is none, return whether an actor of this name has left the pool.

@@ -3,11 +3,13 @@
 import asyncio
 import os
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import ray
 
 import rayrdma
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.replication.lifecycle import replay
 from rayrdma.testing.world import ray_actors
 from tests.simulated import restart_cluster
@@ -96,3 +98,12 @@ def test_a_logged_read_may_return_something_else_when_it_is_replayed(world, monk
     restart_cluster(world)
     rayrdma.init(world.disk.path)
     assert rayrdma.get_actor("tally").get() == 1
+
+
+def test_concurrent_lookups_through_ray_stay_reads(world, monkeypatch):
+    """A read behind another one normally goes through the log, but a pool's own reads are no commands."""
+    rayrdma.replicated(Tally).options(name="tally", pool="p").remote().add()
+    monkeypatch.setattr(ActorRef, "callers", property(lambda _: None))  # as if the pool's port were unreachable
+    with ThreadPoolExecutor(4) as threads:
+        found = list(threads.map(rayrdma.get_actor, ["tally"] * 8))
+    assert [ray.get(tally.get.remote()) for tally in found] == [1] * 8
