@@ -27,14 +27,13 @@ from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.endpoints import close_sessions_of_stopped_actors
 from rayrdma.actors.objects.refs.pooled_ref import MoveFailed, pool_of, require_here
 from rayrdma.actors.objects.refs.ray_calls import RemoteCalls, get_result
-from rayrdma.actors.objects.spec.arguments import PACKED_NO_ARGUMENTS
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR
 from rayrdma.actors.ray_support.head import head
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.replication.consensus.interface import CLASS_VERSION
 from rayrdma.replication.pools.dry_run import MISSING_IN_POOL_MARKER
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS
+from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, NO_ARGUMENTS
 from rayrdma.storage.journal import Moved
 from rayrdma.storage.paths import display_path, list_actor_paths
 
@@ -84,7 +83,7 @@ def probe(ref: ActorRef, timeout: float | None) -> None:
         if (callers := ref.callers) is None:
             get_result(RemoteCalls(ref.log).call(method, (), {}), timeout)
         else:
-            require_here(callers.call(method, PACKED_NO_ARGUMENTS, True, timeout))
+            require_here(callers.call(method, NO_ARGUMENTS, True, timeout))
     except NotHere:
         with contextlib.suppress(MoveFailed):  # the call that follows the probe will raise MoveFailed itself
             if ref.follow(timeout) is not ref:

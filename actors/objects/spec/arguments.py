@@ -7,12 +7,10 @@ from functools import wraps
 from typing import Any, TypeVar, cast
 
 from rayrdma.actors.objects.code.reference_check import check_no_transient_refs
-from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack
 from rayrdma.replication.state_machine.context import forbid_call_in_method
 
 F = TypeVar("F", bound=Callable[..., Any])
-PACKED_NO_ARGUMENTS = pack()
-"""The serialized arguments of a call that has none."""
 RAY_OPTION_FIXES = {
     "lifetime": "Remove it: the actor always outlives its job",
     "max_restarts": "Remove it: restarts are automatic",
@@ -39,7 +37,7 @@ def pack_checked_arguments(args: Sequence[Any], kwargs: Mapping[str, Any], store
     """
     forbid_call_in_method()
     if not (args or kwargs):
-        return PACKED_NO_ARGUMENTS
+        return NO_ARGUMENTS
     data = pack(args, dict(kwargs))
     check_no_transient_refs(
         (args, kwargs), data, "an argument", stored, ", or pass the ObjectRef as a top-level argument"

@@ -11,13 +11,12 @@ from typing import Any
 import pytest
 
 from rayrdma.actors.objects.client.connections import decode_reply
-from rayrdma.actors.objects.spec.arguments import PACKED_NO_ARGUMENTS
 from rayrdma.benchmarks.log import ADD, SteppedReplica, temporary_log_directory
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.serving import ClientRequest
 from rayrdma.replication.consensus.waits import WaitCall, digest_of
-from rayrdma.replication.serde.calls import unpack
+from rayrdma.replication.serde.calls import NO_ARGUMENTS, unpack
 from rayrdma.replication.serde.values import dump
 from rayrdma.transports.local_socket import LAST, LocalSocketClient
 
@@ -52,7 +51,7 @@ class Waiter:
 
     def call(self, seen: int) -> WaitCall:
         command = Command(self.session, 1, 1, "add", ADD)
-        return WaitCall("get", PACKED_NO_ARGUMENTS, digest_of(dump(seen, "")), in_turn=True, command=command)
+        return WaitCall("get", NO_ARGUMENTS, digest_of(dump(seen, "")), in_turn=True, command=command)
 
     def wait(self, seen: int) -> Any:
         return self.ask(self.call(seen))

@@ -18,11 +18,10 @@ from rayrdma.actors.objects.client import async_session
 from rayrdma.actors.objects.client.blocking import LogClient, result
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.node.dialing import LocalDialer
-from rayrdma.actors.objects.spec.arguments import PACKED_NO_ARGUMENTS
 from rayrdma.replication.client import failover
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack
 from tests.actors.leftovers import PATIENCE
 from tests.actors.log_double import LogDouble, log  # noqa: F401
 from tests.actors.objects.replica.test_misbehaving_methods import held, restored
@@ -59,7 +58,7 @@ def test_a_call_returns_while_the_disk_is_slow(tmp_path: Path, monkeypatch: pyte
 def test_a_waiting_command_gets_its_slow_response(log: LogDouble, in_loop: bool) -> None:  # noqa: F811
     client = LogClient(log)
     command = Command(client.open("nonce"), 1, 1, "add", pack(["entry"]))
-    wait = WaitCall("get", PACKED_NO_ARGUMENTS, b"", command=command)
+    wait = WaitCall("get", NO_ARGUMENTS, b"", command=command)
     log.delay_s = DELAY_S
     if in_loop:
         response = asyncio.run(asyncio.wait_for(SessionPool("journal", log).wait_async(wait), TIMEOUT_S))

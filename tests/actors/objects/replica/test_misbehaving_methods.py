@@ -15,8 +15,7 @@ from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.persistence.ownership import begin_epoch
 from rayrdma.actors.objects.replica.runner import LocalReplica
-from rayrdma.actors.objects.spec.arguments import PACKED_NO_ARGUMENTS
-from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack
 from rayrdma.storage.paths import actor_path_of
 from tests.actors import hard_shop
 from tests.actors.leftovers import wait_for
@@ -37,7 +36,7 @@ def held(spec):
             SessionPool("shop", LocalDialer(folder)),
         )
         try:
-            yield replica, lambda method, arguments=PACKED_NO_ARGUMENTS: result(callers.call(method, arguments, False))
+            yield replica, lambda method, arguments=NO_ARGUMENTS: result(callers.call(method, arguments, False))
         finally:
             replica.leave()
 

@@ -30,8 +30,7 @@ from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.replica.status import NOT_PARTICIPATING
 from rayrdma.actors.objects.replica.supervisor import RESTART_JOB, RUN_JOB
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
-from rayrdma.actors.objects.spec.arguments import PACKED_NO_ARGUMENTS
-from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack
 from tests.actors.interrupted_shop import InterruptedShop, pending
 from tests.actors.leftovers import wait_for
 from tests.actors.objects.persistence.test_storing import begin, log_of, spec_of
@@ -87,15 +86,15 @@ def test_an_interrupt_in_a_method_of_a_joined_leader_blocks_no_caller(
 ) -> None:
     if phase == "apply":  # the leader tries only the first calls of a method on a copy
         for _ in range(20):
-            cluster.joined.call("sell_two", PACKED_NO_ARGUMENTS, False, TIMEOUT_S)
+            cluster.joined.call("sell_two", NO_ARGUMENTS, False, TIMEOUT_S)
     before = cluster.sell(0)
     pending.append(interrupt)
     with pytest.raises(interrupt) as raised:
-        result(cluster.joined.call("sell_two", PACKED_NO_ARGUMENTS, False, TIMEOUT_S))
+        result(cluster.joined.call("sell_two", NO_ARGUMENTS, False, TIMEOUT_S))
     assert phase in [frame.name for frame in raised.traceback]
     sold = cluster.sell(0)
     assert sold in (before, before + 2), "the interrupted call is applied entirely or not at all"
-    assert result(cluster.joined.call("count", PACKED_NO_ARGUMENTS, True, TIMEOUT_S)) == sold
+    assert result(cluster.joined.call("count", NO_ARGUMENTS, True, TIMEOUT_S)) == sold
     assert result(cluster.joined.call("sell", pack([10]), False, TIMEOUT_S)) == sold + 10
     wait_for(lambda: cluster.leads(), "the replica to lead again")
     assert cluster.failures() == {}
@@ -113,11 +112,11 @@ def test_an_ordinary_exception_of_a_signal_handler_is_not_the_result_of_a_method
 
     request.addfinalizer(partial(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, time_out)))
     for _ in range(20):
-        cluster.joined.call("sell_two", PACKED_NO_ARGUMENTS, False, TIMEOUT_S)
+        cluster.joined.call("sell_two", NO_ARGUMENTS, False, TIMEOUT_S)
     pending.append(partial(signal.raise_signal, signal.SIGUSR1))
     with pytest.raises(TimeoutError):
-        cluster.joined.call("sell_two", PACKED_NO_ARGUMENTS, False, TIMEOUT_S)
-    assert result(cluster.joined.call("count", PACKED_NO_ARGUMENTS, True, TIMEOUT_S)) in (41, 43)
+        cluster.joined.call("sell_two", NO_ARGUMENTS, False, TIMEOUT_S)
+    assert result(cluster.joined.call("count", NO_ARGUMENTS, True, TIMEOUT_S)) in (41, 43)
 
 
 def test_an_interrupt_while_a_follower_catches_up_leaves_no_half_applied_call(cluster: Cluster) -> None:
@@ -128,16 +127,16 @@ def test_an_interrupt_while_a_follower_catches_up_leaves_no_half_applied_call(cl
     )  # only the caller steps it now
     try:
         wait_for(parked.is_set, "the follower's thread to pause")
-        assert result(cluster.remote.call("sell_two", PACKED_NO_ARGUMENTS, False, TIMEOUT_S)) == 3
+        assert result(cluster.remote.call("sell_two", NO_ARGUMENTS, False, TIMEOUT_S)) == 3
         pending.append(KeyboardInterrupt)
         with pytest.raises(KeyboardInterrupt):
-            joined.call("count", PACKED_NO_ARGUMENTS, True, TIMEOUT_S)
-        assert result(joined.call("count", PACKED_NO_ARGUMENTS, True, TIMEOUT_S)) == 3
+            joined.call("count", NO_ARGUMENTS, True, TIMEOUT_S)
+        assert result(joined.call("count", NO_ARGUMENTS, True, TIMEOUT_S)) == 3
         assert follower.snapshot() is None
     finally:
         resume.set()
     wait_for(lambda: not follower.reporter.status().restarting, "the follower to restart")
-    assert result(joined.call("count", PACKED_NO_ARGUMENTS, True, TIMEOUT_S)) == 3
+    assert result(joined.call("count", NO_ARGUMENTS, True, TIMEOUT_S)) == 3
 
 
 @pytest.mark.parametrize("cluster", ["stored"], indirect=True)
