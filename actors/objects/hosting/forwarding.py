@@ -22,7 +22,9 @@ from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.hosting.reorder_buffer import ReorderBuffer
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.client.session import noop_for
 from rayrdma.replication.consensus.entries import Command
+from rayrdma.replication.consensus.interface import UPGRADE
 from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import LOCATE_MEMBER
@@ -57,6 +59,7 @@ class Forwarder:
             ticket: the number with which the pool rejected the command; 0 if the actor no longer exists.
         Raises:
             ActorStopped: the actor no longer exists.
+            NotHere: the command is an upgrade, which its caller must repeat at the new location.
             AskAgain: the command has waited too long while threads are scarce, so Ray must retry the call.
         """
         if not ticket:
@@ -64,7 +67,11 @@ class Forwarder:
         method, _, actor_id = command.method.rpartition("@")
         done_below = max(1, ticket - (command.number - command.done_below))
         session_key = command.session << 64 | int(actor_id, 16)
-        return self._reorder_buffer.execute(Command(session_key, ticket, done_below, method, command.arguments))
+        forwarded = Command(session_key, ticket, done_below, method, command.arguments)
+        if method == UPGRADE:  # its argument is valid only in a pool
+            self._reorder_buffer.execute(noop_for(forwarded))
+            raise NotHere
+        return self._reorder_buffer.execute(forwarded)
 
     def _submit(self, command: Command) -> Any:
         with suppress(GetTimeoutError):
