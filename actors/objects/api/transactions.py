@@ -45,12 +45,13 @@ def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
         handle._router.wait_for_ray_calls()
     handles[0]._router.probe_if_idle(timeout)
     # If the handles seem to be in different pools, their pool may have been restored while some of them still refer to
-    # its old processes. Refresh them before giving up.
-    if len({handle._info.spec.birth for handle in handles}) > 1:
+    # its old processes. Refresh them until none changes, because the pool may be restored again meanwhile.
+    refs, previous = [handle._info for handle in handles], None
+    while len({ref.spec.birth for ref in refs}) > 1 and refs != previous:
         for handle in handles:
             if can_restore(handle._info):
                 handle._router.locate(timeout)
-    refs = [handle._info for handle in handles]
+        refs, previous = [handle._info for handle in handles], refs
     pool, packed = _common_pool(refs), []
     for ref, (_, method, args, kwargs) in zip(refs, parts, strict=True):
         packed.append((ref.name, ref.spec.origin, method, ref.spec.pack(args, kwargs)))
