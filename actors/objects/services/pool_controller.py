@@ -34,6 +34,7 @@ from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost
 from rayrdma.actors.objects.persistence.pool_replay import export_as_stand_alone, is_stored, read_export
 from rayrdma.actors.objects.persistence.records import Description, Snapshot
 from rayrdma.actors.objects.refs.actor_ref import ActorRef, create_actor
+from rayrdma.actors.objects.refs.gateway_selector import find_gateways
 from rayrdma.actors.objects.refs.pooled_ref import PoolRef, pool_of
 from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
@@ -190,10 +191,10 @@ def convert_to_stand_alone(pool: PoolRef, export: bytes) -> tuple[Description, S
         EnvironmentProblem: a subprocess of this process cannot load the member's state, or takes too long.
     """
     storage = pool.ref.spec.storage
+    convert = partial(export_as_stand_alone, export, None if storage is None else storage.settings)
     try:
-        outcome = call_in_subprocess(
-            partial(export_as_stand_alone, export, None if storage is None else storage.settings), MEMBER_LOAD_TIMEOUT_S
-        )
+        if not isinstance(outcome := call_in_subprocess(convert, MEMBER_LOAD_TIMEOUT_S), tuple):
+            outcome = call_in_subprocess(convert, MEMBER_LOAD_TIMEOUT_S)  # the first subprocess may have been killed
     except TimeoutError:
         outcome = f"loading it timed out after {MEMBER_LOAD_TIMEOUT_S:g} s"
     if not isinstance(outcome, tuple):
@@ -218,7 +219,8 @@ def move_out(directory: Directory, pool: PoolRef, actor_id: str, reason: str, re
     description, snapshot = convert_to_stand_alone(pool, export)
     assert description.settings is not None  # only a Group has no settings, and it is never pooled
     storage = pool.ref.spec.storage
-    storage = None if storage is None else storage.for_sibling(record.name, description.settings)
+    if storage is not None:  # a takeover of the pool includes a member that the previous owner was moving out
+        storage = replace(storage.for_sibling(record.name, description.settings), take_over=storage.take_over)
     spec = directory.build_spec(
         record.kind, snapshot.first, snapshot.code, description.settings, storage, record.namespace
     )
@@ -240,7 +242,8 @@ def move_out(directory: Directory, pool: PoolRef, actor_id: str, reason: str, re
     if pool.call(FINISH_MOVE, actor_id, cloudpickle.dumps(ref)):
         logger.warning("%r has left its pool and is now a stand-alone actor: %s", record.name, record.leaves)
     elif not moved_before and ref.spec.birth == spec.birth:
-        # The member was stopped during the move, so stop the actor that this call has created. If another call created
-        # it, do not stop it, which would delete its storage: the pool also forgets an actor that has moved out and was
-        # then lost, and that actor must remain restorable.
-        ref.stop()
+        # The member was stopped during the move, so stop the actor that this call has created. The pool also forgets an
+        # actor that has moved out and was then lost. That actor must remain restorable, so stop only a running one.
+        with contextlib.suppress(ActorStopped):
+            find_gateways(ref.name, spec.birth)
+            ref.stop()
