@@ -24,12 +24,20 @@ from rayrdma.actors.objects.directory.pool_registry import (
     pool_ray_name,
     prepare_retry,
 )
+from rayrdma.actors.objects.node.errors import MajorityLost
 from rayrdma.actors.objects.persistence.pool_replay import POOL_NAME_PATTERN, POOL_NAME_PREFIX
 from rayrdma.actors.objects.persistence.storage_config import warn_if_storage_differs, warn_not_stored
-from rayrdma.actors.objects.refs.actor_ref import ActorRef, create_actor, name_taken_error, require_class
+from rayrdma.actors.objects.refs.actor_ref import (
+    ActorRef,
+    create_actor,
+    find_running_actor,
+    name_taken_error,
+    require_class,
+)
+from rayrdma.actors.objects.refs.exit_snapshots import snapshot_at_exit
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef, PoolRef, pool_of
 from rayrdma.actors.objects.services.pool_controller import MISSING_MODULE_REASON, convert_to_stand_alone, move_out
-from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, NotRestored, Storage
 from rayrdma.actors.objects.spec.names import full_name
 from rayrdma.actors.ray_support.nodes import actor_names, this_job
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -149,11 +157,16 @@ def _create_in_pool(pool: PoolRef, request: NewMember, lock: NameLock | None) ->
             lock.check()
         return pool.call(CREATE_MEMBER, ENCODE(request.record), pooled_class)  # type: ignore[no-any-return]
 
-    return pool.member(create(b"") or create(request.pooled))  # send the class only if the pool does not have it yet
+    try:
+        return pool.member(create(b"") or create(request.pooled))  # send the class only if the pool lacks it
+    except MajorityLost:
+        if pool.ref.spec.storage is None:  # a stored pool releases its name by itself
+            pool.ref.stop()
+        raise
 
 
-def accept_existing(ref: PooledRef, kind: str, storage: Storage | None, get_if_exists: bool) -> PooledRef:
-    """Return the existing pooled actor that was found under the name of an actor being created.
+def accept_existing(ref: ActorRef, kind: str, storage: Storage | None, get_if_exists: bool) -> ActorRef:
+    """Return the existing actor that was found under the name of an actor being created.
 
     Raises:
         ValueError: ``get_if_exists`` is False.
@@ -175,12 +188,16 @@ def create_stand_alone(name: str, spec: ActorSpec, get_if_exists: bool, meant_to
     qualified_name = full_name(spec.namespace or "", name)
     if spec.namespace is None:
         return create_actor(name, spec, DIRECTORY, get_if_exists, meant_to_end)
-    deadline = time.monotonic() + LOOKUP_RETRY_TIMEOUT_S
-    while qualified_name in actor_names():
-        try:
-            return create_actor(name, spec, DIRECTORY, get_if_exists, meant_to_end)
-        except RayActorError as error:  # the actor that has the name is shutting down, so wait for the name to be free
-            prepare_retry(qualified_name, error, deadline)
+    if qualified_name in actor_names():  # finding an actor needs no lock, but taking its name once it has gone does
+        if not get_if_exists:
+            raise name_taken_error(qualified_name)
+        running = None
+        with contextlib.suppress(ValueError, RayActorError, NotRestored):
+            running = find_running_actor(qualified_name)
+        if running is not None:
+            if spec.storage is not None:
+                snapshot_at_exit(qualified_name)
+            return accept_existing(running, spec.kind, spec.storage, get_if_exists)
     while True:
         with contextlib.suppress(NameLockLost), NameLock(qualified_name) as lock:
             if (found := _touch_member(find_pooled(qualified_name, name, spec.storage))) is not None:

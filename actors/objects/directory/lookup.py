@@ -28,7 +28,6 @@ from rayrdma.actors.objects.directory.pool_registry import (
     cached_pool,
     describe_running_actors,
     evict_pool,
-    filter_pool_names,
     find_cached_member,
     find_in_pool,
     find_member,
@@ -85,10 +84,11 @@ def find_or_restore(
     deadline = time.monotonic() + LOOKUP_RETRY_TIMEOUT_S
     while True:
         try:
-            if (ref := _find_running(name, short_name)) is not None:
+            ref = _find_running(name, short_name)
+            if ref is not None and not (take_over and _is_moving_to_storage(ref)):
                 return ref
             if (storage := resolve_storage(name, storage_path)) is not None:
-                ref = run_in_cluster(_restore, short_name, actor_namespace, storage_path, storage, take_over)
+                ref = run_in_cluster(_restore, short_name, actor_namespace, storage_path, storage, take_over) or ref
             break
         except NotRestored as error:
             # A takeover overrides any other owner. Either a concurrent restore without take_over had the name and was
@@ -106,6 +106,11 @@ def find_or_restore(
     )
     stored = f"; similar stored names: {', '.join(similar)}" if similar else ""
     raise ValueError(f"there is no replicated actor {name!r}; there are {describe_running_actors()}{stored}")
+
+
+def _is_moving_to_storage(ref: ActorRef) -> bool:
+    """Return whether an unfinished move has stored a pooled actor as a stand-alone one, which has its own owner."""
+    return isinstance(ref, PooledRef) and ref.spec.storage is not None and is_stored(ref.spec.storage.place)
 
 
 def _find_running(name: str, short_name: str) -> ActorRef | None:
@@ -134,7 +139,10 @@ def _restore(
     """Restore the actor that is stored under this name and return its reference, or None if none is stored."""
     storage = replace(storage, take_over=take_over)
     if (stored := read_description(storage.place)) is None:
-        return _restore_member(storage.name, name, storage)
+        member = _restore_member(storage.name, name, storage)
+        # Check again, because the actor may have left its pool during the search.
+        if member is not None or (stored := read_description(storage.place)) is None:
+            return member
     if stored.name != storage.name:
         raise EnvironmentProblem(
             f"{storage.display_path} has the files of {stored.name!r}; to copy an actor, use rayrdma backup and restore"
@@ -188,14 +196,16 @@ def find_pooled(name: str, short_name: str, storage: Storage | None, pool: str =
         storage: where an actor of this name would be stored; None to search only running actors.
         pool: the name of the pool that the actor would be created in, or empty.
     """
-    running_names = actor_names()
-    if (member := find_member(name, short_name, running_names)) is not None:
+    running_names, searched = actor_names(), list[str]()
+    if (member := find_member(name, short_name, running_names, searched=searched)) is not None:
         return member
-    already_searched = [running for running in filter_pool_names(running_names) if cached_pool(running)]
     if name in running_names or find_global_actor(short_name, running_names) is not None:
         return True
+    # Check the actor's own files twice, because it may leave its pool during the search.
     return storage is not None and (
-        is_stored(storage.place) or _restore_member(name, short_name, storage, pool, already_searched) or False
+        is_stored(storage.place)
+        or _restore_member(name, short_name, storage, pool, searched)
+        or is_stored(storage.place)
     )
 
 

@@ -16,19 +16,17 @@ import time
 from collections.abc import Collection, Iterable, Iterator
 from hashlib import blake2b
 
-import ray
 from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorError
 
 from rayrdma.actors.objects.directory.namespaces import running_actor_names
 from rayrdma.actors.objects.hosting.gateway import collect_failures, gateways_of
-from rayrdma.actors.objects.hosting.placement import stop_helper_actors
 from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost
 from rayrdma.actors.objects.persistence.pool_replay import MAX_LISTED_NAMES, POOL_NAME_PREFIX, format_name_list
 from rayrdma.actors.objects.refs.actor_ref import find_global_actor, find_running_actor
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef, PoolRef, pool_of
 from rayrdma.actors.objects.replica.wal_writer import WAL_JOB
 from rayrdma.actors.objects.spec.actor_spec import NotRestored, Storage
-from rayrdma.actors.ray_support.nodes import NAMESPACE, actor_names, connection
+from rayrdma.actors.ray_support.nodes import actor_names, connection
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.process_state import per_process
 from rayrdma.storage.journal import Moved
@@ -76,7 +74,7 @@ def evict_pool(name: str) -> None:
 
 
 def prepare_retry(name: str, error: Exception, deadline: float) -> None:
-    """Prepare a retry after one of `POOL_GONE_ERRORS`: clean up after the actor or pool, and pause briefly.
+    """Prepare a retry after one of `POOL_GONE_ERRORS`: evict the pool from the cache, and pause briefly.
 
     Args:
         name: the Ray actor name of the actor or pool.
@@ -85,32 +83,31 @@ def prepare_retry(name: str, error: Exception, deadline: float) -> None:
     """
     if isinstance(error, NotRestored) or time.monotonic() > deadline:
         raise error
-    # Kill the Ray actors directly, because stop() would also delete the stored state.
-    if isinstance(error, MajorityLost):
-        with contextlib.suppress(ValueError):  # another caller has already cleaned up
-            stop_helper_actors(name, manager := ray.get_actor(name, namespace=NAMESPACE))
-            ray.kill(manager)
     evict_pool(name)
     time.sleep(RETRY_DELAY_S)
 
 
-def _find_in(pool: str, name: str, short_name: str, timeout: float) -> PooledRef | bool:
+def _find_in(pool: str, name: str, short_name: str, timeout: float) -> PooledRef | bool | None:
+    """Return the result of `PoolRef.find` in the pool of this Ray actor name, or None if that pool is gone."""
     if (known := cached_pool(pool)) is not None:
         with contextlib.suppress(*POOL_GONE_ERRORS):
             return known.find(name, short_name, timeout=timeout)
         evict_pool(pool)
     with contextlib.suppress(ValueError, *POOL_GONE_ERRORS):
         return cache_pool(pool_of(find_running_actor(pool))).find(name, short_name, timeout=timeout)
-    return False
+    return None
 
 
-def find_member(name: str, short_name: str, running: set[str], wait: bool = True) -> PooledRef | None:
+def find_member(
+    name: str, short_name: str, running: set[str], wait: bool = True, searched: list[str] | None = None
+) -> PooledRef | None:
     """Return the actor of this full name from any running pool, or None if no pool has it.
 
     Args:
         short_name: the name without its namespace, which matches a member that is visible from every namespace.
         running: the names of rayrdma's running Ray actors. The set is updated in place if the actor has just moved out.
         wait: if False, raise GetTimeoutError instead of starting a second round.
+        searched: receives the pools that have responded. A pool that is gone may still have the actor in its storage.
     Raises:
         EnvironmentProblem: the result depends on a pool whose storage fails.
     """
@@ -123,6 +120,8 @@ def find_member(name: str, short_name: str, running: set[str], wait: bool = True
                 if isinstance(found := _find_in(pool, name, short_name, timeout), PooledRef):
                     return found
                 pending.remove(pool)
+                if found is not None and searched is not None:
+                    searched.append(pool)
                 if found:
                     moved = True
                     running |= actor_names()

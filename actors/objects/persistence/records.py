@@ -14,6 +14,7 @@ from contextlib import suppress
 import msgspec
 
 from rayrdma.actors.objects.code.bundle import ClassCode
+from rayrdma.actors.objects.spec.actor_spec import OwnedElsewhere
 from rayrdma.actors.objects.spec.settings import Settings
 from rayrdma.actors.process.omega import is_process_dead, pid_namespace
 from rayrdma.model.errors import EnvironmentProblem
@@ -89,7 +90,8 @@ def read_description(path: str) -> Description | None:
     claim = run_storage_steps(open_storage_files(path), read_latest_claim())
     if claim == NO_CLAIM:
         raise EnvironmentProblem(
-            "the actor's claim file is damaged; create the actor with its class and name to restore its state"
+            "the actor's claim file is damaged; create the actor with its class and name, and get_if_exists=True, to "
+            "restore its state"
         )
     return None if claim is None else _decode_description(claim.about)
 
@@ -105,7 +107,7 @@ def similar_stored_names(path: str) -> list[str]:
 
 
 def check_no_live_owner(name: str, files: StorageFiles, advice: str = "") -> None:
-    """Raise EnvironmentProblem if another running cluster owns the actor.
+    """Raise OwnedElsewhere if another running cluster owns the actor.
 
     The owner is alive if it writes a new heartbeat within `OWNER_HEARTBEAT_TIMEOUT_S` seconds, so this call may block
     that long. It returns sooner if the last heartbeat's process was on this host and has exited. The clocks of
@@ -126,7 +128,7 @@ def check_no_live_owner(name: str, files: StorageFiles, advice: str = "") -> Non
             advice = advice or (
                 f"stop that cluster, or take the actor over with rayrdma.get_actor({name!r}, take_over=True)"
             )
-            raise EnvironmentProblem(
+            raise OwnedElsewhere(
                 f"{name!r} is running on {seen.host}, in a Ray cluster with the same storage path; {advice}"
             )
 

@@ -69,7 +69,7 @@ from rayrdma.version import FORMAT
 CONNECTION_CHECK_INTERVAL_S = 1.0
 """Interval at which a wait through Ray checks that this process is still connected."""
 CREATION_ATTEMPTS = 3
-"""How often a creation is attempted if its manager is killed each time before the log exists."""
+"""How often a creation is attempted if the manager that has the name exits each time before it responds."""
 NAME_RELEASE_TIMEOUT_S, NAME_RELEASE_POLL_S = 3 * SHUTDOWN_TIMEOUT_S, 0.05
 """How long a creator waits for a manager that has given up to clean up and exit, and the interval between checks."""
 
@@ -318,7 +318,7 @@ def create_actor(
     Raises:
         EnvironmentProblem: a node was lost during the creation, or the actor cannot be restored from storage.
         UsageError: an actor of another class has the name.
-        ValueError: the name is taken. Ray raises the same type for its own actors.
+        ValueError: a running or stored actor has the name. Ray raises the same type for its own actors.
     """
     running, short_name, name = actor_names(), name, full_name(spec.namespace or "", name)
     is_new = name not in running
@@ -330,8 +330,9 @@ def create_actor(
             break
         except Exception as error:
             delete_spec(spec)
-            # A manager that Ray restarts before the log exists gives up. Try again, under a new instance id.
-            if not (attempts_left and is_new and isinstance(error, ActorDiedError) and not error.actor_init_failed):
+            # The manager was restarted before the log existed and gave up, or it was another caller's and has been
+            # refused, lost or stopped. Try again, under a new instance id.
+            if not (attempts_left and isinstance(error, ActorDiedError) and not error.actor_init_failed):
                 raise
         spec, is_new = replace(spec, birth=uuid.uuid4().hex), name not in actor_names()
     if ref.spec.birth != spec.birth:
@@ -356,6 +357,8 @@ def create_actor(
     # An unnamed actor (namespace None) gets no notice, because nobody expects to find it in a later cluster.
     elif is_new and spec.namespace is not None and not meant_to_end:
         warn_not_stored(name)
+    if not get_if_exists and ref.spec.origin != spec.origin:  # the manager has restored an existing actor
+        raise name_taken_error(name)
     return ref
 
 
@@ -402,7 +405,7 @@ def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_e
         return _ref_from_gateways(name, GatewaySelector(name, manager))
     except (RayActorError, ActorUnschedulableError):
         # Clean up after a failed creation, but leave another actor's replicas and memories alone.
-        if is_new and _wait_for_free_name(name, manager):
+        if _wait_for_free_name(name, manager) and is_new:
             stop_helper_actors(name, manager)
         with explain_lost_nodes(spec.machines, f"{name!r} was being created"):
             raise

@@ -28,6 +28,10 @@ class NotRestored(EnvironmentProblem):
     """The actor was not created: its stored state cannot be restored, or there is not enough shared memory for it."""
 
 
+class OwnedElsewhere(NotRestored):
+    """The actor was not restored because another cluster owns it. A takeover overrides that owner."""
+
+
 class ManagerUnavailable(EnvironmentProblem):
     """The actor's manager cannot restart or finish stopping yet, and is retrying. The name stays reserved meanwhile."""
 
