@@ -196,7 +196,7 @@ class ActorRef:
         Raises:
             ActorStopped: the actor no longer exists.
         """
-        description, *_ = ray.get(self.require_gateways().current().describe.remote(FORMAT, True))
+        description, *_ = self.require_gateways().query("describe", FORMAT, True)
         return spec_from_response(self.name, description)
 
     def addressed(self, call: WaitCall) -> WaitCall:

@@ -200,14 +200,14 @@ class RemoteCalls:
         """Fill the gaps that failed calls have left in the session, and return whether the session still exists."""
         last = Command(self._session.id, self._session.last, self._session.last, "", b"")
         if (callers := self._ref.callers) is None:
-            get(self._ref.gateways.current().fill.remote(ENCODE(last)))
+            self._ref.gateways.query("fill", ENCODE(last))
             return self._open_session(self._nonce) == self._session.id
         with callers.borrow() as caller:
             return not isinstance(caller.fill(last), UnknownSession | RequestRefused)
 
     def _open_session(self, nonce: str) -> int:
         if (callers := self._ref.callers) is None:
-            return get(self._ref.gateways.current().open.remote(nonce))  # type: ignore[no-any-return]
+            return self._ref.gateways.query("open", nonce)  # type: ignore[no-any-return]
         with callers.borrow() as caller:
             return caller.open(nonce)
 
@@ -275,7 +275,7 @@ class RemoteCalls:
             first = self._in_flight[0].command
             last_finished = msgspec.structs.replace(first, number=first.number - 1)
         if self._ref.callers is None:
-            get(self._ref.gateways.current().fill.remote(ENCODE(last_finished)))
+            self._ref.gateways.query("fill", ENCODE(last_finished))
             return True
         with self._ref.callers.borrow() as caller:
             caller.fill(last_finished)
