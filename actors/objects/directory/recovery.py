@@ -139,6 +139,8 @@ def _restore(ref: ActorRef, error: Exception) -> ActorRef:
             found = find_receiver(receiver, ref.spec)
             if found is not None and found.spec.birth != ref.spec.birth:
                 return found
+            if found is None and not isinstance(error, ActorDiedError):
+                error = ActorStopped(f"{ref.name!r} was stopped, or was lost before it was stored")
             if found is None or not (isinstance(error, MajorityLost) or _is_being_torn_down(found)):
                 break
         time.sleep(TEARDOWN_POLL_INTERVAL_S)

@@ -7,8 +7,9 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.directory import create, lookup, pool_registry
+from rayrdma.actors.objects.directory import create, lookup, pool_registry, recovery
 from rayrdma.actors.objects.directory.call_router import CallRouter
+from rayrdma.actors.objects.node.errors import MajorityLost
 from rayrdma.actors.objects.refs import actor_ref
 from rayrdma.actors.objects.refs.pooled_ref import PoolRef
 from rayrdma.actors.objects.services import pool_controller
@@ -216,3 +217,16 @@ def test_callers_do_not_notice_that_the_subprocess_of_a_move_is_killed(world, st
     wait_for(subprocesses)
     world.kernel.kill(*subprocesses())
     assert tally.add() == 2
+
+
+@pytest.mark.world(nodes=3)
+def test_a_handle_of_a_lost_actor_learns_that_it_was_stopped_since(world, stored):
+    stored()
+    tally = get(world.disk.path)
+    tally._info.log_directory().mark_majority_lost()
+    with pytest.raises(MajorityLost) as lost:
+        tally._info.follow()
+    ray.get(tally._info.gateways.manager.stop.remote())
+    ray.kill(tally._info.gateways.manager)
+    with pytest.raises(ray.exceptions.ActorDiedError, match="'tally' was stopped"):
+        recovery.resolve(tally._info, lost.value)
