@@ -69,10 +69,12 @@ class StatusReporter:
         # log is a ring buffer whose slots are overwritten only once a snapshot covers them (invariant L7 in
         # ``consensus/log.py``), so that snapshot is at most one ring length behind the applied slot.
         covered = max(base, state.snapshots.covered(memories), applied - state.shape.ring) if memories else applied
+        leader = incarnation.replica.leader
         return ReplicaStatus(
             incarnation.replica_id.process,
             os.getpid(),
-            supervisor.is_leader,
+            # A new leader's state is out of date until it has applied the log that it found.
+            incarnation.running and leader is not None and state.applied >= leader.tail,
             state.applied,
             max(0, applied - covered) / state.shape.ring,
             tuple(supervisor.leader_changes),
