@@ -5,9 +5,10 @@ These steps enforce rule N1 in ``pool_machine.py``: a member that hangs or kills
 1. Before a process runs a member's code, it writes a *marker* to shared memory. It clears the marker afterwards.
 2. The `PoolWatchdog` of another process kills the process if one marker stays set for too long.
 3. The marker of a dead process becomes a *strike* against the member. A kill by the watchdog counts as two strikes. Any
-   other death counts as one, because something unrelated may have killed the process. A single strike is withdrawn if
-   the same call later completes.
-4. A member with two strikes is a *suspect*. The next leader has it moved out of the pool, to its own processes.
+   other death counts as one, because something unrelated may have killed the process, and as less during a committed
+   call. A single strike is withdrawn if the same call later completes.
+4. A member with two strikes is a *suspect*. The next leader has it moved out of the pool, to its own processes. If it
+   has failed only in a dry run or a read, its committed calls are still executed, so their callers get the results.
 
 Markers (``note-PID``) and strikes (``strike-*``) are files in the pool's shared-memory directory.
 
@@ -25,7 +26,7 @@ import signal
 import struct
 import threading
 import time
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -36,6 +37,7 @@ import msgspec
 from rayrdma.actors.objects.common.scheduler import NEVER, Job
 from rayrdma.actors.process.omega import is_process_dead, is_process_running
 from rayrdma.model.regions import ENCODE, Record
+from rayrdma.replication.pools.member_table import DRY_RUN_TIMEOUT_S, EXECUTE_TIMEOUT_S
 from rayrdma.replication.pools.members import ExecutionMarkers
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 
@@ -49,6 +51,11 @@ POOL_IDLE_AFTER_S = 10.0
 """The watchdog considers the pool idle when no other process on this node has set a marker for this long."""
 STRIKE_LIFETIME_S = 30.0
 """How long a strike counts against a member before it expires."""
+COMMITTED_CALL_WEIGHT = 0.3
+"""What a death counts during a committed call, which has passed its dry run and which all replicas execute at once.
+
+Three replicas can be killed twice before the member is blamed, and the call's result is lost.
+"""
 _OUTER_CALL_LAYOUT, _NESTED_CALL_LAYOUT = struct.Struct("=??QdI16s100s"), struct.Struct("=Q16s100s")
 _MARKER_LAYOUT = struct.Struct(_OUTER_CALL_LAYOUT.format + _NESTED_CALL_LAYOUT.format[1:])
 
@@ -110,7 +117,8 @@ class SharedMarkers(ExecutionMarkers):
     def __init__(self, directory: Path) -> None:
         super().__init__()
         self._directory, self._marker_count, self._nested_count = directory, 0, 0
-        # The strike file of each call that has exactly one strike.
+        self._unsafe: set[str] = set()  # the suspects that have failed outside a dry run or a read
+        # A strike file of each call that has too few strikes to make a suspect.
         self._calls_with_one_strike: dict[CallKey, Path] = {}
         self._running_call: CallKey | None = None  # the running call; tracked only while some call has one strike
         with open(directory / f"note-{os.getpid()}", "a+b") as file:
@@ -162,16 +170,22 @@ class SharedMarkers(ExecutionMarkers):
         with contextlib.suppress(FileNotFoundError):  # the directory is gone if the pool was stopped
             for pid, marker in _read_markers(self._directory):
                 _reap_if_dead(self._directory, pid, marker)
-            counts = Counter[CallKey]()
+            counts = defaultdict[CallKey, float](float)
             for path, strike in _read_strikes(self._directory):
-                call = strike.call
+                _, method, seconds, has_arguments = call = strike.call  # loading and pickling have no arguments
                 self._calls_with_one_strike[call] = path
-                counts[call] += strike.count
-                if counts[call] > 1:
+                is_committed = has_arguments and seconds == EXECUTE_TIMEOUT_S
+                counts[call] += COMMITTED_CALL_WEIGHT if is_committed and strike.count == 1 else strike.count
+                if counts[call] >= 2:
                     self.suspects.setdefault(strike.origin, strike.why)
+                    if method and not (has_arguments and seconds == DRY_RUN_TIMEOUT_S):
+                        self._unsafe.add(strike.origin)
             self._calls_with_one_strike = {
-                call: path for call, path in self._calls_with_one_strike.items() if counts[call] == 1
+                call: path for call, path in self._calls_with_one_strike.items() if counts[call] < 2
             }
+
+    def may_execute(self, origin: str) -> bool:
+        return origin not in self._unsafe
 
     def mark_suspect(self, origin: str, why: str) -> None:
         super().mark_suspect(origin, why)

@@ -173,7 +173,7 @@ class MemberTable(MemberGroup):
 
     def _call_watched(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Execute a command that may run user code, under the watchdog. Defer it if this process cannot execute it."""
-        if record.origin in self.markers.suspects and self._defer(record, method, arguments, moment):
+        if not self.markers.may_execute(record.origin) and self._defer(record, method, arguments, moment):
             message = f"the call was executed, but this replica cannot run {record.name!r} to return its result"
             return pack_exception(EnvironmentProblem(message))
         key, started = record.key, self.clock()

@@ -89,6 +89,10 @@ class ExecutionMarkers:
     def refresh_suspects(self) -> None:
         """Update ``suspects`` from the markers that other processes have left behind."""
 
+    def may_execute(self, origin: str) -> bool:
+        """Return whether this process may still execute a member's committed commands."""
+        return origin not in self.suspects
+
     def mark_suspect(self, origin: str, why: str) -> None:
         """Mark a member as a suspect, with a reason, so that this or any later leader moves it out of the pool."""
         self.suspects[origin] = why
