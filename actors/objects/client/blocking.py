@@ -132,9 +132,10 @@ class LogClient:
                 command = session.next_command(method, arguments)
                 if issued is not None:
                     issued.append(command)
-                if isinstance(attempt := self._try_once(command, timeout, self._replica), bytes):
-                    session.on_response(command, attempt, False)
-                    return attempt
+                if isinstance(outcome := self._try_once(command, timeout, self._replica), bytes):
+                    session.on_response(command, outcome, False)
+                    return outcome
+                attempt = outcome
             call = Call(method, arguments, [] if issued is None else issued, event, self._dialer.single_node)
             return self._drive(call, timeout, attempt, until)
         except BaseException:

@@ -151,6 +151,20 @@ def test_calls_complete_and_execute_once_and_in_order():
     run_all_seeds()
 
 
+@pytest.mark.parametrize("occurs", [False, True])
+def test_an_unattached_command_is_numbered_only_after_its_event_or_deadline(occurs):
+    session, event = Session(), WaitCall("get", b"", b"")
+    session.open(7)
+    core = Pipeline(Failover(0), session, AbandonedCommands(), count(1), str)
+    core.submit(call := Call("add", b"1", event=event, attaches=False), 0.0)
+    core.on_reply(Response(core.next_attempt().number, None), 0.0)  # the long poll expires
+    assert (core.oldest, call.issued) == (event, [])
+    if occurs:
+        core.on_reply(Response(core.next_attempt().number, b"changed"), 0.0)
+    assert core.stop_waiting(call, 0.0) != occurs
+    assert [core.oldest] == call.issued == [Command(7, 1, 1, "add", b"1")]
+
+
 def resubmit_blindly(session, command, response, repeated, on_response=Session.on_response):
     return on_response(session, command, response, False)
 

@@ -1,10 +1,13 @@
-"""How long a caller waits for one replica before it asks the next."""
+"""How long a blocking caller waits for one replica, and what it leaves behind when it is interrupted."""
 
 from __future__ import annotations
 
+import contextlib
 import math
 import socket
+import sys
 import time
+from itertools import count
 from unittest.mock import Mock
 
 import pytest
@@ -12,9 +15,12 @@ import pytest
 from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.client import failover
+from rayrdma.replication.consensus.entries import Batch, MemorySet
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Response
+from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.transports.sealed import new_key, public
 from rayrdma.transports.tcp import TcpCaller
+from tests.replication.client.test_pipeline import Recorder
 
 
 @pytest.fixture(autouse=True)
@@ -51,3 +57,62 @@ def test_it_has_no_patience_with_a_machine_that_does_not_answer() -> None:
         client._failover.on_attempt(time.monotonic())
         assert client._wait(ask, caller, None, math.inf) is None
         caller.close()
+
+
+class LazyLog:
+    """A dialer and its connection. A request is applied when the client waits for it, or else by `apply_delayed`."""
+
+    single_node, unreachable = True, False
+    next_candidate = pid = close = lambda self, *_: None
+
+    def __init__(self):
+        self.machine, self.slots, self.sent = Recorder(), count(1), []
+        self.sessions = Sessions(self.machine, 9, MemorySet(0, (0,)), 1 << 20, 1 << 20)
+
+    def connect(self, process):
+        return self
+
+    def send(self, message):
+        self.sent.append(message)
+
+    def receive(self, timeout):
+        tracer = sys.gettrace()
+        sys.settrace(None)  # the log is in another process, so it is not interrupted
+        reply = ENCODE(Response(self.sent[-1].number, self.apply(self.sent[-1].request)))
+        sys.settrace(tracer)
+        return reply
+
+    def apply(self, request):
+        return self.sessions.apply(next(self.slots), Batch(0, 0, (request,)))[0]
+
+    def apply_delayed(self):
+        for message in self.sent:
+            self.apply(message.request)
+
+
+@pytest.mark.parametrize("before", ["no session", "a session", "an unsettled command"])
+def test_an_interrupt_at_any_line_neither_blocks_nor_overtakes_the_next_command(before: str) -> None:
+    for position in count():
+        client, steps, previous = LogClient(log := LazyLog()), count(), sys.gettrace()
+        if before != "no session":
+            client.command("add", b"1")
+        if before == "an unsettled command":
+            log.send(ClientRequest(0, client._session.next_command("add", b"2")))
+
+        def trace(frame, event, _, position=position, steps=steps):
+            if event == "line" and next(steps) == position:
+                raise KeyboardInterrupt
+            return trace if "client" in frame.f_globals["__name__"].split(".")[:4] else None
+
+        with contextlib.suppress(KeyboardInterrupt):
+            try:
+                sys.settrace(trace)
+                client.command("add", b"3")
+            finally:
+                sys.settrace(previous)
+        assert client.command("add", b"4") == b"4"
+        log.apply_delayed()
+        assert log.machine.executed[before != "no session" :] in ([3, 4], [4])
+        if next(steps) <= position:
+            break
+    assert position > 30
