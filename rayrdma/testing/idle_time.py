@@ -25,6 +25,7 @@ from rayrdma.testing.user_locks import USER_LOCK
 from rayrdma.testing.world.clock import START_OF_TIME_NS
 from rayrdma.testing.world.event_loop import LOOP_EVENT
 from rayrdma.testing.world.kernel import END_OF_SLEEP, Process, Timer
+from rayrdma.testing.world.ray_objects import ResultWait
 from rayrdma.testing.world.world import World
 
 MIN_POLL_S, MAX_POLL_S = 0.017, 5.0
@@ -147,6 +148,6 @@ def _is_poll(timer: Timer) -> bool:
     """Return whether a timer may fire late, because it only makes a loop check its condition again."""
     if (fiber := timer.fiber) is None or not fiber.process.alive:
         return timer.is_poll or fiber is not None
-    is_exact = fiber.waits_for in (END_OF_SLEEP, USER_LOCK) or fiber.waits_for.startswith("the result of")
+    is_exact = fiber.waits_for in (END_OF_SLEEP, USER_LOCK) or isinstance(fiber.waits_for, ResultWait)
     is_exact |= fiber.waits_for == LOOP_EVENT and fiber.name != WATCH_THREAD
     return not is_exact and MIN_POLL_S <= timer.delay_s <= MAX_POLL_S

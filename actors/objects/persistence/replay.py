@@ -23,7 +23,7 @@ from rayrdma.replication.consensus.entries import LogShape, MemorySet
 from rayrdma.replication.lifecycle.replay import Replay, read_stored_batch
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.pools.sessions import create_sessions
-from rayrdma.replication.serde.values import check_copyable, check_loads, load_snapshot
+from rayrdma.replication.serde.values import check_copyable, check_loads, describe_copy_failure, load_snapshot
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -61,7 +61,8 @@ def replay(shape: LogShape, stored: StoredState, name: str, accept: bool = False
     try:
         state = _pickle_state(machine)
     except UsageError as error:
-        raise SystemExit(_explain_unpicklable_state(error, modules, shape, stored, name)) from error
+        problem = describe_copy_failure(machine.value) or str(error)
+        raise SystemExit(_explain_unpicklable_state(problem, modules, shape, stored, name)) from error
     code = read_code(machine.version) if machine.version else snapshot.code
     if other_python:
         code = msgspec.structs.replace(code, kind=dumps(type(machine.value)))
@@ -135,7 +136,7 @@ def _pickle_state(machine: ActorMachine) -> bytes:
 
 
 def _explain_unpicklable_state(
-    error: UsageError, modules: BundleImporter, shape: LogShape, stored: StoredState, name: str
+    problem: str, modules: BundleImporter, shape: LogShape, stored: StoredState, name: str
 ) -> str:
     """Return the error message for a replayed state that cannot be pickled.
 
@@ -157,7 +158,6 @@ def _explain_unpicklable_state(
             return True
         return False
 
-    problem = str(error).partition(";")[0]
     if not (count := bisect_left(range(len(batches)), True, key=is_unsavable)):
         return problem
     batch, _ = read_stored_batch(batches[count - 1])

@@ -113,8 +113,16 @@ def check_loads(value: Any, data: bytes) -> None:
 
 def check_copyable(value: Any) -> None:
     """Raise UsageError if ``value`` cannot be copied, or if its copy differs. The message names the attribute."""
+    if problem := describe_copy_failure(value):
+        raise UsageError(
+            f"{problem}; create it in the method that uses it, or exclude it from the state with __getstate__"
+        )
+
+
+def describe_copy_failure(value: Any) -> str:
+    """Return which attribute of ``value`` cannot be copied and why, or an empty string if the copy is faithful."""
     if (problem := _copy_error(value)) is None:
-        return
+        return ""
     name = type(value).__name__
     found = [(name, value, problem)]
     seen = {id(value)}
@@ -128,10 +136,7 @@ def check_copyable(value: Any) -> None:
             break
         found += [each for each in failing if id(each[1]) not in seen]
         seen |= {id(each[1]) for each in failing}
-    raise UsageError(
-        f"{name} cannot be copied to other replicas: {problem}; create it in the method that uses it, "
-        "or exclude it from the state with __getstate__"
-    )
+    return f"{name} cannot be copied to other replicas: {problem}"
 
 
 def _copy_error(value: Any) -> str | None:

@@ -192,8 +192,12 @@ def _begin_wait(kernel: Kernel, refs: Sequence[object], timeout: float | None) -
     return math.inf if timeout is None else now + timeout
 
 
+class ResultWait(str):
+    """The `Fiber.waits_for` of a fiber that is blocked in ``ray.get`` or ``ray.wait``."""
+
+
 def _wait_for_any(kernel: Kernel, pending: Sequence[SimulatedObjectRef], deadline: float) -> bool:
     """Block until one of the results has arrived. Return False if the deadline passes first."""
     return kernel.now < deadline and kernel.wait(
-        [ref.changed for ref in pending], deadline - kernel.now, f"the result of {pending[0].description}"
+        [ref.changed for ref in pending], deadline - kernel.now, ResultWait(f"the result of {pending[0].description}")
     )
