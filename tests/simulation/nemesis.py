@@ -207,17 +207,17 @@ class Nemesis:
 
     def full_shared_memory(self):
         fill = partial(self.world.host.fill_shared_memory, node := self.random.choice(self.run.nodes))
-        self._for_a_while("full_shared_memory", node, partial(fill, True), partial(fill, False))
-        self._force_restarts()
+        self._shortage("full_shared_memory", node, fill)
 
     def full_disk(self):
-        switch = partial(setattr, self.world.disk, "full")
-        self._for_a_while("full_disk", "", partial(switch, True), partial(switch, False))
-        self._force_restarts()
+        self._shortage("full_disk", "", partial(setattr, self.world.disk, "full"))
 
-    def _force_restarts(self):
-        """Follow a shortage with a kill in a dense run, because processes allocate mostly when they start."""
-        if self.configuration.dense and self.random.random() < 0.7:
+    def _shortage(self, kind, target, switch):
+        """Run out of space. A dense run also restarts servers meanwhile, because they allocate mostly at startup."""
+        restarts = self.configuration.dense and self.random.random() < 0.8
+        durations = DURATIONS_S[2:] if restarts else DURATIONS_S
+        self._for_a_while(kind, target, partial(switch, True), partial(switch, False), durations=durations)
+        if restarts:
             self.kill()
 
     def slow_disk(self):
