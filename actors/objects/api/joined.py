@@ -9,18 +9,22 @@ from functools import partial
 from typing import Any
 
 from rayrdma.actors.objects.client.blocking import result
+from rayrdma.actors.objects.client.placement_dialers import RelocatingDialer
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.create import leave_pool
 from rayrdma.actors.objects.directory.lookup import DIRECTORY
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, outcome_unknown_error
-from rayrdma.actors.objects.node.dialing import LocalDialer
+from rayrdma.actors.objects.node.errors import DirectoryGone
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.replica.status import ReplicaStatus
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.consensus.interface import CLASS_VERSION
 from rayrdma.replication.pools.member_table import NotHere
+from rayrdma.replication.serde.calls import NO_ARGUMENTS
 
 AVAILABILITY_CHECK_INTERVAL_S = 0.01
 """The minimum time between two checks that a stored actor is still running. A check costs more than a local call."""
@@ -30,7 +34,8 @@ class Joined:
     """A replica of an actor in this process, returned by `Handle.join`. It has the actor's methods as attributes.
 
     Reads take microseconds, and so do all other calls while this replica is the leader. Calls are thread-safe. The
-    replica runs until the ``with`` block ends, or else until the process exits.
+    replica runs until the ``with`` block ends, or else until the process exits. If the actor leaves this node, the
+    replica stops and calls go to the other nodes.
     """
 
     def __init__(
@@ -48,9 +53,9 @@ class Joined:
             folder: the actor's shared-memory directory on this node.
             rejoin: restores the actor after it was lost, and joins it again. None if the actor is not stored.
         """
-        self._name, self._folder, self._spec = name, folder, spec
+        self._name, self._dialer, self._spec = name, RelocatingDialer(folder, name, spec.birth), spec
         self._replica, self._rejoin = replica, rejoin
-        self._callers = SessionPool(name, LocalDialer(folder), replica.calls, spec.birth)
+        self._callers = SessionPool(name, self._dialer, replica.calls, spec.birth)
         self._checked_at, self._rejoin_lock = 0.0, threading.RLock()
 
     def __getattr__(self, method: str) -> Callable[..., Any]:
@@ -81,13 +86,15 @@ class Joined:
     def _rejoin_if_lost(self) -> None:
         with self._rejoin_lock:
             try:
-                self._folder.check_available()
+                self._dialer.check_available()
+                if self._dialer.is_remote:  # probe with a read, because a command that failed could not be repeated
+                    self._callers.call(CLASS_VERSION, NO_ARGUMENTS, True)
             except ACTOR_GONE_ERRORS:
                 if self._rejoin is None:
                     raise
                 new = self._rejoin()
                 self._leave()
-                self._folder, self._spec = new._folder, new._spec
+                self._dialer, self._spec = new._dialer, new._spec
                 self._replica, self._callers = new._replica, new._callers
             self._checked_at = time.monotonic()
 
@@ -125,7 +132,11 @@ def join_actor(router: CallRouter, leads: bool) -> Joined:
         # Read the version first, because that may restore the actor and so replace `current.ref`.
         version = current.refresh_version()
         spec, log_dir = current.ref.fetch_full_spec().upgraded(version), current.ref.log_directory()
-        replica = LocalReplica(log_dir, spec, partial(log_dir.membership.claim_id, leads), directory=DIRECTORY)
+        try:
+            replica = LocalReplica(log_dir, spec, partial(log_dir.membership.claim_id, leads), directory=DIRECTORY)
+        except DirectoryGone:
+            current.ref.follow()  # raises if the whole actor is gone
+            raise EnvironmentProblem(f"{ref.name!r} has just left this node; join it on one of its nodes") from None
         rejoin = None if spec.storage is None else partial(join_actor, current, leads)
         return Joined(current.ref.name, log_dir, spec, replica, rejoin)
 

@@ -30,6 +30,7 @@ from ray.util.metrics import Histogram
 
 import rayrdma.version
 from rayrdma.actors.objects.client.blocking import LogClient, result
+from rayrdma.actors.objects.client.placement_dialers import GATEWAY_SUFFIX, RelocatingDialer
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.code.importer import BundleImporter
 from rayrdma.actors.objects.code.upgrade_dry_run import dry_run_upgrade
@@ -37,8 +38,7 @@ from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.hosting.forwarding import Forwarder
 from rayrdma.actors.objects.hosting.reorder_buffer import ReorderBuffer
-from rayrdma.actors.objects.node.dialing import LocalDialer
-from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost
+from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone, MajorityLost
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.objects.node.port_check import probe_port
@@ -169,10 +169,22 @@ class Gateway:
         """Return whether this is a single-node actor whose shared-memory directory, and so its log, was removed."""
         return len(self._spec.machines) == 1 and self._log_directory.removed
 
+    def _current_directory(self) -> LogDirectory:
+        """Return a new view of the log's directory. Raise DirectoryGone unless it follows the log's placement."""
+        if not self._log_directory.has_share:
+            raise DirectoryGone
+        return self._log_directory.reload()
+
     @ray_method(concurrency_group=STATUS_GROUP)  # type: ignore[untyped-decorator]
-    def shares(self) -> MachineShares:
-        """Return which node hosts which part of the log, with TCP addresses for remote callers."""
-        log_directory = self._log_directory.reload()
+    def shares(self, instance_id: str = "") -> MachineShares:
+        """Return which node hosts which part of the log, with TCP addresses for remote callers.
+
+        Raises:
+            ActorStopped: ``instance_id`` is given, and belongs to an earlier actor of this name.
+        """
+        if instance_id and instance_id != self._spec.birth:
+            raise ActorStopped
+        log_directory = self._current_directory()
         log_directory.check_available()
         if not log_directory.segments.single_node:
             return log_directory.segments.shares
@@ -243,7 +255,7 @@ class Gateway:
 
     @cached_property
     def _forwarder(self) -> Forwarder:
-        return Forwarder(SessionPool(self._name, LocalDialer(self._log_directory)), self._spec.birth)
+        return Forwarder(SessionPool(self._name, self._dialer()), self._spec.birth)
 
     def _execute_now(self, request: Command | ReadCall) -> Any:
         with self._retry_on_node_loss():
@@ -344,7 +356,7 @@ class Gateway:
         Args:
             members: which of a pool's members to include: an actor id, `ALL_MEMBERS`, or empty for none.
         """
-        log_directory, node_addresses = self._log_directory.reload(), addresses()
+        log_directory, node_addresses = self._current_directory(), addresses()
         responses = self._query_replicas(members)
         replicas = [replica for reported in responses.values() for replica in reported or ()]
         pids = {log_directory.membership.pid(process) or 0 for process in log_directory.membership.registered()}
@@ -399,7 +411,7 @@ class Gateway:
         missing = len(self._spec.machines) - usable_nodes
         if not missing:
             return ""
-        if self._log_directory.segments.single_node or not self._spec.replicas:
+        if len(self._spec.machines) == 1 or not self._spec.replicas:
             return "a node that is not lost or draining, but this actor cannot move to another node"
         needs = self._spec.needs.words
         return f"{missing} more node{'s' * (missing > 1)}{needs and f' with {needs}'} and enough free shared memory"
@@ -410,9 +422,7 @@ class Gateway:
         nodes_with_replica = sum(any(replica.process in range(*share.ids) for replica in replicas) for share in shares)
         if nodes_with_replica < min(self._spec.replicas, len(shares)):
             return False
-        large = self._log_directory.segments.single_node and any(
-            replica.size > LARGE_STATE_BYTES // 2 for replica in replicas
-        )
+        large = len(self._spec.machines) == 1 and any(replica.size > LARGE_STATE_BYTES // 2 for replica in replicas)
         return len(replicas) >= (min(LARGE_STATE_REPLICAS, self._spec.replicas) if large else self._spec.replicas)
 
     def _query_replicas(self, members: str = "") -> dict[str, list[ReplicaStatus] | None]:
@@ -456,10 +466,13 @@ class Gateway:
                 raise
             raise AskAgain from None
 
+    def _dialer(self) -> RelocatingDialer:
+        return RelocatingDialer(self._log_directory.reload(), self._name, self._spec.birth)
+
     def _client(self) -> LogClient:
         if not hasattr(self._clients, "mine"):
             self._clients.mine = LogClient(
-                LocalDialer(self._log_directory),
+                self._dialer(),
                 lambda: replica.leader if (replica := self._replica) else None,
                 self.expect_replica,
             )
@@ -484,7 +497,7 @@ def reject_memory_access(part: int, process: int) -> FrameHandler:
 def gateways_of(name: str) -> dict[str, Any]:
     """Return the Ray actors that accept a replicated actor's calls, by Ray actor name, with the manager first."""
     forks.require_ray()
-    return actors_of(name, r"(/replica-\d+)?")
+    return actors_of(name, GATEWAY_SUFFIX)
 
 
 def collect_failures(actors: Iterable[Any]) -> tuple[Failure, ...]:

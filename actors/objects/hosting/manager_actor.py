@@ -41,7 +41,13 @@ from rayrdma.actors.objects.hosting.placement import MemoryPlacement, stop_helpe
 from rayrdma.actors.objects.hosting.replica_actor import assign_replicas, release_free_heap, start_replica_actors
 from rayrdma.actors.objects.hosting.spec_store import SpecKey, delete_spec, load_spec
 from rayrdma.actors.objects.hosting.ttl import TTL_RETRY_DELAY_S, check_ttl
-from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost, SharedMemoryFull, explain_full_shared_memory
+from rayrdma.actors.objects.node.errors import (
+    ActorStopped,
+    DirectoryGone,
+    MajorityLost,
+    SharedMemoryFull,
+    explain_full_shared_memory,
+)
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShare
 from rayrdma.actors.objects.persistence.ownership import begin_epoch, end_epoch, write_first_heartbeat
@@ -115,10 +121,13 @@ class ActorManager(Gateway):
             )
             return
         try:
-            with explain_full_shared_memory():
+            with self._log_directory.explain_errors():
                 self._create_memories()
                 self._start_replica_actors()
                 self._start_own_replica()
+        except DirectoryGone:  # a restart finds out whether the other nodes have the log
+            self._exit(restart=True)
+            return
         except MajorityLost:  # clean up here, because the creator may have been on the lost node
             self._release_lost_actor()
             return
@@ -179,7 +188,7 @@ class ActorManager(Gateway):
     def _start_background_jobs(self) -> None:
         """Start the background jobs that monitor and repair the actor."""
         # The latest memory set whose nodes have been given replicas.
-        self._staffed_memories = self._log_directory.segments.active_set
+        self._staffed_memories = self._placement and self._placement.memories
         self._activity = self._activity_monitor()
         self._metrics: StatusMetrics | None = None
         self._last_status: Status | None = None
@@ -209,6 +218,12 @@ class ActorManager(Gateway):
 
         Job(self._spec.origin, name, run, interval_s).run_in(delay_s)
 
+    def _current_directory(self) -> LogDirectory:
+        # The manager records each placement in its directory, even on a node that has no share.
+        if self._stopped:
+            raise ActorStopped
+        return self._log_directory.reload()
+
     def _check_lookup(self) -> EnvironmentProblem | None:
         # After a failed creation, the creator normally kills this process to free the name. A job does so if the
         # creator has died.
@@ -228,7 +243,7 @@ class ActorManager(Gateway):
             yield
         except Exception as error:
             # A removed shared-memory directory is no failure of this job: `_monitor` and `_repair_placement` handle it.
-            is_removed = isinstance(error, FileNotFoundError) and self._log_directory.removed
+            is_removed = isinstance(error, FileNotFoundError | DirectoryGone) and self._log_directory.removed
             if not (self._stopped or is_removed or _is_orphaned()):
                 raise
 
@@ -316,7 +331,7 @@ class ActorManager(Gateway):
     def _try_start_own_replica(self) -> None:
         # An existing replica restarts itself, and reports its failures under the same job name.
         if self._replica is None:
-            with self._attempt(RESTART_JOB), explain_full_shared_memory():
+            with self._attempt(RESTART_JOB), self._log_directory.explain_errors():
                 self._start_own_replica()
 
     def _activity_monitor(self) -> ActivityMonitor:

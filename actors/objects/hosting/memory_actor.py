@@ -12,16 +12,17 @@ threads.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import secrets
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any
 
 import ray
 
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.node.errors import MajorityLost, SharedMemoryFull, explain_full_shared_memory
+from rayrdma.actors.objects.node.errors import DirectoryGone, MajorityLost, SharedMemoryFull
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.objects.replica.status import Failure, local_failures
@@ -63,10 +64,12 @@ class LogMemoryHost:
                 return
             self._log_directory.check_available()
         try:
-            with explain_full_shared_memory():
+            with self._log_directory.explain_errors():
                 self._start(name, shape, processes, extra_regions, pool)
         except SharedMemoryFull as error:  # raised from here, it would reach the manager only as a traceback's text
             self._start_error = error
+        except DirectoryGone:
+            self._start_error = MajorityLost(f"{self._log_directory.path} was removed")
 
     def _start(self, name: str, shape: LogShape, processes: int, extra_regions: Sequence[Region], pool: str) -> None:
         log_directory = self._log_directory
@@ -91,21 +94,29 @@ class LogMemoryHost:
         if pool:
             PoolWatchdog(log_directory.path, partial(_broadcast_strike, pool), name)
 
+    @contextlib.contextmanager
+    def _intact_directory(self) -> Iterator[LogDirectory]:
+        """Provide a new view of the directory. Raise DirectoryGone if it was emptied, even if it exists again."""
+        address_file = self._log_directory.path / "address"  # only this Ray actor writes it
+        if not address_file.exists():
+            raise DirectoryGone
+        try:
+            yield self._log_directory.reload()
+        finally:
+            if not address_file.exists():
+                raise DirectoryGone
+
     def failures(self) -> list[Failure]:
         """Return the background jobs that are failing in this process."""
         return local_failures(self._log_directory.path.name)
 
     def was_emptied(self, memories: Sequence[int]) -> bool:
         """Return whether these memories were deleted from /dev/shm while the log needs them and this node is alive."""
-        log_directory = self._log_directory.reload()
-        # If Ray is ending on this node, the directory is expected to disappear with it.
-        if log_directory.segments.local(memories) == list(memories) or is_process_dead(raylet()):
-            return False
-        return (
-            log_directory.removed
-            or not log_directory.segments.has_active_set
-            or log_directory.segments.active_set.memories[0] <= memories[0]
-        )
+        with contextlib.suppress(DirectoryGone), self._intact_directory() as log_directory:
+            segments = log_directory.segments
+            if segments.local(memories) == list(memories) or segments.active_set.memories[0] > memories[0]:
+                return False
+        return not is_process_dead(raylet())  # if Ray is ending on this node, the directory disappears with it
 
     def strike(self, name: str, strike: bytes) -> None:
         """Record a strike from another node's watchdog, which blames a pooled actor for a crash or hang."""
@@ -134,20 +145,14 @@ class LogMemoryHost:
         """Return the operating-system pid of this Ray actor."""
         return os.getpid()
 
-    def present(self) -> tuple[MemorySet, MachineShares] | None:
-        """Return the log's active memory set and its placement on nodes, or None if the log has not been created yet.
+    def present(self) -> tuple[MemorySet, MachineShares]:
+        """Return the log's active memory set and its placement on nodes.
 
         Raises:
-            MajorityLost: the local shared-memory directory was removed. The caller decides whether other nodes still
-                have the log.
+            DirectoryGone: the directory was removed, or the log has not been created yet.
         """
-        if (log_directory := self._log_directory.reload()).removed:
-            raise MajorityLost(f"{log_directory.path} was removed")
-        return (
-            (log_directory.segments.active_set, log_directory.segments.shares)
-            if log_directory.segments.has_active_set
-            else None
-        )
+        with self._intact_directory() as log_directory:
+            return log_directory.segments.active_set, log_directory.segments.shares
 
     def shares(self, first: int) -> MachineShares | None:
         """Return the placement of the memory set that starts at memory number ``first``, or None if unknown here."""
@@ -159,20 +164,23 @@ class LogMemoryHost:
         The first placement proposed for a set wins, so the result differs from ``shares`` if there was an earlier one.
         """
         local_share = next(share for share in shares if share.machine == this_node_id())
-        return self._log_directory.add_memory_set(shares, local_share, self._extra_regions)
+        with self._intact_directory() as log_directory:
+            return log_directory.add_memory_set(shares, local_share, self._extra_regions)
 
     def covers(self, memories: MemorySet) -> int:
         """Return how many local memories of this set hold a snapshot recent enough for a replica to start from."""
         count = 0
-        for memory in self._log_directory.segments.local(memories.memories):
-            connection = ShmConnection(self._log_directory.segments.attach(memory), self._regions, 0, 0)
-            notes: Any = connection.post(Direct(READ_REGION, None, NOTES))
-            count += any(type(note) is SnapshotHeader and note.slot >= memories.base for note in notes)
+        with self._intact_directory() as log_directory:
+            for memory in log_directory.segments.local(memories.memories):
+                connection = ShmConnection(log_directory.segments.attach(memory), self._regions, 0, 0)
+                notes: Any = connection.post(Direct(READ_REGION, None, NOTES))
+                count += any(type(note) is SnapshotHeader and note.slot >= memories.base for note in notes)
         return count
 
     def settle(self, memories: MemorySet) -> None:
         """Record this memory set as the one that the log now uses."""
-        self._log_directory.segments.activate(memories)
+        with self._intact_directory() as log_directory:
+            log_directory.segments.activate(memories)
 
     def vacate(self, shares: MachineShares, memories: MemorySet) -> None:
         """Remove this node's memories after a move, and record the new placement for local callers."""
@@ -180,12 +188,14 @@ class LogMemoryHost:
 
     def lose(self) -> None:
         """Record that a majority of the log's memories is lost, so that local callers fail instead of waiting."""
-        self._log_directory.mark_majority_lost()
+        with self._intact_directory() as log_directory:
+            log_directory.mark_majority_lost()
 
     def tidy(self) -> None:
         """Remove the local memories of sets that the log no longer uses."""
-        for memory in self._log_directory.reload().segments.remove_obsolete():
-            self._server.forget(memory)
+        with self._intact_directory() as log_directory:
+            for memory in log_directory.segments.remove_obsolete():
+                self._server.forget(memory)
 
     def stop(self) -> None:
         """Permanently remove the log's shared-memory directory on this node, with all its memories."""

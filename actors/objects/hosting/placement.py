@@ -18,12 +18,12 @@ from itertools import pairwise
 from typing import Any
 
 import ray
-from ray.exceptions import ActorUnschedulableError, RayActorError, RayTaskError
+from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorError, RayTaskError
 
 from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.hosting.memory_actor import ObjectMemoryActor
-from rayrdma.actors.objects.node.errors import MajorityLost, SharedMemoryFull
+from rayrdma.actors.objects.node.errors import DirectoryGone, MajorityLost, SharedMemoryFull
 from rayrdma.actors.objects.node.segments import MachineShare, MachineShares
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.ray_support.nodes import (
@@ -107,9 +107,8 @@ class MemoryPlacement:
         calls = [host.present.remote() for host in actors_of(self._name, r"/memory-\d+").values()]
         while calls:
             (first, *_), calls = ray.wait(calls)
-            with contextlib.suppress(MajorityLost, RayActorError, ActorUnschedulableError):  # that node lost its share
-                if (present := ray.get(first)) is not None:
-                    return present  # type: ignore[no-any-return]
+            with contextlib.suppress(RayActorError, ActorUnschedulableError):  # that node lost its share
+                return ray.get(first)  # type: ignore[no-any-return]
         raise MajorityLost("no node has the actor's memories")
 
     def _create(self) -> tuple[MemorySet, MachineShares]:
@@ -133,11 +132,13 @@ class MemoryPlacement:
         spec, used_ids = self._spec, [share.ids for share in kept]
         bounds = [position * spec.processes // len(spec.machines) for position in range(len(spec.machines) + 1)]
         free = [ids for ids in pairwise(bounds) if ids not in used_ids]
-        new_hosts = itertools.count(1 + max(share.host for share in self.shares) if first else 0)
-        slots = [
-            *((share.host, share.ids) for share in kept),
-            *zip(new_hosts, free[: len(new_nodes)], strict=False),
-        ]
+        # A node that returns gets its old host number, and so its gateways, which callers may still be using.
+        staying = self._staying_gateways() if first else {}
+        returning = {node: host for host, node in staying.items()}
+        numbers = itertools.count(1 + max(share.host for share in self.shares) if first else 0)
+        unused = (host for host in numbers if host not in staying)
+        new_hosts = [returning[node] if node in returning else next(unused) for node in new_nodes]
+        slots = [*((share.host, share.ids) for share in kept), *zip(new_hosts, free, strict=False)]
         nodes = [*(share.machine for share in kept), *new_nodes]
         calls = [self._memory_actor(host, node).where.remote() for (host, _), node in zip(slots, nodes, strict=True)]
         endpoints = [self._await_endpoint(node, call) for node, call in zip(nodes, calls, strict=True)]
@@ -169,8 +170,26 @@ class MemoryPlacement:
 
     def _call_memory_actors(self, shares: Sequence[MachineShare], method: str, *args: Any) -> list[Any]:
         """Call a method on the memory actor of each of these shares whose node is alive, and return the results."""
-        hosts = [self._memory_actor(share.host, share.machine) for share in self._live_shares(shares)]
-        return ray.get([getattr(host, method).remote(*args) for host in hosts])  # type: ignore[no-any-return]
+        calls = {
+            share.machine: getattr(self._memory_actor(share.host, share.machine), method).remote(*args)
+            for share in self._live_shares(shares)
+        }
+        results = []
+        for node, call in calls.items():
+            try:
+                results.append(ray.get(call))
+            except DirectoryGone:
+                self._mark_emptied(node)
+        return results
+
+    def _mark_emptied(self, node: str) -> None:
+        self._emptied.add(node)
+        logger.error(
+            "The memories of %r on %s were removed from /dev/shm. If systemd removes them at logout, set "
+            "RemoveIPC=no in logind.conf.",
+            self._name,
+            addresses().get(node),
+        )
 
     def _live_shares(self, shares: Sequence[MachineShare]) -> list[MachineShare]:
         """Return the shares whose nodes are alive and have not lost their memories."""
@@ -193,13 +212,7 @@ class MemoryPlacement:
         for call in ready:
             with contextlib.suppress(RayActorError, ActorUnschedulableError):  # this memory actor's node is being lost
                 if ray.get(call):
-                    self._emptied.add(node := calls[call].machine)
-                    logger.error(
-                        "The memories of %r on %s were removed from /dev/shm. If systemd removes them at logout, set "
-                        "RemoveIPC=no in logind.conf.",
-                        self._name,
-                        addresses().get(node),
-                    )
+                    self._mark_emptied(calls[call].machine)
 
     def live_memory_count(self) -> int:
         """Return how many of the log's memories are on live nodes."""
@@ -232,7 +245,8 @@ class MemoryPlacement:
             if len(kept) == len(spec.machines) and not draining():
                 background_failures.resolve(spec.origin, MOVE_JOB)
             # One repair round has passed since the move, so every process has seen it and the old memories can go.
-            if self._needs_cleanup:
+            if self._needs_cleanup or draining():
+                self._call_memory_actors(kept, "settle", self.memories)  # an earlier manager may have missed a node
                 self._call_memory_actors(kept, "tidy")
                 self._stop_vacated_actors()
                 self._needs_cleanup = False
@@ -250,7 +264,7 @@ class MemoryPlacement:
             return
         # Replicas on the nodes being left can never reach the new memories (see `LogDirectory.vacate`), so it is safe
         # not to wait for them to stop. Stopping them only avoids a failover in the middle of the move.
-        for replica in self._actors("replica", without=shares):
+        for _, replica in self._actors("replica", without=shares):
             replica.hold.options(max_task_retries=0).remote(False)
         numbers = tuple(range(first, first + spec.memories))
         memories: MemorySet = client.ask(Configure(self.memories.base, numbers), MOVE_COMMIT_TIMEOUT_S)
@@ -302,15 +316,35 @@ class MemoryPlacement:
         # A new node has no share if its memory actor's name was still taken by one from an earlier attempt, elsewhere.
         return len(new) == len(new_nodes)
 
-    def _actors(self, role: str, without: MachineShares) -> list[Any]:
-        """Return the Ray actors of one role, "replica" or "memory", except those of the shares in ``without``."""
+    def _actors(self, role: str, without: MachineShares) -> list[tuple[int, Any]]:
+        """Return the host number and handle of each "replica" or "memory" Ray actor that is not in these shares."""
         per_node, hosts = self._spec.replicas if role == "replica" else 1, {share.host for share in without}
         found = actors_of(self._name, rf"/{role}-\d+")
-        return [actor for name, actor in found.items() if int(name.rpartition("-")[2]) // per_node not in hosts]
+        numbered = [(int(name.rpartition("-")[2]) // per_node, actor) for name, actor in found.items()]
+        return [(host, actor) for host, actor in numbered if host not in hosts]
+
+    def _staying_gateways(self) -> dict[int, str]:
+        """Return the node, by host number, of the replica actors that stay although the log has left their node.
+
+        Those on an emptied node stay, because stopping a gateway would fail the calls that it has received. The node of
+        one that does not respond is unknown, and therefore empty.
+        """
+        staying, leaving = {}, draining()
+        for host, actor in self._actors("replica", without=self.shares):
+            try:
+                if (node := ray.get(actor.node.remote(), timeout=MEMORY_CHECK_TIMEOUT_S)) not in leaving:
+                    staying[host] = node
+            except GetTimeoutError:
+                if not leaving:
+                    staying[host] = ""
+            except (RayActorError, ActorUnschedulableError):  # its node is lost
+                pass
+        return staying
 
     def _stop_vacated_actors(self) -> None:
         """Stop the Ray actors on the nodes that the log has left, so that Ray can shut down a draining node."""
-        memories, replicas = (self._actors(role, without=self.shares) for role in ("memory", "replica"))
+        memories, staying = [actor for _, actor in self._actors("memory", self.shares)], self._staying_gateways()
+        replicas = [actor for host, actor in self._actors("replica", self.shares) if host not in staying]
         if calls := [host.vacate.remote(self.shares, self.memories) for host in memories]:
             ray.wait(calls, num_returns=len(calls), timeout=SHUTDOWN_TIMEOUT_S)
             if replicas and draining():

@@ -24,7 +24,6 @@ from rayrdma.actors.objects.hosting.gateway import (
     Gateway,
     ray_method,
 )
-from rayrdma.actors.objects.node.errors import explain_full_shared_memory
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
@@ -61,8 +60,8 @@ class ReplicaHost(Gateway):
         release_free_heap()
         self._replica_lock = threading.Lock()
         self._wanted = True
-        with background_failures.attempt(spec.origin, RESTART_JOB), explain_full_shared_memory():
-            if self._may_start_replica():
+        with background_failures.attempt(spec.origin, RESTART_JOB), log_directory.explain_errors():
+            if log_directory.has_share and self._may_start_replica():
                 self._start_replica(log_directory.membership.claim_id)
         # The constructor must not raise to get a retry, because Ray would then never restart this Ray actor. The
         # interval also spaces out the crashes of a crash loop.
@@ -73,10 +72,17 @@ class ReplicaHost(Gateway):
             self._start_if_wanted()
 
     def _start_if_wanted(self) -> None:
+        if self._replica is not None and self._replica.has_lost_share:
+            self._replica = None
         if self._replica is None and not self._exclusion_reason:
             with background_failures.attempt(self._spec.origin, RESTART_JOB):
-                if self._wanted and not self._log_directory.vacated and not self._log_directory.removed:
-                    self._start_replica(self._log_directory.reload().membership.claim_id)
+                if self._wanted and self._log_directory.has_share:
+                    self._start_replica(self._log_directory.membership.claim_id)
+
+    @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
+    def node(self) -> str:
+        """Return the id of this Ray actor's node."""
+        return this_node_id()
 
     @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def hold(self, wanted: bool) -> None:

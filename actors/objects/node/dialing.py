@@ -6,12 +6,13 @@ the part of a log that one node hosts. Dialers have no threads or locks, and thr
 
 from __future__ import annotations
 
+import contextlib
 from typing import Protocol
 
+from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.process.omega import is_process_running
-from rayrdma.model.cached import cached_property
 from rayrdma.transports.local_socket import LocalSocketClient
 from rayrdma.transports.tcp import TcpCaller
 
@@ -50,26 +51,25 @@ class LocalDialer:
     """A `Dialer` for a log that has a directory on this node. It reaches local replicas by Unix socket, others by TCP.
 
     Args:
-        directory: the log's shared-memory directory. The dialer uses the placement that this Python object has cached.
+        directory: the log's shared-memory directory. The dialer reads the placement once, here, so that no later
+            call fails because the directory was removed.
     """
 
     def __init__(self, directory: LogDirectory) -> None:
         self.directory = directory
-        self._segments, self._membership = directory.segments, directory.membership
+        self._membership, self.single_node = directory.membership, False
+        self._shares: MachineShares = ()
+        with contextlib.suppress(DirectoryGone):
+            self._shares, self.single_node = directory.segments.shares, directory.segments.single_node
+        self.prefers_local_reads = not self.single_node  # a read through a remote leader costs one more round trip
 
-    @cached_property
-    def single_node(self) -> bool:
-        """Whether the entire log is on this node and has never moved."""
-        return self._segments.single_node
-
-    @cached_property
-    def prefers_local_reads(self) -> bool:
-        """Whether the leader may be remote. A read through a remote leader costs one more round trip."""
-        return not self.single_node
+    @property
+    def _is_outdated(self) -> bool:
+        return not self._shares or self.directory.moved
 
     def reload(self) -> Dialer:
         """Return a dialer for the log's current placement: this one, unless the log has moved."""
-        return LocalDialer(self.directory.reload()) if self.directory.moved else self
+        return LocalDialer(self.directory.reload()) if self._is_outdated else self
 
     def pid(self, process: int) -> int | None:
         """Return a replica's operating-system pid: 0 if it has none registered, None if it is not on this node."""
@@ -81,7 +81,7 @@ class LocalDialer:
         The candidates are the live replicas on this node, and the first id of each other node. One id per remote node
         is enough, because that node hands the connection to any of its live replicas.
         """
-        remote = [share.ids[0] for share in self._segments.shares if share.ids[0] not in self._membership.ids]
+        remote = [share.ids[0] for share in self._shares if share.ids[0] not in self._membership.ids]
         candidates = sorted([*self._membership.alive(), *remote])
         return next((other for other in candidates if other > process), candidates[0] if candidates else process)
 
@@ -99,11 +99,14 @@ class LocalDialer:
             if not is_process_running(self._membership.pid(process) or 0):
                 raise ProcessLookupError(f"process {process} has exited or is paused")
             return LocalSocketClient(self._membership.socket_path(process))
-        return connect_over_tcp(self._segments.shares, process)
+        return connect_over_tcp(self._shares, process)
 
     def check_available(self) -> None:
         """Raise EnvironmentProblem if the actor was stopped, lost, or taken over by another cluster."""
-        self.directory.check_available()
+        try:
+            self.directory.check_available()
+        except DirectoryGone:
+            raise ActorStopped from None
 
 
 def connect_over_tcp(shares: MachineShares, process: int) -> TcpCaller:

@@ -29,6 +29,13 @@ class ActorStopped(EnvironmentProblem, ActorDiedError):  # type: ignore[misc]
         self.error_msg = f"{why}; if the actor has been recreated, get a new handle by its name"
 
 
+class DirectoryGone(ActorStopped):
+    """This node no longer has its part of the log: the actor was stopped or has moved, or /dev/shm was emptied.
+
+    A multi-node actor may still run on its other nodes, so this error must not reach its callers.
+    """
+
+
 class SharedMemoryFull(EnvironmentProblem):
     """/dev/shm has too little free space for a process to start."""
 

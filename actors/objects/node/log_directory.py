@@ -18,9 +18,9 @@ import contextlib
 import errno
 import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
-from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost
+from rayrdma.actors.objects.node.errors import DirectoryGone, MajorityLost, explain_full_shared_memory
 from rayrdma.actors.objects.node.membership import Membership
 from rayrdma.actors.objects.node.ray_user import trust_ray_user
 from rayrdma.actors.objects.node.segments import SHAPE_FILE, MachineShare, MachineShares, Segments
@@ -31,6 +31,7 @@ from rayrdma.replication.consensus.entries import LogShape, MemorySet
 from rayrdma.storage.journal import Moved
 from rayrdma.transports import SHARED_MEMORY
 from rayrdma.transports.ownership import check_directory, is_private, open_trusted
+from rayrdma.transports.shm import BadSegment
 
 
 class LogDirectory:
@@ -112,7 +113,7 @@ class LogDirectory:
     @property
     def moved(self) -> bool:
         """Whether the log has moved to another memory set since this view cached the active one."""
-        with contextlib.suppress(FileNotFoundError):  # the actor was stopped
+        with contextlib.suppress(DirectoryGone):
             return self.reload().segments.active_set != self.segments.active_set
         return False
 
@@ -140,6 +141,23 @@ class LogDirectory:
         """Whether the actor has moved off this node while the node kept running."""
         return os.access(self.path / "vacated", os.F_OK)
 
+    @property
+    def has_share(self) -> bool:
+        """Whether this node hosts a part of the log right now. A directory that was vacated or recreated has none."""
+        return self.membership.has_ids and not self.removed
+
+    @contextlib.contextmanager
+    def explain_errors(self) -> Iterator[None]:
+        """Convert the errors of a block that uses the directory into `DirectoryGone` and `SharedMemoryFull`."""
+        had_share = self.has_share
+        try:
+            with explain_full_shared_memory():
+                yield
+        except Exception as error:
+            if (had_share or isinstance(error, FileNotFoundError | BadSegment)) and not self.has_share:
+                raise DirectoryGone from error
+            raise
+
     def mark_majority_lost(self) -> None:
         """Record that a majority of the memories is lost, so that `check_available` raises `MajorityLost`."""
         (self.path / "lost").touch()
@@ -161,15 +179,15 @@ class LogDirectory:
             UntrustedPath: the directory is not private to a trusted user.
             Moved: another cluster now owns the actor.
             MajorityLost: a majority of the memories is lost.
-            ActorStopped: the directory no longer exists.
+            DirectoryGone: the directory no longer exists.
         """
         check_directory(self.path)
         if self.taken_over:
             raise Moved
         if (self.path / "lost").exists():
             raise MajorityLost("a majority of the actor's log copies was lost with the nodes that hosted them")
-        if not self.path.exists():
-            raise ActorStopped
+        if not (self.path / SHAPE_FILE).exists():
+            raise DirectoryGone
 
     def remove(self) -> None:
         """Crash the local memories, so that no later request gets a response from them, and delete the directory."""

@@ -18,12 +18,13 @@ from typing import NamedTuple
 
 import msgspec
 
+from rayrdma.actors.objects.node.errors import DirectoryGone
 from rayrdma.actors.objects.node.metadata import write_metadata
 from rayrdma.actors.process.omega import is_process_dead
 from rayrdma.actors.process.robust_mutex import RobustMutex
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.transports.ownership import UntrustedPath, check_directory, read_private
+from rayrdma.transports.ownership import UntrustedPath, read_private
 
 _decode_id_range = msgspec.msgpack.Decoder(tuple[int, int]).decode
 
@@ -73,7 +74,7 @@ class Membership:
         write_metadata(self._path / "ids", ids)
 
     def revoke_ids(self) -> None:
-        """Take this node's range of ids away, so that `claim_id` fails in every `Membership` created from now on."""
+        """Take this node's range of ids away, so that `claim_id` fails from now on."""
         (self._path / "ids").unlink(missing_ok=True)
 
     def claim_id(self, leads: bool = False, process: int | None = None) -> ReplicaId:
@@ -86,8 +87,11 @@ class Membership:
 
         Raises:
             EnvironmentProblem: all ids of this node are taken, or the requested id is not free.
+            DirectoryGone: this node has no ids any more.
         """
-        check_directory(self._path)
+        vars(self).pop("ids", None)  # another node may have inherited the cached range
+        if not self.ids:
+            raise DirectoryGone
         free: dict[int, int] = {}
         counter = os.open(self._path / "lives", os.O_CREAT | os.O_APPEND | os.O_WRONLY, 0o600)
         try:

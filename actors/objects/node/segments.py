@@ -14,6 +14,7 @@ from typing import TypeAlias
 
 import msgspec
 
+from rayrdma.actors.objects.node.errors import DirectoryGone
 from rayrdma.actors.objects.node.metadata import write_metadata
 from rayrdma.actors.process.omega import heartbeat_region
 from rayrdma.model.cached import cached_property
@@ -58,7 +59,8 @@ class Segments:
     """The local memories of one log, and the files that record which node hosts which memory.
 
     The log's dimensions, the active memory set and its shares are cached when they are first read.
-    `LogDirectory.reload` returns a view with empty caches.
+    `LogDirectory.reload` returns a view with empty caches. Reading them raises `DirectoryGone` if the directory was
+    removed before that.
 
     Args:
         path: the log's shared-memory directory.
@@ -71,9 +73,15 @@ class Segments:
         """Record the log's dimensions and its maximum number of processes, which determine the size of a segment."""
         write_metadata(self._path / SHAPE_FILE, (shape, max_processes))
 
+    def _read(self, name: str) -> bytes:
+        try:
+            return read_private(self._path / name)
+        except FileNotFoundError:
+            raise DirectoryGone from None
+
     @cached_property
     def _dimensions(self) -> tuple[LogShape, int]:
-        return _decode_shape(read_private(self._path / SHAPE_FILE))
+        return _decode_shape(self._read(SHAPE_FILE))
 
     @property
     def shape(self) -> LogShape:
@@ -98,12 +106,12 @@ class Segments:
     @cached_property
     def active_set(self) -> MemorySet:
         """The memory set that the log lives on."""
-        return _decode_memory_set(read_private(self._path / ACTIVE_SET_FILE))
+        return _decode_memory_set(self._read(ACTIVE_SET_FILE))
 
     @cached_property
     def shares(self) -> MachineShares:
-        """The placement of the active memory set: one share for each node. Empty if none was recorded."""
-        return self.read_shares(self.active_set.memories[0]) or ()
+        """The placement of the active memory set: one share for each node."""
+        return _decode_shares(self._read(f"shares-{self.active_set.memories[0]}"))
 
     @cached_property
     def single_node(self) -> bool:

@@ -15,7 +15,7 @@ import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError
 
 from rayrdma.actors.objects.hosting.gateway import gateways_of
-from rayrdma.actors.objects.node.errors import ActorStopped
+from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.refs.head_loss import head_loss_canceller
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, ManagerUnavailable, spec_from_response
@@ -33,6 +33,8 @@ RESELECT_INTERVAL_S, RESELECT_TIMEOUT_S = 5.0, 0.1
 """
 WITHOUT_MANAGER_TIMEOUT_S = 2.0
 """How long the replicas' gateways have to respond once the manager has reported that it cannot restart."""
+QUERY_RETRY_DELAY_S = 0.1
+"""The pause before the gateways are queried again, if none of them has the log's directory."""
 NODE_LOST_MESSAGE = "the actor was lost with its node"
 
 
@@ -91,6 +93,11 @@ class GatewaySelector:
         """Whether the selected gateway is on this node."""
         return bool(self._selected.pid)
 
+    @property
+    def known_gateways(self) -> list[Any]:
+        """The gateways as of the last selection, with the manager first."""
+        return [self.manager, *self._replica_gateways]
+
     def current(self) -> Any:
         """Return the Ray actor to send calls to. First select again if its process has died or is suspended."""
         if (now := time.monotonic()) > self._next_check_at:
@@ -116,13 +123,17 @@ class GatewaySelector:
         Raises:
             ActorDiedError: the actor was stopped, or no node has its log any more.
         """
-        with contextlib.suppress(FileNotFoundError, ActorStopped):
+        with contextlib.suppress(RayActorError, ActorUnschedulableError):
             return get(getattr(self.current(), method).remote(*args))
-        gateways = gateways_of(self.name)
-        if gateways_of(self.name).get(self.name) == self.manager:  # otherwise some may belong to a newer actor
+        # Under another manager, the gateways belong to a newer actor. This one soon recreates its directory, or exits.
+        while (gateways := gateways_of(self.name)).get(self.name) == self.manager:
             for gateway in gateways.values():
-                with contextlib.suppress(FileNotFoundError, RayActorError, ActorUnschedulableError):
+                try:
                     return get(getattr(gateway, method).remote(*args))
+                except (RayActorError, ActorUnschedulableError) as error:
+                    if gateway == self.manager and not isinstance(error, DirectoryGone):
+                        raise ActorStopped from None
+            time.sleep(QUERY_RETRY_DELAY_S)
         raise ActorStopped
 
     def cancel_on_head_loss(self, call: ray.ObjectRef) -> ray.ObjectRef:

@@ -73,6 +73,8 @@ class LocalCalls:
                 supervisor.on_progress(incarnation)
             except BaseException as error:
                 incarnation.fail(error)
+                if supervisor.check_share_lost():
+                    return AskAgain()
                 raise
         if incarnation.process.ready:  # run the tasks that this request has woken, such as another caller's wait
             supervisor.step()
@@ -115,6 +117,8 @@ class LocalCalls:
                 task.step()
             except BaseException as error:
                 incarnation.fail(error)
+                if supervisor.check_share_lost():
+                    return None
                 raise
         if supervisor.log_dir.segments.single_node:
             deadline = time.monotonic() + FOLLOWER_READ_TIMEOUT_S
@@ -139,6 +143,8 @@ class LocalCalls:
                     completion = getattr(incarnation.process, operation)(*arguments)
                     completion.waiter = completed
                     break
+            if supervisor.has_lost_share:
+                supervisor.log_dir.check_available()
             if time.monotonic() > deadline:
                 raise EnvironmentProblem(f"the replica in this process is restarting: {supervisor.restart_cause()}")
             time.sleep(RESTART_POLL_S)

@@ -70,6 +70,11 @@ class LocalReplica:
         return self.calls.leader
 
     @property
+    def has_lost_share(self) -> bool:
+        """Whether this replica has stopped because its node no longer hosts a part of the log."""
+        return self._supervisor.has_lost_share
+
+    @property
     def change_token(self) -> tuple[int, int, int]:
         """A value that changes with each applied slot, and whenever a replica joins, leaves or becomes the leader."""
         incarnation = self._supervisor.incarnation

@@ -27,7 +27,6 @@ from rayrdma.actors.objects.code.importer import USER_PROCESS_MODULES, Modules
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.common.spin import BusyWait
-from rayrdma.actors.objects.node.errors import explain_full_shared_memory
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.objects.persistence.ownership import encode_stored_snapshot
@@ -73,6 +72,7 @@ class ReplicaSupervisor:
         incarnation: the current incarnation. During a restart, this is the one that has ended.
         lock: held by whichever thread steps the incarnation or needs a consistent view of its state.
         stopped: set once the replica has stopped permanently.
+        has_lost_share: whether this node no longer hosts a part of the log, which stops the replica.
         outdated: whether the replica stopped because the actor was upgraded to code that this process cannot import.
         last_error: the message of the error that ended the last failed incarnation; empty if none has failed.
         leader_changes: the wall-clock time and the new leader's process id of the most recent leader changes.
@@ -92,7 +92,7 @@ class ReplicaSupervisor:
         self._modules = modules
         self._spin = BusyWait(REQUEST_SPIN_S)
         self.lock, self.stopped = threading.Lock(), threading.Event()
-        self.outdated = False
+        self.outdated = self.has_lost_share = False
         self.last_error = ""
         self.leader_changes: deque[tuple[float, int]] = deque(maxlen=MAX_LEADER_CHANGES)
         self.incarnation = self._create_incarnation()
@@ -126,12 +126,14 @@ class ReplicaSupervisor:
         return incarnation.running and incarnation.replica.leader is not None
 
     def running_incarnation(self) -> Incarnation | None:
-        """Return the current incarnation, or None while the replica restarts. The caller must hold `lock`.
+        """Return the current incarnation, or None if it restarts or has lost its share. The caller must hold `lock`.
 
         Raises:
-            EnvironmentProblem: the actor was stopped, or this replica has left it.
+            EnvironmentProblem: this replica has left the actor.
         """
         if self.stopped.is_set():
+            if self.check_share_lost():
+                return None
             self.log_dir.check_available()
             raise EnvironmentProblem("this process has left the actor; join it again to make more calls")
         return self.incarnation if self.incarnation.running else None
@@ -155,7 +157,7 @@ class ReplicaSupervisor:
 
     def _create_incarnation(self) -> Incarnation:
         self.log_dir = log_dir = self.log_dir.reload()
-        with explain_full_shared_memory():
+        with log_dir.explain_errors():
             replica_id, storage = self._claim_id(), self.spec.storage
             create_wal_writer = (
                 None if storage is None else partial(self._create_wal_writer, log_dir, replica_id.process, storage)
@@ -218,7 +220,7 @@ class ReplicaSupervisor:
             was_idle = incarnation.omega.idle
             self.step()
             if (now := time.monotonic()) > next_check and incarnation.error is None:
-                if self._is_gone():
+                if self.check_share_lost():
                     self.stopped.set()
                 elif self.log_dir.moved:
                     return
@@ -252,8 +254,8 @@ class ReplicaSupervisor:
         """Report the error that ended an incarnation, and pause so that a persistent one does not cause a busy loop."""
         self.last_error = str(error)
         # Neither case is a background failure: an interrupted caller gets its own exception, and a missing directory
-        # means that the actor was stopped.
-        if isinstance(error, Interrupted) or not self.log_dir.path.exists():
+        # is handled by the manager.
+        if isinstance(error, Interrupted) or not self.log_dir.has_share:
             return
         background_failures.report(self.spec.origin, RUN_JOB, error)
         if isinstance(error, CodeUnavailable) and self._modules is USER_PROCESS_MODULES:
@@ -265,15 +267,16 @@ class ReplicaSupervisor:
         """Start the next incarnation, retrying until that succeeds. Return False if this replica stops first."""
         while True:
             with self.lock, background_failures.attempt(self.spec.origin, RESTART_JOB):
-                if self.stopped.is_set() or self._is_gone():
+                if self.stopped.is_set() or self.check_share_lost():
                     return False
                 self.incarnation = self._create_incarnation()
                 return True
             self.stopped.wait(RESTART_DELAY_S)
 
-    def _is_gone(self) -> bool:
-        """Return whether the actor was stopped or has moved off this node."""
-        return self.log_dir.removed or self.log_dir.vacated
+    def check_share_lost(self) -> bool:
+        """Update and return `has_lost_share`: the actor was stopped or has moved, or /dev/shm was emptied."""
+        self.has_lost_share = self.has_lost_share or not self.log_dir.has_share
+        return self.has_lost_share
 
     def _serve_burst(self, incarnation: Incarnation) -> None:
         """If this replica is the leader, serve back-to-back requests and skip all other work.

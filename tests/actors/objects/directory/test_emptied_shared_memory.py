@@ -3,15 +3,22 @@
 import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
+import ray
 
 import rayrdma
 from rayrdma.actors.objects.api.cluster_status import collect_statuses
 from rayrdma.actors.objects.hosting.gateway import Gateway
+from rayrdma.actors.objects.hosting.manager_actor import ActorManager
+from rayrdma.actors.objects.hosting.memory_actor import LogMemoryHost
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.node.membership import Membership
 from rayrdma.actors.objects.refs.endpoints import close_sessions_of_stopped_actors
+from tests.actors.objects.hosting.test_creation_faults import becomes_healthy, inject
+from tests.simulated import in_client
 
 
 class Tally:
@@ -107,3 +114,109 @@ def test_a_gateway_that_has_not_read_its_placement_yet_reports_the_loss(world):
     gateway._spec, gateway._log_directory = rayrdma.replicated(Tally).remote()._info.spec, LogDirectory("emptied")
     with pytest.raises(ActorStopped), gateway._retry_on_node_loss():
         gateway._log_directory.check_available()
+
+
+def use_in_every_way(name):
+    tally = rayrdma.get_actor(name)
+    uses = [tally.value, tally.value.options(stale=True), lambda: asyncio.run(tally.value.call_async())]
+    uses += [lambda: ray.get(tally.value.remote()), lambda: tally.status().name == name, lambda: not tally.upgrade()]
+    return [use() for use in uses]
+
+
+@pytest.mark.world(nodes=3)
+@pytest.mark.parametrize("node", [0, 1], ids=["manager's node", "replica's node"])
+@pytest.mark.parametrize("spare", [False, True])
+def test_the_gateway_of_an_emptied_node_keeps_serving(world, node, spare):
+    def call_while_the_log_moves():
+        tally = rayrdma.get_actor("tally")
+        assert ray.get(tally.add.remote()) == 1
+        world.host.wipe(world.kernel.nodes[node])
+        assert use_in_every_way("tally") == [1] * 6
+        gateway, calls = tally._info.gateways.current(), []
+        for _ in range(15):
+            calls.append(tally.add.remote())
+            time.sleep(1)
+        assert ray.get(gateway.versions.remote())  # it was not stopped, which would have failed a call in flight
+        return ray.get(calls)
+
+    tally = rayrdma.replicated(Tally).options(name="tally").remote()
+    assert becomes_healthy(tally)
+    if spare:
+        world.add_node()
+    assert in_client(world, call_while_the_log_moves, node=world.kernel.nodes[node]).result() == [*range(2, 17)]
+    assert becomes_healthy(tally)
+    assert len(tally.status().replicas) == 3
+    tally.stop()
+    time.sleep(1)
+    assert not world.ray.actor_processes()
+
+
+@pytest.mark.world(nodes=3)
+@pytest.mark.parametrize("stored", [False, True])
+def test_a_joined_process_calls_the_other_nodes(world, stored):
+    tally = rayrdma.replicated(Tally).options(name="tally", storage_path=world.disk.path if stored else None).remote()
+    with tally.join(leads=True) as joined:
+        world.host.wipe(world.kernel.nodes[0])
+        for count in range(1, 13):
+            assert (joined.add(), joined.value()) == (count, count)
+            time.sleep(1)
+
+
+@pytest.mark.world(nodes=3)
+def test_a_joined_process_restores_an_actor_that_every_node_has_lost(world):
+    with rayrdma.replicated(Tally).options(name="tally", storage_path=world.disk.path).remote().join() as joined:
+        joined.add()
+        for node in world.kernel.nodes:
+            world.host.wipe(node)
+        time.sleep(3)
+        assert joined.add() == 2
+
+
+@pytest.mark.world(nodes=3)
+def test_a_join_does_not_report_a_surviving_actor_as_stopped(world):
+    tally = rayrdma.replicated(Tally).remote()
+    assert becomes_healthy(tally)
+    inject(world, (Membership, "register"), partial(world.host.wipe, world.kernel.nodes[0]))
+    with pytest.raises(rayrdma.EnvironmentProblem, match="has just left this node"):
+        tally.join()
+
+
+@pytest.mark.world(nodes=3)
+@pytest.mark.parametrize("node", [0, 1])
+@pytest.mark.parametrize(
+    "step",
+    [(LogMemoryHost, "take"), (LogMemoryHost, "settle"), (ActorManager, "_start_own_replica")],
+    ids=["take", "settle", "replica"],
+)
+def test_a_creation_survives_an_emptied_node(world, step, node):
+    inject(world, step, partial(world.host.wipe, world.kernel.nodes[node]))
+    tally = rayrdma.replicated(Tally).remote()
+    assert tally.add() == 1
+    assert becomes_healthy(tally)
+
+
+@pytest.mark.world(nodes=3)
+@pytest.mark.parametrize("step", ["covers", "settle"])
+def test_a_move_ends_although_its_new_node_is_emptied(world, step):
+    tally = rayrdma.replicated(Tally).remote()
+    tally.add()
+    inject(world, (LogMemoryHost, step), partial(world.host.wipe, world.add_node()))
+    world.lose_node(world.kernel.nodes[2])
+    assert becomes_healthy(tally)
+    assert tally.value() == 1
+
+
+@pytest.mark.parametrize("pool", [None, "pool"])
+def test_a_watch_outlasts_a_restore_that_waits_for_the_disk(world, pool):
+    rayrdma.init(world.disk.path)
+    tally, seen = rayrdma.replicated(Tally).options(name="tally", pool=pool).remote(), []
+    tally.value.on_change(seen.append)
+    tally.value.on_change(seen.append)
+    world.disk.full = True
+    world.host.wipe(world.kernel.nodes[0])
+    time.sleep(20)
+    world.disk.full = False
+    time.sleep(10)
+    tally.add()
+    time.sleep(1)
+    assert seen == [1, 1]

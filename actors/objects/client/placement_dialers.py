@@ -1,0 +1,154 @@
+"""The dialers that learn an actor's placement through Ray when this node's directory cannot provide it.
+
+A missing directory may mean that the actor was stopped, or only that this node's /dev/shm was emptied. Only the actor's
+manager knows which, so every caller of a multi-node actor leaves that decision to `RemoteDialer`.
+
+Everything runs on the calling thread, without locks, and never waits for a gateway. Threads may share a dialer.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import Any
+
+import ray
+from ray.exceptions import ActorUnschedulableError, RayActorError, RayError
+
+from rayrdma.actors.objects.common.fork_hooks import forks
+from rayrdma.actors.objects.node.dialing import Dialer, LocalDialer, connect_over_tcp
+from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone, MajorityLost
+from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.node.port_check import PORT_CONNECT_TIMEOUT_S, probe_port
+from rayrdma.actors.objects.node.segments import MachineShares
+from rayrdma.actors.ray_support.nodes import actors_of, connection
+from rayrdma.transports.tcp import TcpCaller
+
+GATEWAY_SUFFIX = r"(/replica-\d+)?"
+"""The pattern of what follows an actor's name in the Ray actor names of its gateways."""
+PLACEMENT_TIMEOUT_S = 1.0
+"""How long a gateway has to report the placement before the next one is asked."""
+
+
+class RemoteDialer:
+    """A `Dialer` for an actor that has no usable directory on this node. It reaches every replica over TCP.
+
+    Args:
+        name: the actor's full name.
+        instance_id: identifies the actor's instance, so that a newer actor of the same name is not mistaken for it.
+        shares: the last known placement, which may be outdated or empty.
+        gateways: the actor's gateways with the manager first. If empty, they are looked up on first use.
+    """
+
+    prefers_local_reads = single_node = False
+
+    def __init__(self, name: str, instance_id: str, shares: MachineShares, gateways: Sequence[Any] = ()) -> None:
+        self._name, self._instance_id, self._shares = name, instance_id, shares
+        self._gateways, self._connection = gateways, connection() if gateways else None
+        # The request for the placement that is in flight, its gateway's position, and its deadline.
+        self._request: tuple[ray.ObjectRef, int, float] | None = None
+
+    @property
+    def is_reachable(self) -> bool:
+        """Whether this process can reach the TCP port of each of the actor's nodes, which a firewall may prevent."""
+        return all(probe_port(share, PORT_CONNECT_TIMEOUT_S) is None for share in self._shares)
+
+    def reload(self) -> RemoteDialer:
+        """Return this dialer unchanged, because `check_available` keeps its placement up to date."""
+        return self
+
+    def pid(self, process: int) -> None:
+        """Return None, because no replica's pid is known to a remote caller."""
+
+    def next_candidate(self, process: int) -> int:
+        """Return the replica to try after ``process`` in the search for the leader: the first one on the next node."""
+        first_ids = sorted(share.ids[0] for share in self._shares)
+        return next((first for first in first_ids if first > process), min(first_ids, default=process))
+
+    def nearest(self) -> int:
+        """Return an arbitrary replica, because none is local."""
+        return self.next_candidate(-1)
+
+    def connect(self, process: int) -> TcpCaller:
+        """Open a TCP connection to a replica.
+
+        Raises:
+            OSError: the replica was on a node that is lost.
+        """
+        return connect_over_tcp(self._shares, process)
+
+    def check_available(self) -> None:
+        """Refresh the placement from a gateway, without blocking. Clients call this while no replica responds.
+
+        Raises:
+            MajorityLost: most of the log's copies are lost, so nothing can be committed any more.
+            ActorStopped: the manager has died or has given the actor up, or this process has disconnected from Ray.
+        """
+        if not ray.is_initialized():  # a lookup would start a new Ray, which must not happen here
+            raise ActorStopped("the actor is on another node, and this process has disconnected from Ray")
+        # Ray handles and ObjectRefs from an earlier connection to Ray are unusable.
+        if self._connection != connection():
+            if self._name not in (gateways := actors_of(self._name, GATEWAY_SUFFIX)):
+                raise ActorStopped
+            self._gateways, self._request, self._connection = list(gateways.values()), None, connection()
+        request, position, deadline = self._request or self._ask(0)
+        if ray.wait([request], timeout=0)[0]:
+            # A final error leaves the request in place, so that every later check raises it too.
+            try:
+                self._shares, self._request = ray.get(request), None
+                return
+            except MajorityLost:
+                raise
+            except DirectoryGone:
+                pass
+            except (RayActorError, ActorUnschedulableError):
+                if position == 0:
+                    raise ActorStopped from None
+            except RayError:
+                pass  # the error may be temporary
+        elif time.monotonic() < deadline:
+            return
+        self._ask((position + 1) % len(self._gateways))
+
+    def _ask(self, position: int) -> tuple[ray.ObjectRef, int, float]:
+        call = self._gateways[position].shares.remote(self._instance_id)
+        self._request = request = call, position, time.monotonic() + PLACEMENT_TIMEOUT_S
+        return request
+
+
+class RelocatingDialer(LocalDialer):
+    """A `LocalDialer` that hands over to a `RemoteDialer` once this node has no share of a multi-node log.
+
+    Args:
+        directory: the actor's shared-memory directory on this node. It need not exist.
+        name: the actor's full name.
+        instance_id: identifies the actor's instance.
+    """
+
+    def __init__(self, directory: LogDirectory, name: str, instance_id: str) -> None:
+        super().__init__(directory)
+        self._name, self._instance_id = name, instance_id
+        self._remote = RemoteDialer(name, instance_id, self._shares)
+
+    @property
+    def is_remote(self) -> bool:
+        """Whether the actor, if it still exists, runs only on other nodes, and Ray can be asked about it."""
+        return not self.single_node and not self.directory.has_share and forks.has_ray()
+
+    def check_available(self) -> None:
+        """Raise EnvironmentProblem if the actor was stopped, lost, or taken over by another cluster."""
+        try:
+            super().check_available()
+        except ActorStopped:
+            if not self.is_remote:
+                raise
+        if self.is_remote:
+            self._remote.check_available()
+
+    def reload(self) -> Dialer:
+        """Return a dialer for the current placement: a remote one if the actor has left and Ray is usable."""
+        if self.is_remote:
+            return self._remote
+        if self.directory.vacated or self._is_outdated:
+            return RelocatingDialer(self.directory.reload(), self._name, self._instance_id)
+        return self
