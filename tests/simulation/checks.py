@@ -374,7 +374,7 @@ def _is_explained_by_faults(history, operation):
     if isinstance(error, ActorDiedError):
         restored = history.configuration.stored and after(*LOSSES)
         if operation.through_ray:  # nothing can retry behind an ObjectRef
-            return restored or after("empty_shared_memory")
+            return restored
         return restored and operation.kind not in READS
     if type(error) is rayrdma.EnvironmentProblem and "was being created" in str(error) and after("lose_node"):
         return operation.kind in CREATIONS or history.configuration.stored  # any call may start a restore
