@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, cast
 
 import ray
 
@@ -73,17 +73,9 @@ together = transaction
 def _common_pool(refs: list[ActorRef]) -> PoolRef:
     """Return the pool of a transaction's actors. Raise UsageError if one is stand-alone or in another pool."""
     for ref in refs:
-        if not isinstance(ref, PooledRef):
-            cause = "it is stand-alone. Create all the actors with the same pool= and storage path"
-            cause += " (if it was moved out of its pool, use rayrdma.send instead)"
-        elif ref.spec.birth != refs[0].spec.birth:
-            cause = f"{refs[0].name!r} is in another pool. Create both with the same pool= and storage path"
-            cause += " (unnamed actors have none)"
-        else:
-            pool = ref.pool
-            continue
-        raise UsageError(f"{ref.name!r} is not in the pool of this transaction: {cause}.")
-    return pool
+        if cause := ref.transaction_obstacle(refs[0]):
+            raise UsageError(f"{ref.name!r} is not in the pool of this transaction: {cause}.")
+    return cast(PooledRef, refs[-1]).pool
 
 
 def _parse_call(call: Any) -> tuple[Handle, str, tuple[Any, ...], dict[str, Any]]:

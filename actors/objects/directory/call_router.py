@@ -35,8 +35,7 @@ from rayrdma.actors.objects.directory.recovery import (
     resolve,
 )
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
-from rayrdma.actors.objects.refs.pooled_ref import PooledCalls, StandAloneCalls, remote_calls_of
-from rayrdma.actors.objects.refs.ray_calls import get_result, has_object_refs
+from rayrdma.actors.objects.refs.ray_calls import HandleCalls, get_result, has_object_refs
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import CLASS_VERSION
@@ -85,9 +84,9 @@ class CallRouter:
         self._last_used = -math.inf  # the monotonic time of the last probe of, or command to, a stored actor
 
     @cached_property
-    def remote_calls(self) -> StandAloneCalls | PooledCalls:
+    def remote_calls(self) -> HandleCalls:
         """The session for calls that go through Ray."""
-        return remote_calls_of(self.ref)
+        return self.ref.new_remote_calls()
 
     @cached_property
     def _order(self) -> AsyncCallOrder:
@@ -304,7 +303,7 @@ class CallRouter:
     def switch_to(self, ref: ActorRef) -> None:
         """Send all later calls to a new location."""
         if ref is not self.ref:
-            self.remote_calls, self.ref = remote_calls_of(ref), ref
+            self.remote_calls, self.ref = ref.new_remote_calls(), ref
             self._last_used = -math.inf  # forces a probe: a pool may report a location that has been lost since
 
     def locate(self, timeout: float | None = None) -> CallRouter:

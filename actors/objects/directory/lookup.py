@@ -85,7 +85,7 @@ def find_or_restore(
     while True:
         try:
             ref = _find_running(name, short_name)
-            if ref is not None and not (take_over and _is_moving_to_storage(ref)):
+            if ref is not None and not (take_over and ref.is_moving_to_storage()):
                 return ref
             if (storage := resolve_storage(name, storage_path)) is not None:
                 ref = run_in_cluster(_restore, short_name, actor_namespace, storage_path, storage, take_over) or ref
@@ -106,11 +106,6 @@ def find_or_restore(
     )
     stored = f"; similar stored names: {', '.join(similar)}" if similar else ""
     raise ValueError(f"there is no replicated actor {name!r}; there are {describe_running_actors()}{stored}")
-
-
-def _is_moving_to_storage(ref: ActorRef) -> bool:
-    """Return whether an unfinished move has stored a pooled actor as a stand-alone one, which has its own owner."""
-    return isinstance(ref, PooledRef) and ref.spec.storage is not None and is_stored(ref.spec.storage.place)
 
 
 def _find_running(name: str, short_name: str) -> ActorRef | None:

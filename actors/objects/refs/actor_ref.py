@@ -44,6 +44,7 @@ from rayrdma.actors.objects.persistence.storage_config import warn_if_storage_di
 from rayrdma.actors.objects.refs.endpoints import RemoteDialer, close_sessions_of_stopped_actors, local_session_pool
 from rayrdma.actors.objects.refs.exit_snapshots import snapshot_at_exit
 from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector, find_gateways
+from rayrdma.actors.objects.refs.ray_calls import HandleCalls, RemoteCalls
 from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, NotRestored, spec_from_response
@@ -82,7 +83,6 @@ class ActorRef:
 
     Args:
         name: the actor's full name.
-        spec: the actor's spec.
         directory_name: the name that the actor's shared-memory directory has on this node, if it has one here.
         gateways: the selector for the actor's gateways; None means to look them up on first use.
     Attributes:
@@ -189,6 +189,21 @@ class ActorRef:
         if gateways.is_local:
             LogDirectory(self._home).check_available()
         return self
+
+    def new_remote_calls(self) -> HandleCalls:
+        """Return a new sender of ``.remote()`` calls for one handle."""
+        return RemoteCalls(self)
+
+    def transaction_obstacle(self, first: ActorRef) -> str:
+        """Return why this actor cannot be in one transaction with ``first``, and the fix; empty if it can."""
+        return (
+            "it is stand-alone. Create all the actors with the same pool= and storage path "
+            "(if it was moved out of its pool, use rayrdma.send instead)"
+        )
+
+    def is_moving_to_storage(self) -> bool:
+        """Return whether an unfinished move has stored this actor as a stand-alone one, which has its own owner."""
+        return False
 
     def fetch_full_spec(self) -> ActorSpec:
         """Fetch the actor's full spec, including the initial state that a new replica needs.

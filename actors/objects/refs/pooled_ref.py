@@ -23,9 +23,10 @@ from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.node.errors import ActorStopped
+from rayrdma.actors.objects.persistence.pool_replay import is_stored
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector
-from rayrdma.actors.objects.refs.ray_calls import RemoteCalls, get_result, has_object_refs
+from rayrdma.actors.objects.refs.ray_calls import HandleCalls, RemoteCalls, get_result, has_object_refs
 from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.model.cached import cached_property
@@ -192,6 +193,18 @@ class PooledRef(ActorRef):
                 time.sleep(MOVE_POLL_INTERVAL_S)
         return self._moved
 
+    def new_remote_calls(self) -> HandleCalls:
+        return PooledCalls(self)
+
+    def transaction_obstacle(self, first: ActorRef) -> str:
+        if self.spec.birth == first.spec.birth:
+            return ""
+        fix = "Create both with the same pool= and storage path (unnamed actors have none)"
+        return f"{first.name!r} is in another pool. {fix}"
+
+    def is_moving_to_storage(self) -> bool:
+        return self.spec.storage is not None and is_stored(self.spec.storage.place)
+
     def status(self) -> Status:
         """Return the actor's status, which includes its pool's health. Follow the actor if it has left the pool."""
         while not (members := super().status().members()):
@@ -213,18 +226,7 @@ class PooledRef(ActorRef):
                     self.pool.call(STOP_MEMBER, self.facts.origin)
 
 
-class StandAloneCalls(RemoteCalls):
-    """Sends the ``.remote()`` calls of one stand-alone actor's handle, through a session of its own."""
-
-    def wait_for_pool(self) -> None:
-        """Return at once, because none of the calls goes to a pool."""
-
-    def has_moved(self) -> bool:
-        """Return False, because a stand-alone actor never moves."""
-        return False
-
-
-class PooledCalls:
+class PooledCalls(HandleCalls):
     """Sends the ``.remote()`` calls of one pooled actor's handle, through a session shared with other handles.
 
     The handle stays on one session while it has calls in flight, which keeps them in order.
@@ -290,8 +292,3 @@ def require_here(response: bytes) -> bytes:
     if raised_in(response, NotHere):
         raise NotHere
     return response
-
-
-def remote_calls_of(ref: ActorRef) -> StandAloneCalls | PooledCalls:
-    """Return a new sender of ``.remote()`` calls for one handle of a stand-alone or pooled actor."""
-    return PooledCalls(ref) if isinstance(ref, PooledRef) else StandAloneCalls(ref)

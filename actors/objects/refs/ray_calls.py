@@ -29,7 +29,7 @@ import uuid
 import weakref
 from collections import deque
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 import ray
@@ -40,7 +40,8 @@ from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.common.scheduler import NEVER, Job
 from rayrdma.actors.objects.node.errors import MajorityLost
-from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.ray_support.head import HeadLost, get, head
 from rayrdma.actors.ray_support.nodes import connection
 from rayrdma.model.cached import cached_property
@@ -92,10 +93,39 @@ class InFlightCall(NamedTuple):
     until: float
 
 
-class RemoteCalls:
+class CallTarget(Protocol):
+    """The parts of an `ActorRef` that a session uses."""
+
+    spec: ActorSpec
+
+    @property
+    def callers(self) -> SessionPool | None: ...
+
+    @property
+    def gateways(self) -> GatewaySelector: ...
+
+
+class HandleCalls(Protocol):
+    """The sender of one handle's ``.remote()`` calls. The default methods are those of a stand-alone actor."""
+
+    @property
+    def any_in_flight(self) -> bool: ...
+
+    def call(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> ray.ObjectRef: ...
+
+    def wait_for_pool(self) -> None:
+        """Return at once, because none of the calls goes to a pool."""
+        return
+
+    def has_moved(self) -> bool:
+        """Return False, because a stand-alone actor never moves."""
+        return False
+
+
+class RemoteCalls(HandleCalls):
     """A client session whose calls go through Ray. It belongs to one handle, or to several handles of one pool."""
 
-    def __init__(self, ref: ActorRef) -> None:
+    def __init__(self, ref: CallTarget) -> None:
         self._ref = ref
         self.actor_id = ref.spec.origin
         self._monitor = InFlightMonitor(self)

@@ -31,7 +31,6 @@ from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
-from rayrdma.actors.objects.refs.pooled_ref import remote_calls_of
 from rayrdma.actors.objects.refs.ray_calls import get_result
 from rayrdma.actors.objects.replica.local_calls import LocalCalls
 from rayrdma.actors.objects.replica.outbox_view import OutboxView
@@ -422,7 +421,7 @@ def _call_receiver(receiver: ActorRef, method: str, command: bytes | None = None
     """Call a method of a receiver and return the result. Without a ``command``, the call is a read."""
     args = () if command is None else (command,)
     if (callers := receiver.callers) is None:
-        return get_result(remote_calls_of(receiver).call(method, args, {}), DELIVERY_CALL_TIMEOUT_S)
+        return get_result(receiver.new_remote_calls().call(method, args, {}), DELIVERY_CALL_TIMEOUT_S)
     return result(callers.call(method + receiver.method_suffix, pack(args), command is None, DELIVERY_CALL_TIMEOUT_S))
 
 

@@ -15,6 +15,7 @@ import rayrdma
 from rayrdma.actors.objects.api.handle import Method
 from rayrdma.actors.objects.api.transactions import _common_pool
 from rayrdma.actors.objects.code.class_inspection import RESERVED_NAMES, methods_of
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef
 from rayrdma.actors.objects.spec.arguments import RAY_OPTION_FIXES
 from rayrdma.cli import main
@@ -134,9 +135,12 @@ def test_read_with_parentheses() -> None:
         rayrdma.read()  # type: ignore[call-arg]
 
 
-@pytest.mark.parametrize(("ref_class", "cause"), [(PooledRef, "'a' is in another pool"), (object, "it is stand-alone")])
+@pytest.mark.parametrize(
+    ("ref_class", "cause"), [(PooledRef, "'a' is in another pool"), (ActorRef, "it is stand-alone")]
+)
 def test_a_transaction_over_an_actor_outside_the_pool(ref_class: type, cause: str) -> None:
-    first, outsider = Mock(PooledRef), Mock(ref_class)
+    first, outsider = PooledRef.__new__(PooledRef), ref_class.__new__(ref_class)
+    first.spec, outsider.spec = Mock(), Mock()
     first.name, outsider.name = "a", "b"
     with pytest.raises(rayrdma.UsageError) as raised:
         _common_pool([first, outsider])
