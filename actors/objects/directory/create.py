@@ -89,12 +89,12 @@ def find_in_known_pool(pool: str, name: str, storage: Storage | None) -> PooledR
     return _touch_member(find_in_cached_pool(pool_ray_name(pool, storage), name))
 
 
-def _touch_member(found: ActorRef | bool | None) -> PooledRef | None:
+def _touch_member(found: PooledRef | None) -> PooledRef | None:
     """Return a lookup's result if it is a pooled actor that still exists, or else None.
 
     If the actor has a ttl, this counts as a call to it, so that it does not expire right after it was returned.
     """
-    if not isinstance(found, PooledRef):
+    if found is None:
         return None
     with contextlib.suppress(*POOL_GONE_ERRORS):
         return found if not found.facts.ttl or found.follow() is found else None
@@ -119,8 +119,10 @@ def create_pooled(name: str, request: NewMember, get_if_exists: bool, meant_to_e
     record, deadline = request.record, time.monotonic() + LOOKUP_RETRY_TIMEOUT_S
     while True:
         with contextlib.nullcontext() if record.namespace is None else NameLock(record.name) as lock:
-            found = False if record.namespace is None else find_pooled(record.name, name, request.storage, request.pool)
-            if found is True:
+            found, is_stand_alone = None, False
+            if record.namespace is not None:
+                found, is_stand_alone = find_pooled(record.name, name, request.storage, request.pool)
+            if is_stand_alone:
                 return None
             ref = None
             try:
@@ -200,7 +202,7 @@ def create_stand_alone(name: str, spec: ActorSpec, get_if_exists: bool, meant_to
             return accept_existing(running, spec.kind, spec.storage, get_if_exists)
     while True:
         with contextlib.suppress(NameLockLost), NameLock(qualified_name) as lock:
-            if (found := _touch_member(find_pooled(qualified_name, name, spec.storage))) is not None:
+            if (found := _touch_member(find_pooled(qualified_name, name, spec.storage)[0])) is not None:
                 return accept_existing(found, spec.kind, spec.storage, get_if_exists)
             lock.check()
             return create_actor(name, spec, DIRECTORY, get_if_exists, meant_to_end)

@@ -176,15 +176,15 @@ def _restore_member(
                     continue
                 if stored_pool == pool or running in actor_names() or name in cached_member_classes(location):
                     found = find_in_pool(open_pool(stored_pool, storage), name, short_name)
-                    if isinstance(found, PooledRef):
+                    if found is not None:
                         return found
             return None
         except POOL_GONE_ERRORS as error:
             prepare_retry(running, error, deadline)
 
 
-def find_pooled(name: str, short_name: str, storage: Storage | None, pool: str = "") -> PooledRef | bool:
-    """Return the pooled actor of this full name, running or stored. Otherwise return whether a stand-alone one has it.
+def find_pooled(name: str, short_name: str, storage: Storage | None, pool: str = "") -> tuple[PooledRef | None, bool]:
+    """Return the pooled actor of this full name, running or stored, or None, and whether a stand-alone one has it.
 
     Args:
         short_name: the name without its namespace.
@@ -193,15 +193,13 @@ def find_pooled(name: str, short_name: str, storage: Storage | None, pool: str =
     """
     running_names, searched = actor_names(), list[str]()
     if (member := find_member(name, short_name, running_names, searched=searched)) is not None:
-        return member
+        return member, False
     if name in running_names or find_global_actor(short_name, running_names) is not None:
-        return True
-    # Check the actor's own files twice, because it may leave its pool during the search.
-    return storage is not None and (
-        is_stored(storage.place)
-        or _restore_member(name, short_name, storage, pool, searched)
-        or is_stored(storage.place)
-    )
+        return None, True
+    if storage is None or is_stored(storage.place):
+        return None, storage is not None
+    member = _restore_member(name, short_name, storage, pool, searched)
+    return member, member is None and is_stored(storage.place)  # it may have left its pool during the search
 
 
 def open_pool(pool: str, beside: Storage | None) -> PoolRef:

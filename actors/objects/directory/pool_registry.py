@@ -87,7 +87,7 @@ def prepare_retry(name: str, error: Exception, deadline: float) -> None:
     time.sleep(RETRY_DELAY_S)
 
 
-def _find_in(pool: str, name: str, short_name: str, timeout: float) -> PooledRef | bool | None:
+def _find_in(pool: str, name: str, short_name: str, timeout: float) -> tuple[PooledRef | None, bool] | None:
     """Return the result of `PoolRef.find` in the pool of this Ray actor name, or None if that pool is gone."""
     if (known := cached_pool(pool)) is not None:
         with contextlib.suppress(*POOL_GONE_ERRORS):
@@ -117,12 +117,13 @@ def find_member(
         timeout = next(timeouts)
         for pool in pending.copy():
             with contextlib.suppress(GetTimeoutError):
-                if isinstance(found := _find_in(pool, name, short_name, timeout), PooledRef):
-                    return found
+                member, has_left = (found := _find_in(pool, name, short_name, timeout)) or (None, False)
+                if member is not None:
+                    return member
                 pending.remove(pool)
                 if found is not None and searched is not None:
                     searched.append(pool)
-                if found:
+                if has_left:
                     moved = True
                     running |= actor_names()
         if not pending or _is_stand_alone(name, short_name, running, moved):
@@ -131,8 +132,8 @@ def find_member(
             raise GetTimeoutError(f"the pool {pending[0]!r} has not responded")
 
 
-def find_in_pool(pool: PoolRef, name: str, short_name: str) -> PooledRef | bool:
-    """Return the pool's member of this name or, if there is none, whether an actor of this name has moved out.
+def find_in_pool(pool: PoolRef, name: str, short_name: str) -> PooledRef | None:
+    """Return the pool's member of this name, or None if there is none.
 
     Wait for a busy pool, but raise EnvironmentProblem if the pool's storage fails.
     """
@@ -140,7 +141,7 @@ def find_in_pool(pool: PoolRef, name: str, short_name: str) -> PooledRef | bool:
     while True:
         timeout = next(timeouts)
         with contextlib.suppress(GetTimeoutError):
-            return pool.find(name, short_name, timeout=timeout)
+            return pool.find(name, short_name, timeout=timeout)[0]
 
 
 def _is_stand_alone(name: str, short_name: str, running: Collection[str], moved: bool) -> bool:
@@ -189,8 +190,8 @@ def _storage_failure(pool: str) -> str:
 def find_in_cached_pool(pool: str, name: str) -> PooledRef | None:
     """Return a cached pool's member of this name, without a Ray lookup. None means that `find_member` is needed."""
     with contextlib.suppress(GetTimeoutError, *POOL_GONE_ERRORS):
-        found = (known := cached_pool(pool)) and known.find(name, timeout=FIRST_ROUND_TIMEOUT_S)
-        return found if isinstance(found, PooledRef) else None
+        if (known := cached_pool(pool)) is not None:
+            return known.find(name, timeout=FIRST_ROUND_TIMEOUT_S)[0]
     return None
 
 

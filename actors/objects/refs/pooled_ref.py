@@ -82,15 +82,15 @@ class PoolRef:
         calls = RemoteCalls(self.ref) if is_read else self._control_calls
         return get_result(calls.call(method, args, {}), timeout)
 
-    def find(self, name: str, short_name: str = "", *, timeout: float) -> PooledRef | bool:
-        """Return the member with this name. If there is none, return whether an actor of this name has left the pool.
+    def find(self, name: str, short_name: str = "", *, timeout: float) -> tuple[PooledRef | None, bool]:
+        """Return the member with this name, or None, and whether an actor of this name has left the pool instead.
 
         Args:
             name: the actor's full name.
             short_name: the name without its namespace, which matches a member that is visible from every namespace.
         """
         found = self.call(FIND_MEMBER, name, short_name, timeout=timeout)
-        return found if isinstance(found, bool) else self.member(found)
+        return (None, found) if isinstance(found, bool) else (self.member(found), False)
 
     def member(self, facts: bytes) -> PooledRef:
         """Return a reference to the member that these encoded `MemberFacts` describe."""
@@ -283,7 +283,7 @@ class PooledCalls(HandleCalls):
             return False
         self._location_checked_at = time.monotonic()
         with contextlib.suppress(GetTimeoutError, EnvironmentProblem):  # the call that follows will raise the error
-            return self._ref.pool.find(self._ref.name, timeout=MOVE_CHECK_TIMEOUT_S) is True
+            return self._ref.pool.find(self._ref.name, timeout=MOVE_CHECK_TIMEOUT_S)[1]
         return False
 
 

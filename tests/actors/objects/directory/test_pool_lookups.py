@@ -36,11 +36,11 @@ class FakePool:
     delay_s: float
     failures: list[Failure]
 
-    def find(self, name: str, short: str, timeout: float) -> PooledRef | bool:
+    def find(self, name: str, short: str, timeout: float) -> tuple[PooledRef | None, bool]:
         self.cluster.now += min(timeout, self.delay_s)
         if timeout < self.delay_s:
             raise GetTimeoutError
-        return self.result
+        return (None, self.result) if isinstance(self.result, bool) else (self.result, False)
 
 
 @dataclass
