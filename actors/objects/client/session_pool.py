@@ -17,7 +17,6 @@ from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
 
 from rayrdma.actors.objects.client.abandoned_calls import abandoned_commands
 from rayrdma.actors.objects.client.async_session import AsyncSession
-from rayrdma.actors.objects.client.blocking import FOLLOWER_READ_TIMEOUT_S as FOLLOWER_READ_TIMEOUT_S
 from rayrdma.actors.objects.client.blocking import BestEffortSender, InProcessReplica, LogClient
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.node.dialing import Dialer

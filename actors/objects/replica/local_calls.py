@@ -11,7 +11,7 @@ import time
 from queue import Empty, SimpleQueue
 from typing import Any
 
-from rayrdma.actors.objects.client.session_pool import FOLLOWER_READ_TIMEOUT_S
+from rayrdma.actors.objects.client.blocking import FOLLOWER_READ_TIMEOUT_S
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.tasks import Task
