@@ -12,6 +12,7 @@ from collections import Counter
 from functools import partial
 
 from rayrdma.testing.world.kernel import WaitQueue
+from rayrdma.testing.world.ray_cluster import HEALTH_CHECK_INTERVAL_S
 from tests.simulation.clients import Usurper
 from tests.simulation.history import Fault
 
@@ -174,6 +175,10 @@ class Nemesis:
             node.wall_offset_ns += seconds * 10**9
 
     def partition(self):
+        """Isolate a node, for less time than Ray needs to declare it dead. Nothing would replace such a node."""
+        healed = [fault.end for fault in self.history.faults if fault.kind == "partition"]
+        if healed and "partition" not in self._active:  # let Ray reach every node between two partitions
+            self.run.sleep(healed[-1] + 1.01 * HEALTH_CHECK_INTERVAL_S - self.kernel.now)
         node, network = self.random.choice(self.run.nodes), self.world.network
 
         def cut_off():  # after the loss of a node, an actor may run on the isolated node alone
