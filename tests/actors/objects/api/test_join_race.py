@@ -1,10 +1,16 @@
-"""A join moves its actor out of the pool while another thread uses the same handle."""
+"""A join races with other users of the same handle, and with the loss of a node."""
 
+import time
+
+import pytest
 import ray
 
 import rayrdma
 from rayrdma.actors.objects.api import upgrade
 from rayrdma.actors.objects.directory.call_router import CallRouter
+from rayrdma.actors.objects.hosting.gateway import gateways_of
+from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector
+from rayrdma.version import FORMAT
 from tests.simulation.actors import ledger_class
 
 
@@ -36,3 +42,20 @@ def test_an_upgrade_through_ray_follows_the_move(world, monkeypatch):
     assert ray.get(in_flight)[0][0] == 1
     assert ledger.class_version() == 1
     assert ray.get(old_calls.call("append", (2,), {}))[0] == 2  # the upgrade has left no gap in the session
+
+
+@pytest.mark.world(nodes=3)
+def test_a_join_survives_the_loss_of_the_selected_gateways_node(world, monkeypatch):
+    def lose_its_node(selector):
+        monkeypatch.undo()
+        world.lose_node(world.kernel.nodes[2])
+        return next(each for each in node_of if node_of[each] == lost)
+
+    ledger = rayrdma.replicated(ledger_class(0)).remote()
+    time.sleep(1)
+    gateways = gateways_of(ledger._router.ref.name).values()
+    node_of = {each: ray.get(each.describe.remote(FORMAT))[1] for each in gateways}
+    lost = next(node["NodeID"] for node in ray.nodes() if node["NodeManagerAddress"] == world.kernel.nodes[2].address)
+    monkeypatch.setattr(GatewaySelector, "current", lose_its_node)
+    with ledger.join() as replica:
+        assert replica.append(1)[0] == 1
