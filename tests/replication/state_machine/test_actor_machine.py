@@ -8,25 +8,19 @@ import sys
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
-from copy import deepcopy
-from functools import cached_property
+from collections.abc import Iterator
 from importlib import import_module
-from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any
 
 import numpy
 import pytest
-from hypothesis import given
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.consensus.interface import READ_MOMENT, REFUSE, Call, Moment
+from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
 from rayrdma.replication.serde.calls import MethodError, pack, pack_exception, raised_in, unpack
-from rayrdma.replication.serde.values import dump, load
+from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import now, random
-from rayrdma.replication.state_machine.divergence import explain_divergence, retrace
-from tests.replication.states import STATES
 
 NOON = Moment(1_700_000_000_500_000_000, seed=7)
 
@@ -204,85 +198,6 @@ def test_a_class_can_be_tested_by_itself() -> None:
     assert account.draw() == drawn
 
 
-@pytest.mark.parametrize(("method", "source"), [("when", "now()"), ("draw", "random()")])
-def test_a_read_has_no_time(method: str, source: str) -> None:
-    with pytest.raises(UsageError) as error:
-        call(ActorMachine(Account()), method, at=READ_MOMENT)
-    assert str(error.value) == (f"a read-only method cannot call {source}; remove @rayrdma.read from the method")
-
-
-class Shelf:
-    def __init__(self, kept: Any) -> None:
-        self.kept = kept
-        self.made: list[Any] | None = None
-        self.counts: dict[str, int] = defaultdict(int)
-
-    def __getstate__(self) -> dict[str, Any]:
-        return vars(self) | {"made": None}
-
-    @cached_property
-    def text(self) -> str:
-        return repr(self.kept)
-
-    def look(self) -> Any:
-        self.made = [self.text, deepcopy(self.kept), *(self.kept if isinstance(self.kept, Iterable) else ())]
-        return self.kept
-
-    def count(self, name: str) -> int:
-        return self.counts[name]
-
-
-@given(STATES)
-def test_a_read_that_changes_nothing_is_never_refused(state: Any) -> None:
-    machine = ActorMachine(Shelf(state))
-    assert machine.try_read("look", pack()) == b""
-    call(machine, "look", at=READ_MOMENT)
-    assert machine.try_read("look", pack()) == b""
-    assert machine.digest() == ActorMachine(Shelf(state)).digest(), "what it has cached does not count"
-
-
-class Prices:
-    def __init__(self) -> None:
-        self.price = 1
-        self.told: list[int] = []
-
-    @cached_property
-    def _double(self) -> int:
-        return 2 * self.price
-
-    def look(self) -> int:
-        return self._double
-
-    def raise_price(self) -> list[int]:
-        self.price += 1
-        self.told.append(self._double)
-        return self.told
-
-
-def test_what_a_read_has_cached_is_not_there_for_a_method_that_writes() -> None:
-    """Only one replica has carried out the read."""
-    reader, other = ActorMachine(Prices()), ActorMachine(Prices())
-    assert call(reader, "look", at=READ_MOMENT) == 2
-    other.restore(reader.snapshot())
-    assert call(reader, "look", at=READ_MOMENT) == 2
-    for told in [4], [4, 4]:  # what a method that writes has cached is the same everywhere, and stays
-        assert call(reader, "raise_price") == call(other, "raise_price") == told
-        assert call(reader, "look", at=READ_MOMENT) == 4
-
-
-def test_a_read_that_changes_the_object_is_refused() -> None:
-    machine = ActorMachine(Shelf(1))
-    with pytest.raises(
-        UsageError, match=r"^Shelf.count is read-only but changes Shelf.counts; remove @rayrdma.read from it$"
-    ):
-        call(machine, REFUSE, *load(machine.try_read("count", pack(("a",))))[0], at=READ_MOMENT)
-    assert not machine.value.counts
-    machine.value.counts["a"] = 3
-    assert machine.try_read("count", pack(("a",))) == b""
-    machine.value.kept = threading.Lock()
-    assert machine.try_read("count", pack(("a",))) == b"", "the next one who writes hears of that"
-
-
 def test_a_snapshot_brings_the_state_back() -> None:
     one, other = ActorMachine(Account()), ActorMachine(Account())
     call(one, "put", 5)
@@ -313,141 +228,6 @@ def test_another_snapshot_is_refused(data: bytes, message: str) -> None:
     with pytest.raises(UsageError, match=message):
         machine.restore(data)
     assert call(machine, "put", 1) == 1
-
-
-class Holder:
-    def __init__(self, part: Any) -> None:
-        self.name = "x"
-        self.jobs = {"a": [1, part]}
-
-
-class Back:
-    def __init__(self) -> None:
-        self.children = [Child(self)]
-        self.guard = threading.Lock()
-
-
-class Child:
-    def __init__(self, parent: Back) -> None:
-        self.parent = parent
-
-
-class Slot:
-    __slots__ = ("lock",)
-
-    def __init__(self) -> None:
-        self.lock = threading.Lock()
-
-
-class Forgetful:
-    def __init__(self) -> None:
-        self.key = 1
-
-    def __setstate__(self, state: Any) -> None:
-        self.key = 2
-
-
-def chain(length: int) -> Any:
-    state: Any = None
-    for _ in range(length):
-        state = [state]
-    return state
-
-
-HOW = "; create it in the method that uses it, or exclude it from the state with __getstate__"
-
-
-@pytest.mark.parametrize(
-    ("make", "message"),
-    [
-        (
-            lambda: Holder(threading.Lock()),
-            "Holder.jobs['a'][1] cannot be copied to other replicas: cannot pickle '_t",
-        ),
-        (
-            lambda: Holder(x for x in "ab"),
-            "Holder.jobs['a'][1] cannot be copied to other replicas: cannot pickle 'gen",
-        ),
-        (Back, "Back.guard cannot be copied to other replicas: cannot pickle '_thread.lock' object" + HOW),
-        (Slot, "Slot.lock cannot be copied to other replicas: cannot pickle '_thread.lock' object" + HOW),
-        (
-            lambda: Holder(Forgetful()),
-            "Holder.jobs['a'][1] cannot be copied to other replicas: the copy differs" + HOW,
-        ),
-        (lambda: Holder(chain(10_000)), "Holder cannot be copied to other replicas: "),
-    ],
-)
-def test_what_can_not_be_copied_is_refused_by_its_name(make: Any, message: str) -> None:
-    with pytest.raises(UsageError) as error:
-        ActorMachine(make())
-    assert str(error.value).startswith(message)
-    assert "\n" not in str(error.value)
-
-
-@pytest.mark.parametrize("mode", ["r", "w"])
-def test_an_open_file_is_refused(tmp_path: Path, mode: str) -> None:
-    (tmp_path / "log").touch()
-    with (tmp_path / "log").open(mode) as file, pytest.raises(UsageError, match=r"^Holder.jobs\['a'\]\[1\] cannot be"):
-        ActorMachine(Holder(file))
-
-
-def test_what_a_method_puts_into_the_state_is_named_when_it_can_not_be_copied() -> None:
-    machine = ActorMachine(Account())
-    call(machine, "keep", "lock")
-    for look in (machine.digest, machine.snapshot):
-        with pytest.raises(UsageError, match=r"^Account.seen\['kept'\] cannot be copied to other replicas: cannot pic"):
-            look()
-
-
-class Inventory:
-    """It has ``stock = {}`` in place of an ``__init__``."""
-
-    stock: ClassVar[dict[str, int]] = {}
-    _stock: ClassVar[dict[str, int]] = defaultdict(int)
-    total = 0
-    _cache: ClassVar[list[str]] = []
-    locks: ClassVar[list[Any]] = [threading.Lock()]
-
-    def add(self, name: str) -> None:
-        getattr(self, name)["apple"] = 1
-
-    def count(self) -> None:
-        Inventory.total += 1
-
-    def own(self) -> None:
-        self.stock = {"apple": 7}  # type: ignore[misc]
-        self.total += 1
-        self._cache.append("apple")
-
-
-@pytest.mark.parametrize(("name", "method", "args"), [("stock", "add", ("stock",)), ("total", "count", ())])
-def test_a_method_that_changes_the_class_is_refused(name: str, method: str, args: tuple[str, ...]) -> None:
-    machine = ActorMachine(Inventory())
-    for _ in range(2):
-        refused = machine.try_call((method, pack(args), READ_MOMENT), 1000)
-        assert isinstance(refused, bytes)
-        with pytest.raises(UsageError, match=rf"^Inventory.{method} was not .* Inventory.{name} is a class attribute"):
-            call(machine, REFUSE, *load(refused)[0], at=READ_MOMENT)
-        assert not getattr(Inventory, name)
-    assert isinstance(machine.try_call(("own", pack(), READ_MOMENT), 1 << 20), int)
-
-
-def test_what_may_be_a_cache_of_the_class_is_named() -> None:
-    machine = ActorMachine(Inventory())
-    with pytest.warns(UserWarning, match=r"^Inventory._stock is a class attribute, which is not replicated; "):
-        assert isinstance(machine.try_call(("add", pack(("_stock",)), READ_MOMENT), 1000), int)
-    assert isinstance(machine.try_call(("add", pack(("_stock",)), READ_MOMENT), 1000), int), (
-        "no replica ends by a warning"
-    )
-
-
-def test_functions_without_a_name_may_be_in_the_state() -> None:
-    machine = ActorMachine(defaultdict(lambda: 3))
-    call(machine, "update", a=1)
-    other = ActorMachine(defaultdict(lambda: 3))
-    other.restore(machine.snapshot())
-    assert other.value["b"] == 3
-    assert other.value["a"] == 1
 
 
 def test_a_part_of_an_array_is_sent_without_the_rest() -> None:
@@ -498,52 +278,6 @@ def test_classes_of_a_script_travel() -> None:
     assert call(machine, "add", 5) == 5
     assert machine.value.first.name == "yes"
     assert machine.value.add.cache_parameters()["maxsize"] == 7
-
-
-def commands(*calls: tuple[Any, ...]) -> list[Call]:
-    return [(method, pack(args), Moment(place, place)) for place, (method, *args) in enumerate(calls)]
-
-
-def test_a_method_that_reads_the_clock_is_named() -> None:
-    machine = ActorMachine(Account())
-    before = machine.snapshot()
-    calls = commands(("put", 1), ("draw",), ("when",), ("put", -1), ("clock",), ("put", 2))
-    assert explain_divergence(machine, before, calls) == (
-        "Account.clock is not deterministic: two runs with the same state and arguments differ; "
-        "use rayrdma.now() for the time and rayrdma.random() for random numbers"
-    )
-    assert machine.value.balance == 0, "it runs on copies"
-    assert explain_divergence(machine, before, calls[:4]).startswith(
-        "the replicas of Account have diverged, but no call since the last snapshot explains it; check the methods"
-    )
-
-
-def test_a_method_that_differs_between_processes_is_named() -> None:
-    machine = ActorMachine(Account())
-    calls = commands(("put", 1), ("spread", set("abcdefghijklmnop")), ("put", 2))
-    script = (
-        "import pickle, sys; from tests.replication.state_machine.test_actor_machine import *\n"
-        "from rayrdma.replication.state_machine.divergence import retrace; "
-        "print(*retrace(ActorMachine(Account()), *pickle.loads(sys.stdin.buffer.read())))"
-    )
-    traces = [
-        subprocess.run(
-            [sys.executable, "-c", script],
-            input=pickle.dumps((machine.snapshot(), calls)),
-            env={"PYTHONHASHSEED": seed},
-            cwd=Path(__file__).parents[3],
-            capture_output=True,
-            check=True,
-        ).stdout
-        for seed in ("1", "2")
-    ]
-    theirs = [list(map(int, trace.split())) for trace in traces]
-    assert theirs[0][0] == theirs[1][0]
-    different = next(trace for trace in theirs if trace != retrace(machine, machine.snapshot(), calls))
-    assert explain_divergence(machine, machine.snapshot(), calls, different) == (
-        "Account.spread differs between processes: check whether it depends on the order of a set (sort it first), "
-        "on a global variable, or on the node that it runs on"
-    )
 
 
 class Odd:

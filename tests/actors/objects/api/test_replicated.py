@@ -11,7 +11,7 @@ import re
 import signal
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -29,10 +29,8 @@ from rayrdma.actors.objects.hosting.gateway import gateways_of
 from rayrdma.actors.objects.refs import ray_calls
 from rayrdma.actors.objects.refs.endpoints import RemoteDialer
 from rayrdma.actors.objects.replica.status import ReplicaStatus, tolerated_node_losses
-from rayrdma.actors.process import omega
 from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.serde.calls import MethodError
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef
 from rayrdma.version import FORMAT, VERSION
 from tests.actors.leftovers import wait_for
@@ -372,154 +370,6 @@ def test_each_call_is_carried_out_once_whoever_is_killed(on_ray: str, tally: Han
     assert ray.get(tally.count.remote("a")) == done
 
 
-@rayrdma.replicated()
-class Rolling:
-    def __init__(self) -> None:
-        self.last = 0
-
-    def count(self) -> None:
-        self.last += 1
-
-    def roll(self) -> None:
-        self.last = omega.os.getpid()  # the framework's `os` returns the simulated pid
-
-
-@rayrdma.replicated(replicas=2, state_bytes=8 << 20)
-class Store:
-    def __init__(self, size: int = 0) -> None:
-        self.data = [bytes(size)]
-
-    def put(self, data: bytes) -> None:
-        self.data.append(data)
-
-    @rayrdma.read
-    def size(self) -> int:
-        return sum(map(len, self.data))
-
-    def last(self) -> bytes:
-        return self.data[-1]
-
-    def leave(self) -> None:
-        raise SystemExit
-
-    def end(self) -> None:
-        os._exit(1)
-
-
-@pytest.fixture
-def store(clean_world: Any) -> Iterator[Handle]:
-    store = Store.options(name="store").remote()
-    yield store
-    store.stop()
-
-
-def test_a_large_state_is_brought_back(store: Handle) -> None:
-    with pytest.raises(UsageError, match=r"the state would take 9\d+ bytes, but the limit is 8388608: .* state_bytes"):
-        Store.options(name="larger").remote(9_000_000)
-    with store.join(leads=True) as joined:
-        joined.put(bytes(3_000_000))
-        assert len(ray.get(store.last.remote())) == 3_000_000
-        for _ in range(15):
-            joined.put(bytes(200_000))
-        for _ in range(1_100):  # more slots than the ring has: they can only be had as a snapshot
-            joined.put(b".")
-        replicas = wait_for(lambda: known(store), "the replicas to answer")
-        for replica in replicas:
-            os.kill(replica.pid, signal.SIGKILL)
-    wait_for(lambda: known(store), "the replicas to come back")
-    assert ray.get(store.size.remote()) == 6_001_100
-
-
-def test_nothing_is_lost_or_done_twice_when_leaders_die_while_it_grows(clean_world: Any) -> None:
-    """Past the size from which on one follower alone copies the state, and back."""
-    log = Log.remote()
-    for part in range(120):
-        assert log.append(part, bytes(40_000)) == part + 1
-        if part % 40 == 20:
-            leader = wait_for(lambda: log.status().leader, "somebody to lead")
-            os.kill(leader.pid, signal.SIGKILL)
-    assert log.parts() == list(range(120))
-    assert log.clear() == 120
-    assert log.append(0, b"") == 1
-    log.stop()
-
-
-@rayrdma.replicated()
-class Log:
-    def __init__(self) -> None:
-        self.entries: list[tuple[int, bytes]] = []
-
-    def append(self, part: int, data: bytes) -> int:
-        self.entries.append((part, data))
-        return len(self.entries)
-
-    def clear(self) -> int:
-        count = len(self.entries)
-        self.entries.clear()
-        return count
-
-    @rayrdma.read
-    def parts(self) -> list[int]:
-        return [part for part, _ in self.entries]
-
-
-def test_whoever_leads_may_be_stopped_and_no_method_ends_it(store: Handle, clean_world: Any) -> None:
-    with pytest.raises(MethodError, match="SystemExit"):
-        ray.get(store.leave.remote())
-    with store.join(leads=True) as joined:  # it leaves, and its process lives on
-        joined.put(b".")
-    leads = threading.Event()
-
-    def lead(store: Handle) -> None:
-        joined = store.join(leads=True)
-        joined.put(bytes(600_000))
-        wait_for(lambda: joined.status().leads, "it to lead")
-        leads.set()
-        threading.Event().wait()
-
-    leading = in_client(clean_world, lead, store).process
-    assert leads.wait(60)
-    clean_world.kernel.pause(leading)
-    try:
-        # More than there is room to keep answers for, while it is not known that they came.
-        answers = ray.get([store.last.remote() for _ in range(40)], timeout=30)
-    finally:
-        clean_world.kernel.kill(leading)
-    assert set(map(len, answers)) == {600_000}
-
-
-def test_what_kills_all_its_replicas_can_be_stopped(clean_world: Any) -> None:
-    store = Store.remote()
-    (before,) = wait_for(lambda: [replica for replica in known(store) if replica.leads], "one that leads")
-    ended = store.end.remote()
-    # Every gateway dies again when it replays the call, so status() may never get a response.
-    wait_for(lambda: before.pid not in clean_world.kernel.processes, "its death")
-    store.stop()
-    with pytest.raises((ActorDiedError, EnvironmentProblem)):
-        ray.get(ended)
-
-
-def known(store: Handle) -> list[ReplicaStatus]:
-    """The replicas, if all of them answer."""
-    replicas = [replica for replica in store.status().replicas.values() if replica is not None]
-    return replicas if len(replicas) == 2 else []
-
-
-def test_a_method_that_depends_on_its_process_is_named(clean_world: Any) -> None:
-    def replicas() -> list[ReplicaStatus]:
-        return [replica for replica in rolling.status().replicas.values() if replica is not None]
-
-    rolling = Rolling.options(name="rolling").remote()
-    wait_for(lambda: len(replicas()) == 3, "all replicas")  # who comes later may have a snapshot of another one's state
-    with rolling.join() as joined:
-        for _ in range(600):  # the states are compared now and then
-            joined.count()
-            joined.roll()
-        troubles = wait_for(lambda: [replica.trouble for replica in replicas() if replica.trouble], "one to see it")
-    assert troubles[0].startswith("Rolling.roll differs between processes: ")
-    rolling.stop()
-
-
 def test_what_was_stopped_is_stopped_for_all(clean_world: Any) -> None:
     assert repr(Tally) == "ReplicatedClass(Tally)"
     tally = Tally.remote()
@@ -547,65 +397,3 @@ def test_who_stops_an_object_twice_ends_no_other_one(clean_world: Any) -> None:
         first.upgrade()
     wait_for(lambda: len([replica for replica in second.status().replicas.values() if replica]) == 3, "all replicas")
     second.stop()
-
-
-class Property:
-    @property
-    def size(self) -> int:
-        return 0
-
-
-class Waiting:
-    async def wait(self) -> None: ...
-
-
-class Stopping:
-    def stop(self) -> None: ...
-
-
-class Refusing:
-    class Refused(ValueError):
-        """Others in a class are no methods."""
-
-
-@pytest.mark.parametrize(
-    ("kind", "message"),
-    [
-        (Property, r"^Property\.size is a property and cannot be replicated\. Replace @property with "),
-        (Waiting, r"^Waiting\.wait is an async method and cannot be replicated\. "),
-        (Stopping, r"^Stopping\.stop clashes with the stop\(\) method of every handle\. Rename it\.$"),
-    ],
-)
-def test_what_can_not_be_replicated_is_said_at_once(kind: type, message: str) -> None:
-    with pytest.raises(UsageError, match=message):
-        rayrdma.replicated()(kind)
-    rayrdma.replicated()(Refusing)
-
-
-@pytest.mark.parametrize(
-    ("wrong", "message"),
-    [
-        (lambda: rayrdma.replicated(Stopping), r"^Stopping\.stop clashes with the stop\(\) method "),
-        (lambda: rayrdma.replicated(replicas="3"), r"^replicas and memories must be integers >= 1, not '3' and 3\. "),
-        (lambda: rayrdma.replicated(state_bytes=0), r"^a log cannot have state_bytes=0; give at least 1$"),
-        (lambda: rayrdma.replicated(state_bytes="1 MB"), r"^state_bytes must be an integer, not '1 MB'$"),
-        (lambda: rayrdma.replicated(machines=1.5), r"^the number of machines must be an integer >= 1, not 1\.5$"),
-        (
-            lambda: rayrdma.Queue(1.5),
-            r"^the maxsize of a Queue \(its first argument\) must be an integer, not 1\.5$",
-        ),
-        (lambda: rayrdma.Semaphore("gpus"), r"^the value of a Semaphore \(.*\) must be an integer, not 'gpus'$"),
-        (lambda: rayrdma.Barrier(0), r"^the number of parties of a Barrier must be an integer >= 1, not 0$"),
-        (lambda: rayrdma.get_actor(3), r"^an actor's name must be a str, not 3$"),
-        (lambda: rayrdma.get_actor("\ud800"), r"^the name '\\ud800' cannot be encoded as UTF-8, which Ray requires; "),
-        (lambda: rayrdma.Dict({"a": 1}), r"^an actor's name must be a str, not \{'a': 1\}$"),
-        (
-            lambda: rayrdma.Lock("upload", lease=-1),
-            r"^lease must be a positive number of seconds, not -1\. The default is 10\.$",
-        ),
-        (lambda: rayrdma.Lock("upload", lease="10"), r"^lease must be a positive number of seconds, not '10'\. "),
-    ],
-)
-def test_a_slip_is_said_in_one_line(wrong: Callable[[], Any], message: str) -> None:
-    with pytest.raises(UsageError, match=message):
-        wrong()

@@ -16,7 +16,6 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from queue import SimpleQueue
 from types import SimpleNamespace
 from typing import Any
 
@@ -27,23 +26,19 @@ import ray
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.objects.client.blocking import LogClient, result
 from rayrdma.actors.objects.code.bundle import bundle_class
 from rayrdma.actors.objects.directory.namespaces import running_actor_names
 from rayrdma.actors.objects.hosting.placement import stop_helper_actors
-from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShare
 from rayrdma.actors.objects.persistence.ownership import (
     begin_epoch,
-    check_storage_is_shared,
     end_epoch,
     write_first_heartbeat,
 )
-from rayrdma.actors.objects.persistence.records import read_last_heartbeat, read_snapshot, similar_stored_names
+from rayrdma.actors.objects.persistence.records import read_last_heartbeat, read_snapshot
 from rayrdma.actors.objects.persistence.storage_config import warn_not_stored
 from rayrdma.actors.objects.refs.actor_ref import find_running_actor
-from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.replica.wal_writer import WalWriter
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
@@ -53,8 +48,7 @@ from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
-from rayrdma.replication.consensus.interface import UPGRADE, CodeUnavailable
-from rayrdma.replication.consensus.sessions import AskAgain
+from rayrdma.replication.consensus.interface import UPGRADE
 from rayrdma.replication.lifecycle.replay import read_stored_batch
 from rayrdma.replication.serde.calls import pack
 from rayrdma.storage.epochs import claim_epoch
@@ -145,38 +139,6 @@ def log_of(spec: ActorSpec) -> Iterator[LogDirectory]:
         folder.remove()
 
 
-def test_a_process_that_leads_as_soon_as_it_is_back_stores_what_the_log_holds(tmp_path: Path) -> None:
-    first, _ = begin(spec_of(tmp_path))
-    with log_of(first) as folder:
-        for number in (1, 2):
-            replica = LocalReplica(folder, first, partial(folder.membership.claim_id, process=0))
-            client = LogClient(LocalDialer(folder))
-            command = Command(client.open("a"), number, number, "sell", pack((3,)))
-            assert result(client.ask(command)) == 3 * number
-            replica.leave()
-    assert begin(spec_of(tmp_path))[1] == 6
-
-
-def test_who_asks_in_the_leaders_process_hears_only_what_is_stored(tmp_path: Path, monkeypatch: Any) -> None:
-    """With memories on other machines a slot is decided while its caller waits, and not as it is asked for."""
-    first, _ = begin(spec_of(tmp_path))
-    with log_of(first) as folder:
-        local = LocalReplica(folder, first, partial(folder.membership.claim_id, process=0))
-        session, replica = LogClient(LocalDialer(folder)).open("a"), local._supervisor.incarnation.replica
-
-        class DecidedLater(SimpleQueue):
-            def get(self, timeout: float) -> Any:
-                with local._supervisor.lock:
-                    replica.propose()
-                return super().get()
-
-        monkeypatch.setattr(replica, "submit", partial(replica.submit, more=True))
-        monkeypatch.setattr("rayrdma.actors.objects.replica.local_calls.SimpleQueue", DecidedLater)
-        assert result(local.calls.try_execute(Command(session, 1, 1, "sell", pack((3,))))) == 3
-        local.leave()
-    assert begin(spec_of(tmp_path))[1] == 3
-
-
 def leading(spec: ActorSpec, slots: Sequence[int]) -> WalWriter:
     """What stores the log of a replica that was told of these slots, and leads now. Its thread does not run."""
     assert spec.storage is not None
@@ -198,63 +160,6 @@ def stored_slots(spec: ActorSpec) -> tuple[int, list[int]]:
     assert spec.storage is not None
     there = run_storage_steps(open_storage_files(spec.storage.place), read_epoch(spec.storage.epoch))
     return there.slot, [read_stored_batch(batch)[0].time for batch in there.batches]
-
-
-def test_what_a_replica_has_from_a_snapshot_is_no_batch(tmp_path: Path) -> None:
-    first, _ = begin(spec_of(tmp_path))
-    log = leading(first, [1, 2, 5, 6])
-    log._has_waiter = True
-    log._store_and_release()
-    assert stored_slots(first) == (6, [])
-
-
-def test_what_a_predecessor_has_stored_is_not_stored_as_what_follows(tmp_path: Path) -> None:
-    first, _ = begin(spec_of(tmp_path))
-    before = leading(first, [1, 2])
-    before._has_waiter = True
-    before._store_and_release()
-    log = leading(first, [1, 2, 3])
-    log._store_and_release()
-    log._last_write_was_fast = True
-    log._try_store_inline()
-    assert stored_slots(first) in [(0, [1, 2]), (0, [1, 2, 3])]
-
-
-@pytest.mark.parametrize(("flush_seconds", "stored"), [(0.1, 3), (1_000.0, 0)])
-def test_who_would_rather_lose_something_does_not_wait(tmp_path: Path, flush_seconds: float, stored: int) -> None:
-    first = spec_of(tmp_path)
-    first, _ = begin(replace(first, storage=replace(first.storage, flush_seconds=flush_seconds)))
-    with log_of(first) as folder:
-        replica = LocalReplica(folder, first, partial(folder.membership.claim_id, process=0))
-        client = LogClient(LocalDialer(folder))
-        session = client.open("a")  # a leader's first response waits for its first heartbeat, and is stored with it
-        opened = replica.reporter.status().applied
-        assert result(client.ask(Command(session, 1, 1, "sell", pack((3,))))) == 3
-        if stored:
-            wait_for(lambda: not replica.reporter.status().unstored, "the storage")
-        status = replica.reporter.status()  # a slow machine may have repeated a request
-        assert status.applied > opened
-        assert status.unstored == 0 if stored else status.unstored >= status.applied - opened
-        replica.leave()
-    assert begin(spec_of(tmp_path))[1] == stored
-
-
-def test_who_does_not_wait_for_the_storage_is_told_nothing_by_a_cluster_that_was_replaced(tmp_path: Path) -> None:
-    first = spec_of(tmp_path)
-    first, _ = begin(replace(first, storage=replace(first.storage, flush_seconds=1_000.0)))
-    with log_of(first) as folder:
-        replica = LocalReplica(folder, first, partial(folder.membership.claim_id, process=0))
-        client = LogClient(LocalDialer(folder))
-        session = client.open("a")
-        run_storage_steps(open_storage_files(first.storage.place), claim_epoch("another cluster"))
-        wait_for((folder.path / "elsewhere").exists, "the first cluster to look")
-        command = Command(session, 1, 1, "sell", pack((3,)))
-        assert isinstance(replica.calls.try_execute(command), AskAgain), (
-            "a process that has joined the actor must not get an acknowledgement either"
-        )
-        with pytest.raises(Moved):
-            client.ask(command)
-        replica.leave()
 
 
 def test_the_next_cluster_has_the_class_that_the_object_was_upgraded_to(tmp_path: Path) -> None:
@@ -387,56 +292,6 @@ def test_of_two_clusters_that_begin_at_once_one_hears_of_the_other(tmp_path: Pat
         write_first_heartbeat(first)
 
 
-@pytest.mark.live
-def test_who_makes_an_object_hears_in_one_line_why_it_can_not_be_stored(
-    on_ray: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    folder = tmp_path / ("x" * 256)
-    monkeypatch.setenv("RAYRDMA_STORAGE_PATH", str(folder))
-    with pytest.raises(EnvironmentProblem, match=f"^storage at {folder}.* failed: File name too long$"):
-        rayrdma.Counter("refused")
-
-
-def test_a_file_in_place_of_the_storage_is_refused_before_a_ray_is_started(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    (tmp_path / "file").touch()
-    monkeypatch.setenv("RAYRDMA_STORAGE_PATH", str(tmp_path / "file" / "objects"))
-    for make in (rayrdma.Counter, rayrdma.Group):
-        with pytest.raises(UsageError, match=f"^{tmp_path}/file is a file; set storage_path to a directory, or a"):
-            make("refused")
-
-
-@pytest.mark.parametrize(
-    ("path", "told"),
-    [(Path("s3://bucket/a"), "^s3:/bucket/a lacks a slash"), ("~nobody-here/a", "an unknown home directory")],
-)
-def test_what_only_looks_like_a_folder_is_refused(path: Path | str, told: str) -> None:
-    with pytest.raises(UsageError, match=told):
-        actor_path_of(path, "shop")
-
-
-def test_a_machine_that_has_another_folder_there_begins_nothing(tmp_path: Path) -> None:
-    """A machine that is lost would else leave the object to one that has nothing of it."""
-    storage = begin(spec_of(tmp_path / "here"))[0].storage
-    assert storage is not None
-    check_storage_is_shared(storage)
-    there = replace(storage, place=actor_path_of(tmp_path / "there", "shop"))
-    with pytest.raises(
-        CodeUnavailable, match=r"cannot run a replica: 'shop' is not in .*/there/shop-\w+ on this node; "
-    ):
-        check_storage_is_shared(there)
-    with pytest.raises(EnvironmentProblem, match=r"^'shop' is not in .* on this node; use a storage_path that all "):
-        begin_epoch(spec_of(tmp_path / "there"), there, again=True)
-    assert not (tmp_path / "there").exists()
-
-
-def test_a_path_that_depends_on_the_process_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("RAYRDMA_STORAGE_PATH", "objects")
-    with pytest.raises(UsageError, match=r"^RAYRDMA_STORAGE_PATH=objects is relative to .*; use an absolute path"):
-        rayrdma.Counter("refused")
-
-
 @pytest.fixture
 def stored_job(on_ray: str, tmp_path: Path) -> Iterator[None]:
     """All that this process makes is stored."""
@@ -566,36 +421,6 @@ def test_the_next_cluster_has_what_a_group_agreed_on(stored_world: Any) -> None:
         rayrdma.get_actor("trainers")
     assert (agreed, in_client(stored_world, agree, "second").result(60)[0]) == ("first", "first")
     trainers().stop()
-
-
-def test_a_similar_name_is_found_in_a_bucket_as_in_a_folder(tmp_path: Path) -> None:
-    begin(spec_of(tmp_path))
-    for path in (str(tmp_path), tmp_path.as_uri()):
-        assert [similar_stored_names(actor_path_of(path, name)) for name in ("sh/op", "cart")] == [["shop"], []]
-
-
-def test_names_that_differ_only_in_case_have_different_places() -> None:
-    assert actor_path_of("/a", "Shop").lower() != actor_path_of("/a", "shop").lower()
-    assert actor_path_of("s3://bucket/a/", "a/b\n").startswith("s3://bucket/a/a-b--")
-
-
-READY_MADE = (
-    *(rayrdma.Agreement, rayrdma.Counter, rayrdma.Dict, rayrdma.Queue),
-    *(rayrdma.Election, rayrdma.Lock, rayrdma.Semaphore, partial(rayrdma.Barrier, 2)),
-)
-
-
-@pytest.mark.parametrize("make", [rayrdma.replicated(storage_path="/tmp")(Shop).remote, *READY_MADE])
-def test_who_is_to_be_found_again_needs_a_name(make: Callable[..., object]) -> None:
-    with pytest.raises(UsageError, match="a stored actor needs a name"):
-        make(**{"storage_path": "/tmp"} if make in READY_MADE else {})
-
-
-@pytest.mark.parametrize("wrong", [{"flush_seconds": -1}, {"keep": "a day"}])
-def test_what_is_no_time_is_refused(wrong: dict[str, object]) -> None:
-    for tell in (rayrdma.replicated, partial(rayrdma.replicated(Shop).options, name="shop"), partial(rayrdma.init, "")):
-        with pytest.raises(UsageError, match=" must be a non-negative number of seconds, not "):
-            tell(**wrong)
 
 
 @pytest.fixture

@@ -1,0 +1,152 @@
+"""A state that cannot be copied to other replicas is rejected, and the error names the attribute."""
+
+from __future__ import annotations
+
+import threading
+from collections import defaultdict
+from pathlib import Path
+from typing import Any, ClassVar
+
+import pytest
+
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.interface import READ_MOMENT, REFUSE
+from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from tests.replication.state_machine.test_actor_machine import Account, call
+
+
+class Holder:
+    def __init__(self, part: Any) -> None:
+        self.name = "x"
+        self.jobs = {"a": [1, part]}
+
+
+class Back:
+    def __init__(self) -> None:
+        self.children = [Child(self)]
+        self.guard = threading.Lock()
+
+
+class Child:
+    def __init__(self, parent: Back) -> None:
+        self.parent = parent
+
+
+class Slot:
+    __slots__ = ("lock",)
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+
+
+class Forgetful:
+    def __init__(self) -> None:
+        self.key = 1
+
+    def __setstate__(self, state: Any) -> None:
+        self.key = 2
+
+
+def chain(length: int) -> Any:
+    state: Any = None
+    for _ in range(length):
+        state = [state]
+    return state
+
+
+HOW = "; create it in the method that uses it, or exclude it from the state with __getstate__"
+
+
+@pytest.mark.parametrize(
+    ("make", "message"),
+    [
+        (
+            lambda: Holder(threading.Lock()),
+            "Holder.jobs['a'][1] cannot be copied to other replicas: cannot pickle '_t",
+        ),
+        (
+            lambda: Holder(x for x in "ab"),
+            "Holder.jobs['a'][1] cannot be copied to other replicas: cannot pickle 'gen",
+        ),
+        (Back, "Back.guard cannot be copied to other replicas: cannot pickle '_thread.lock' object" + HOW),
+        (Slot, "Slot.lock cannot be copied to other replicas: cannot pickle '_thread.lock' object" + HOW),
+        (
+            lambda: Holder(Forgetful()),
+            "Holder.jobs['a'][1] cannot be copied to other replicas: the copy differs" + HOW,
+        ),
+        (lambda: Holder(chain(10_000)), "Holder cannot be copied to other replicas: "),
+    ],
+)
+def test_what_can_not_be_copied_is_refused_by_its_name(make: Any, message: str) -> None:
+    with pytest.raises(UsageError) as error:
+        ActorMachine(make())
+    assert str(error.value).startswith(message)
+    assert "\n" not in str(error.value)
+
+
+@pytest.mark.parametrize("mode", ["r", "w"])
+def test_an_open_file_is_refused(tmp_path: Path, mode: str) -> None:
+    (tmp_path / "log").touch()
+    with (tmp_path / "log").open(mode) as file, pytest.raises(UsageError, match=r"^Holder.jobs\['a'\]\[1\] cannot be"):
+        ActorMachine(Holder(file))
+
+
+def test_what_a_method_puts_into_the_state_is_named_when_it_can_not_be_copied() -> None:
+    machine = ActorMachine(Account())
+    call(machine, "keep", "lock")
+    for look in (machine.digest, machine.snapshot):
+        with pytest.raises(UsageError, match=r"^Account.seen\['kept'\] cannot be copied to other replicas: cannot pic"):
+            look()
+
+
+class Inventory:
+    """It has ``stock = {}`` in place of an ``__init__``."""
+
+    stock: ClassVar[dict[str, int]] = {}
+    _stock: ClassVar[dict[str, int]] = defaultdict(int)
+    total = 0
+    _cache: ClassVar[list[str]] = []
+    locks: ClassVar[list[Any]] = [threading.Lock()]
+
+    def add(self, name: str) -> None:
+        getattr(self, name)["apple"] = 1
+
+    def count(self) -> None:
+        Inventory.total += 1
+
+    def own(self) -> None:
+        self.stock = {"apple": 7}  # type: ignore[misc]
+        self.total += 1
+        self._cache.append("apple")
+
+
+@pytest.mark.parametrize(("name", "method", "args"), [("stock", "add", ("stock",)), ("total", "count", ())])
+def test_a_method_that_changes_the_class_is_refused(name: str, method: str, args: tuple[str, ...]) -> None:
+    machine = ActorMachine(Inventory())
+    for _ in range(2):
+        refused = machine.try_call((method, pack(args), READ_MOMENT), 1000)
+        assert isinstance(refused, bytes)
+        with pytest.raises(UsageError, match=rf"^Inventory.{method} was not .* Inventory.{name} is a class attribute"):
+            call(machine, REFUSE, *load(refused)[0], at=READ_MOMENT)
+        assert not getattr(Inventory, name)
+    assert isinstance(machine.try_call(("own", pack(), READ_MOMENT), 1 << 20), int)
+
+
+def test_what_may_be_a_cache_of_the_class_is_named() -> None:
+    machine = ActorMachine(Inventory())
+    with pytest.warns(UserWarning, match=r"^Inventory._stock is a class attribute, which is not replicated; "):
+        assert isinstance(machine.try_call(("add", pack(("_stock",)), READ_MOMENT), 1000), int)
+    assert isinstance(machine.try_call(("add", pack(("_stock",)), READ_MOMENT), 1000), int), (
+        "no replica ends by a warning"
+    )
+
+
+def test_functions_without_a_name_may_be_in_the_state() -> None:
+    machine = ActorMachine(defaultdict(lambda: 3))
+    call(machine, "update", a=1)
+    other = ActorMachine(defaultdict(lambda: 3))
+    other.restore(machine.snapshot())
+    assert other.value["b"] == 3
+    assert other.value["a"] == 1
