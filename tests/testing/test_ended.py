@@ -10,22 +10,10 @@ import ray
 
 import rayrdma
 from rayrdma.testing import SimulatedCluster
+from tests.tally import Tally
 
 LATER = pytest.mark.parametrize("later", [False, True], ids=["outside", "in a later block"])
 LAMP = rayrdma.Region("lamp", 1, rayrdma.everyone(2))
-
-
-@rayrdma.replicated
-class Tally:
-    def __init__(self):
-        self.count = 0
-
-    def add(self):
-        self.count += 1
-
-    @rayrdma.read
-    def get(self):
-        return self.count
 
 
 @pytest.fixture(autouse=True)

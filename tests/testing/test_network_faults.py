@@ -4,22 +4,8 @@ import asyncio
 
 import pytest
 
-import rayrdma
 from rayrdma.testing.world.world import World
-
-
-@rayrdma.replicated(replicas=3)
-class Tally:
-    def __init__(self):
-        self.total = 0
-
-    def add(self):
-        self.total += 1
-        return self.total
-
-    @rayrdma.read
-    def get(self):
-        return self.total
+from tests.tally import Tally
 
 
 def leader_of(world, tally):

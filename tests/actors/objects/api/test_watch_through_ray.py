@@ -6,25 +6,14 @@ from queue import SimpleQueue
 import ray
 
 import rayrdma
-
-
-class Tally:
-    def __init__(self):
-        self.total = 0
-
-    def add(self):
-        self.total += 1
-
-    @rayrdma.read
-    def count(self):
-        return self.total
+from tests.tally import Tally
 
 
 def test_a_watch_continues_after_its_gateway_is_gone_for_good(world):
-    tally, heard = rayrdma.replicated(Tally).options(name="tally").remote(), SimpleQueue()
+    tally, heard = Tally.options(name="tally").remote(), SimpleQueue()
     watched = rayrdma.get_actor("tally")
     vars(watched._info)["callers"] = None
-    watched.count.on_change(heard.put)
+    watched.get.on_change(heard.put)
     time.sleep(1)
     ray.kill(watched._info.gateways.current())
     time.sleep(1)

@@ -17,15 +17,7 @@ from rayrdma.actors.ray_support.nodes import NAMESPACE, actor_names
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import FINISH_MOVE, START_MOVE
 from tests.simulated import in_client, restart_cluster
-
-
-@rayrdma.replicated
-class Tally:
-    count = 0
-
-    def add(self):
-        self.count += 1
-        return self.count
+from tests.tally import Tally
 
 
 @pytest.fixture

@@ -13,21 +13,12 @@ from rayrdma.actors.objects.hosting.placement import stop_helper_actors
 from rayrdma.actors.objects.refs import actor_ref
 from rayrdma.actors.ray_support.nodes import NAMESPACE, addresses
 from tests.simulated import in_client, restart_cluster
+from tests.tally import Tally
 
 pytestmark = pytest.mark.world(nodes=3)
 STEPS = [(ActorManager, "_open_storage"), (LogMemoryHost, "where"), (LogMemoryHost, "take"), (LogMemoryHost, "settle")]
 at_each_step = pytest.mark.parametrize("step", STEPS, ids=[method for _, method in STEPS])
 stored_or_not = pytest.mark.parametrize("stored", [False, True], ids=["unstored", "stored"])
-
-
-@rayrdma.replicated
-class Tally:
-    def __init__(self):
-        self.count = 0
-
-    def add(self):
-        self.count += 1
-        return self.count
 
 
 def inject(world, step, fault):
