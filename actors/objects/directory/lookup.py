@@ -53,7 +53,7 @@ from rayrdma.actors.objects.replica.local_calls import LocalCalls
 from rayrdma.actors.objects.replica.outbox_view import OutboxView
 from rayrdma.actors.objects.services.outbox_dispatcher import OutboxDispatcher
 from rayrdma.actors.objects.services.pool_controller import PoolController
-from rayrdma.actors.objects.spec.actor_spec import ActorSpec, NotRestored, Storage
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, OwnedElsewhere, Storage
 from rayrdma.actors.objects.spec.limits import POOL_SHAPE, shape_for
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR, full_name
 from rayrdma.actors.objects.spec.settings import POOL_KIND, Settings
@@ -64,7 +64,6 @@ from rayrdma.replication.pools.pool_machine import EMPTY_POOL_SNAPSHOT
 from rayrdma.replication.state_machine.context import forbid_call_in_method
 from rayrdma.replication.state_machine.outbox_records import Receiver
 from rayrdma.storage.files import open_storage_files
-from rayrdma.storage.journal import Moved
 from rayrdma.storage.operations import Epochs
 from rayrdma.storage.paths import actor_path_of, display_path, storage_path_of
 
@@ -90,11 +89,9 @@ def find_or_restore(
             if (storage := resolve_storage(name, storage_path)) is not None:
                 ref = run_in_cluster(_restore, short_name, actor_namespace, storage_path, storage, take_over) or ref
             break
-        except NotRestored as error:
-            # A takeover overrides any other owner. Either a concurrent restore without take_over had the name and was
-            # refused, or another cluster claimed the actor during this restore.
-            has_other_owner = "take_over=True" in str(error) or str(error) == str(Moved())
-            if not (take_over and has_other_owner) or time.monotonic() > deadline:
+        # Either a concurrent restore without take_over was refused, or another cluster claimed the actor meanwhile.
+        except OwnedElsewhere:
+            if not take_over or time.monotonic() > deadline:
                 raise
             time.sleep(RETRY_DELAY_S)
     if ref is not None:

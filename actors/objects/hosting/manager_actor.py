@@ -40,7 +40,7 @@ from rayrdma.actors.objects.hosting.gateway import (
 from rayrdma.actors.objects.hosting.placement import MemoryPlacement, stop_helper_actors
 from rayrdma.actors.objects.hosting.replica_actor import assign_replicas, release_free_heap, start_replica_actors
 from rayrdma.actors.objects.hosting.spec_store import SpecKey, delete_spec, load_spec
-from rayrdma.actors.objects.hosting.ttl import TTL_RETRY_DELAY_S, check_ttl
+from rayrdma.actors.objects.hosting.ttl import CREATION_GRACE_S, TTL_RETRY_DELAY_S, check_ttl
 from rayrdma.actors.objects.node.errors import (
     ActorStopped,
     DirectoryGone,
@@ -55,7 +55,7 @@ from rayrdma.actors.objects.persistence.storage_config import publish_takeover
 from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.status import NOT_PARTICIPATING, Status, StatusMetrics
 from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
-from rayrdma.actors.objects.spec.actor_spec import ActorSpec, ManagerUnavailable, NotRestored
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, ManagerUnavailable, NotRestored, OwnedElsewhere
 from rayrdma.actors.process.omega import is_process_dead
 from rayrdma.actors.ray_support.nodes import (
     NAMESPACE,
@@ -70,6 +70,7 @@ from rayrdma.actors.ray_support.ray_private import actor_class_by_name
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.quorums import majority
 from rayrdma.replication.consensus.entries import MemorySet
+from rayrdma.storage.journal import Moved
 from rayrdma.transports.shm import NoRoom
 
 HEALTH_CHECK_INTERVAL_S, IDLE_HEALTH_CHECK_INTERVAL_S = 5.0, 30.0
@@ -116,9 +117,8 @@ class ActorManager(Gateway):
                 self._open_storage()
         except (RayrdmaError, OSError) as error:
             names_actor = isinstance(error, RayrdmaError) and not isinstance(error, SharedMemoryFull)
-            self._lookup_error = NotRestored(
-                str(error) if names_actor else f"{self._name!r} cannot be restored: {error}"
-            )
+            refusal = OwnedElsewhere if isinstance(error, OwnedElsewhere | Moved) else NotRestored
+            self._lookup_error = refusal(str(error) if names_actor else f"{self._name!r} cannot be restored: {error}")
             return
         try:
             with self._log_directory.explain_errors():
@@ -201,7 +201,8 @@ class ActorManager(Gateway):
             )
         if self._spec.ttl:
             step = partial(check_ttl, self._spec.ttl, self._client, self._stop_and_exit)
-            self._start_job("ttl check", step, TTL_RETRY_DELAY_S)
+            delay_s = 0 if self._placement is None or self._restarted else CREATION_GRACE_S
+            self._start_job("ttl check", step, TTL_RETRY_DELAY_S, delay_s)
         if self._spec.is_pool:
             directory_name = self._log_directory.path.name
             self._directory.start_pool_controller(

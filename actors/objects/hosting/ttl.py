@@ -15,6 +15,8 @@ from rayrdma.replication.serde.calls import pack, unpack
 
 TTL_CHECK_TIMEOUT_S = 10.0
 TTL_RETRY_DELAY_S = 1.0
+CREATION_GRACE_S = 10.0
+"""How long a new multi-node actor does not expire, because its creator may still be waiting for a silent node."""
 
 
 def check_ttl(ttl_s: float, client: Callable[[], LogClient], stop_actor: Callable[[], None]) -> float:

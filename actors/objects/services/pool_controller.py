@@ -37,7 +37,7 @@ from rayrdma.actors.objects.refs.actor_ref import ActorRef, create_actor
 from rayrdma.actors.objects.refs.gateway_selector import find_gateways
 from rayrdma.actors.objects.refs.pooled_ref import PoolRef, pool_of
 from rayrdma.actors.objects.replica.directory_protocol import Directory
-from rayrdma.actors.objects.spec.actor_spec import ActorSpec
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, OwnedElsewhere
 from rayrdma.actors.objects.spec.limits import free_memory_bytes
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR
 from rayrdma.actors.ray_support.nodes import actor_names
@@ -208,7 +208,7 @@ def move_out(directory: Directory, pool: PoolRef, actor_id: str, reason: str, re
     Args:
         actor_id: the member's actor id.
         reason: why the member is moved. It is ignored if the pool has already recorded a reason.
-        retries: how often to start again if the new actor's processes die before they respond.
+        retries: how often to start again if the new actor's processes die before they respond, or lose a takeover.
     """
     with contextlib.suppress(NotHere):
         # This call returns only once the move is stored, regardless of flush_seconds.
@@ -231,7 +231,8 @@ def move_out(directory: Directory, pool: PoolRef, actor_id: str, reason: str, re
         ref = create_actor(name, spec, directory, True, meant_to_end=True)
     except (ActorDiedError, EnvironmentProblem) as error:
         died = error if isinstance(error, ActorDiedError) else error.__cause__  # the error may name a lost node
-        if not (retries and isinstance(died, ActorDiedError) and not died.actor_init_failed):
+        overrides = isinstance(error, OwnedElsewhere) and storage is not None and storage.take_over
+        if not (retries and (overrides or (isinstance(died, ActorDiedError) and not died.actor_init_failed))):
             raise
         time.sleep(MIN_MOVE_BACKOFF_S)
         # Start again from the pool's record, because another process may have finished the move meanwhile.

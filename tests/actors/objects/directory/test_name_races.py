@@ -9,6 +9,7 @@ import ray
 import rayrdma
 from rayrdma.actors.objects.directory import create, lookup, pool_registry, recovery
 from rayrdma.actors.objects.directory.call_router import CallRouter
+from rayrdma.actors.objects.hosting import manager_actor
 from rayrdma.actors.objects.node.errors import MajorityLost
 from rayrdma.actors.objects.refs import actor_ref
 from rayrdma.actors.objects.refs.pooled_ref import PoolRef
@@ -16,6 +17,7 @@ from rayrdma.actors.objects.services import pool_controller
 from rayrdma.actors.ray_support.nodes import NAMESPACE, actor_names
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import FINISH_MOVE, START_MOVE
+from rayrdma.storage.journal import Moved
 from tests.simulated import in_client, restart_cluster
 from tests.tally import Tally
 
@@ -222,3 +224,26 @@ def test_a_handle_of_a_lost_actor_learns_that_it_was_stopped_since(world, stored
     ray.kill(tally._info.gateways.manager)
     with pytest.raises(ray.exceptions.ActorDiedError, match="'tally' was stopped"):
         recovery.resolve(tally._info, lost.value)
+
+
+def test_a_move_after_a_takeover_outlasts_a_claim_by_the_previous_owner(world, stored):
+    def take_over(path):
+        before(world, manager_actor, "write_first_heartbeat", lose_the_claim, lambda spec: not spec.is_pool)
+        start_move(tally := get(path, take_over=True))
+        return tally.add()
+
+    def lose_the_claim():
+        raise Moved
+
+    stored(pool="pool")
+    world.start_another_cluster([node := world.kernel.add_node()])
+    assert in_client(world, take_over, world.disk.path, node=node).result() == 2
+
+
+@pytest.mark.world(nodes=3)
+def test_an_actor_does_not_expire_while_its_creator_waits_for_a_silent_node(world):
+    before(world, actor_ref, "_check_no_firewall", lambda: world.network.partition(world.kernel.nodes[2:]))
+    tally = Tally.options(name="tally", ttl=2).remote()
+    world.network.heal()
+    assert tally.add() == 1
+    wait_for(lambda: "tally" not in actor_names())
