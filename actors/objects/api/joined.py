@@ -21,6 +21,7 @@ from rayrdma.actors.objects.refs.pooled_ref import PooledRef
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.replica.status import ReplicaStatus
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
+from rayrdma.actors.ray_support.nodes import this_node_id
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import CLASS_VERSION
 from rayrdma.replication.pools.member_table import NotHere
@@ -44,18 +45,20 @@ class Joined:
         folder: LogDirectory,
         spec: ActorSpec,
         replica: LocalReplica,
-        rejoin: Callable[[], Joined] | None = None,
+        rejoin: Callable[[LocalReplica], Joined] | None = None,
+        is_running: bool = True,
     ) -> None:
-        """Wrap a replica that is already running.
+        """Wrap a replica that has been started.
 
         Args:
             name: the actor's full name.
             folder: the actor's shared-memory directory on this node.
             rejoin: restores the actor after it was lost, and joins it again. None if the actor is not stored.
+            is_running: False if the restored actor could not be joined, and ``replica`` is the one from before.
         """
         self._name, self._dialer, self._spec = name, RelocatingDialer(folder, name, spec.birth), spec
         self._replica, self._rejoin = replica, rejoin
-        self._callers = SessionPool(name, self._dialer, replica.calls, spec.birth)
+        self._callers = SessionPool(name, self._dialer, replica.calls if is_running else None, spec.birth)
         self._checked_at, self._rejoin_lock = 0.0, threading.RLock()
 
     def __getattr__(self, method: str) -> Callable[..., Any]:
@@ -92,7 +95,7 @@ class Joined:
             except ACTOR_GONE_ERRORS:
                 if self._rejoin is None:
                     raise
-                new = self._rejoin()
+                new = self._rejoin(self._replica)
                 self._leave()
                 self._dialer, self._spec = new._dialer, new._spec
                 self._replica, self._callers = new._replica, new._callers
@@ -116,12 +119,13 @@ class Joined:
         self._callers.close()
 
 
-def join_actor(router: CallRouter, leads: bool) -> Joined:
+def join_actor(router: CallRouter, leads: bool, previous: LocalReplica | None = None) -> Joined:
     """Start a replica of an actor in this process. A pooled actor is first moved out of its pool.
 
     Args:
         router: the router of the handle on which `Handle.join` was called.
         leads: whether the new replica should become the leader.
+        previous: this process's replica of the lost actor. If it is given, calls continue even if no new one can start.
     """
 
     def attempt(current: CallRouter) -> Joined:
@@ -131,13 +135,19 @@ def join_actor(router: CallRouter, leads: bool) -> Joined:
             raise NotHere  # the recovery follows the move, and keeps the order of other threads' calls in flight
         # Read the version first, because that may restore the actor and so replace `current.ref`.
         version = current.refresh_version()
-        spec, log_dir = current.ref.fetch_full_spec().upgraded(version), current.ref.log_directory()
-        try:
-            replica = LocalReplica(log_dir, spec, partial(log_dir.membership.claim_id, leads), directory=DIRECTORY)
-        except DirectoryGone:
-            current.ref.follow()  # raises if the whole actor is gone
-            raise EnvironmentProblem(f"{ref.name!r} has just left this node; join it on one of its nodes") from None
+        spec, ref = current.ref.fetch_full_spec().upgraded(version), current.ref
         rejoin = None if spec.storage is None else partial(join_actor, current, leads)
-        return Joined(current.ref.name, log_dir, spec, replica, rejoin)
+        try:
+            log_dir = ref.log_directory()
+            replica = LocalReplica(log_dir, spec, partial(log_dir.membership.claim_id, leads), directory=DIRECTORY)
+        except EnvironmentProblem as error:
+            ref.follow()  # raises if the whole actor is gone
+            if previous is not None:
+                log_dir = LogDirectory(spec.shared_memory_name(ref.name, this_node_id()))
+                return Joined(ref.name, log_dir, spec, previous, rejoin, is_running=False)
+            if isinstance(error, DirectoryGone):
+                raise EnvironmentProblem(f"{ref.name!r} has just left this node; join it on one of its nodes") from None
+            raise
+        return Joined(ref.name, log_dir, spec, replica, rejoin)
 
     return router.with_recovery(attempt, repeatable=True)

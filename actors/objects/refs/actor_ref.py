@@ -29,6 +29,7 @@ from ray.exceptions import (
 )
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
+from rayrdma.actors.objects.client.placement_dialers import RemoteDialer
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.code.bundle import NO_CODE
 from rayrdma.actors.objects.common.fork_hooks import forks
@@ -36,12 +37,12 @@ from rayrdma.actors.objects.hosting.manager_actor import ObjectManagerActor
 from rayrdma.actors.objects.hosting.placement import SHUTDOWN_TIMEOUT_S, stop_helper_actors
 from rayrdma.actors.objects.hosting.replica_actor import assign_replicas, start_replica_actors
 from rayrdma.actors.objects.hosting.spec_store import delete_spec, store_spec
-from rayrdma.actors.objects.node.errors import ActorStopped
+from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.port_check import PORT_CONNECT_TIMEOUT_S, check_ports_reachable
 from rayrdma.actors.objects.persistence.ownership import end_epoch
 from rayrdma.actors.objects.persistence.storage_config import warn_if_storage_differs, warn_not_stored
-from rayrdma.actors.objects.refs.endpoints import RemoteDialer, close_sessions_of_stopped_actors, local_session_pool
+from rayrdma.actors.objects.refs.endpoints import close_sessions_of_stopped_actors, local_session_pool
 from rayrdma.actors.objects.refs.exit_snapshots import snapshot_at_exit
 from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector, find_gateways
 from rayrdma.actors.objects.refs.ray_calls import HandleCalls, RemoteCalls
@@ -145,7 +146,8 @@ class ActorRef:
         with contextlib.suppress(EnvironmentProblem, PermissionError):
             self.log_directory()
             return local_session_pool(self.name, self.spec.birth, directory_name)
-        dialer = RemoteDialer(self.gateways)
+        gateways = self.gateways
+        dialer = RemoteDialer(self.name, self.spec.birth, gateways.query("shares"), gateways.known_gateways)
         return SessionPool(self.name, dialer, birth=self.spec.birth) if dialer.is_reachable else None
 
     @property
@@ -160,7 +162,7 @@ class ActorRef:
         if selector is None or selector.connection != connection():
             if selector is not None and selector.is_local:
                 # Raise now if the local actor is gone. If Ray has ended, the lookup below would start a new Ray.
-                LogDirectory(self._home).check_available()
+                self._check_directory()
             forbid_call_in_method()
             self._selector = selector = find_gateways(self.name, self.spec.birth)
             vars(self).setdefault("_home", selector.spec.shared_memory_name(self.name, this_node_id()))
@@ -187,8 +189,16 @@ class ActorRef:
         gateways = self.gateways
         gateways.check_alive()
         if gateways.is_local:
-            LogDirectory(self._home).check_available()
+            self._check_directory()
         return self
+
+    def _check_directory(self) -> None:
+        """Raise if this node's directory shows that the actor is gone. A multi-node actor may outlive the directory."""
+        try:
+            LogDirectory(self._home).check_available()
+        except DirectoryGone:
+            if len(self.spec.machines) == 1 or not ray.is_initialized():
+                raise ActorStopped from None
 
     def new_remote_calls(self) -> HandleCalls:
         """Return a new sender of ``.remote()`` calls for one handle."""
@@ -384,7 +394,7 @@ def _check_no_firewall(ref: ActorRef) -> None:
     """
     try:
         shares = ref.log_directory().segments.shares
-    except (EnvironmentProblem, FileNotFoundError):  # this node has already lost its share
+    except EnvironmentProblem:  # this node has already lost its share
         return
     try:
         check_ports_reachable(shares)

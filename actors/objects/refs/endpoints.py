@@ -5,21 +5,12 @@ Everything runs on the calling thread. The cache has no lock; it relies on singl
 
 from __future__ import annotations
 
-from rayrdma.actors.objects.client import placement_dialers
 from rayrdma.actors.objects.client.placement_dialers import RelocatingDialer
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector
 from rayrdma.process_state import per_process
 
 MAX_CACHED_SESSION_POOLS = 256
-
-
-class RemoteDialer(placement_dialers.RemoteDialer):
-    """A remote dialer that starts with the placement which these gateways report."""
-
-    def __init__(self, gateways: GatewaySelector) -> None:
-        super().__init__(gateways.name, gateways.spec.birth, gateways.query("shares"), gateways.known_gateways)
 
 
 _session_pools: dict[str, SessionPool] = per_process(dict)

@@ -16,6 +16,7 @@ from rayrdma.actors.objects.hosting.memory_actor import LogMemoryHost
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import Membership
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.endpoints import close_sessions_of_stopped_actors
 from tests.actors.objects.hosting.test_creation_faults import becomes_healthy, inject
 from tests.simulated import in_client
@@ -163,12 +164,15 @@ def test_a_joined_process_calls_the_other_nodes(world, stored):
 
 
 @pytest.mark.world(nodes=3)
-def test_a_joined_process_restores_an_actor_that_every_node_has_lost(world):
+@pytest.mark.parametrize("emptied_again", [False, True])
+def test_a_joined_process_restores_an_actor_that_every_node_has_lost(world, emptied_again):
     with rayrdma.replicated(Tally).options(name="tally", storage_path=world.disk.path).remote().join() as joined:
         joined.add()
         for node in world.kernel.nodes:
             world.host.wipe(node)
         time.sleep(3)
+        if emptied_again:
+            inject(world, (ActorRef, "fetch_full_spec"), partial(world.host.wipe, world.kernel.nodes[0]))
         assert joined.add() == 2
 
 
