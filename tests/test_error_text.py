@@ -1,0 +1,40 @@
+"""No control flow depends on an error's text or on a class's name, because rewording either would change behaviour."""
+
+import ast
+import re
+
+import pytest
+
+from tests.test_imports import MODULES
+
+ERROR_TEXT = r"(?:str\(|repr\(|\{)\w*(?:error|exception|problem)\b"
+TEXT_OR_NAME = re.compile(rf"{ERROR_TEXT}|(?:type\(.*\)|__class__|_type)\.__(?:qual)?name__")
+SEARCHES = {"startswith", "endswith", "find", "search", "match", "fullmatch"}
+ALLOWED = {
+    "actors/objects/services/ray_delivery.py": "Ray reports a failed import as a RuntimeError",
+    "actors/ray_support/cluster.py": "older versions of Ray have no class for an authentication error",
+    "replication/serde/calls.py": "a stored result has only the name of an exception that cannot be pickled",
+    "replication/state_machine/actor_machine.py": "a class that is pickled by value has no identity across processes",
+    "transports/local_socket.py": "the text only keeps a warning from being logged twice",
+}
+"""The modules that have one such test each, and why."""
+
+
+def text_tests(tree):
+    for node in ast.walk(tree):
+        is_search = isinstance(node, ast.Call) and getattr(node.func, "attr", "") in SEARCHES
+        if (is_search or isinstance(node, ast.Compare)) and TEXT_OR_NAME.search(code := ast.unparse(node)):
+            yield code
+
+
+def test_the_source_tests_types_and_fields():
+    found = {path: codes for path, tree in MODULES.items() if (codes := list(text_tests(tree)))}
+    assert {path: len(codes) for path, codes in found.items()} == dict.fromkeys(ALLOWED, 1), found
+
+
+@pytest.mark.parametrize(
+    "code",
+    ["'gone' in str(error)", "'x' in f'{error}'", "str(error).startswith('no')", "type(value).__name__ == 'Moved'"],
+)
+def test_a_test_of_text_is_found(code):
+    assert list(text_tests(ast.parse(code)))
