@@ -52,7 +52,7 @@ from rayrdma.replication.pools.dry_run import MAX_MEMBER_BYTES
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
 from rayrdma.replication.pools.members import pack_initial_state
 from rayrdma.replication.serde import pickling
-from rayrdma.replication.serde.values import check_copyable
+from rayrdma.replication.serde.values import check_copyable, check_globals
 from rayrdma.replication.state_machine.context import forbid_call_in_method
 
 logger = logging.getLogger(__name__)
@@ -285,7 +285,12 @@ def _describe_for_pool(kind: type, state: bytes, ready_made: bool) -> tuple[str,
     """
     if ready_made:
         return _pooled_class(kind, b"", (), True)
-    return _pooled_class(kind, cloudpickle.dumps(kind), user_modules_in(state, kind), False)
+    try:
+        pickled = cloudpickle.dumps(kind)
+    except Exception:
+        check_globals(kind)
+        raise
+    return _pooled_class(kind, pickled, user_modules_in(state, kind), False)
 
 
 @lru_cache(maxsize=256)

@@ -18,6 +18,7 @@ import cloudpickle
 from rayrdma.replication.serde import pickling
 from rayrdma.replication.serde.conversion import is_importable
 from rayrdma.replication.serde.digest import decompose_part, digest
+from rayrdma.replication.serde.values import used_globals
 
 _HEAP_TYPE = 1 << 9
 """The bit in ``type.__flags__`` that marks a class that is not built into the interpreter."""
@@ -65,7 +66,7 @@ def _with_current_globals(part: Any) -> Any:
     if not isinstance(part, FunctionType) or (frozen := part.__globals__) is script:
         return part
     same_script = frozen.get("__name__") == "__main__" and frozen.get("__file__") == script.get("__file__")
-    if not (same_script and _global_names(part.__code__) & frozen.keys() <= script.keys()):
+    if not (same_script and used_globals(part).keys() <= script.keys()):
         return part
     bound = update_wrapper(FunctionType(part.__code__, script, None, part.__defaults__, part.__closure__), part)
     bound.__kwdefaults__, bound.__dict__ = part.__kwdefaults__, part.__dict__  # type: ignore[attr-defined]
@@ -111,8 +112,7 @@ def _decompose(part: Any) -> tuple[str, Any]:
     if isinstance(part, type):
         return "class", [part.__qualname__, type(part), part.__bases__, _attributes(part)]
     if isinstance(part, FunctionType):
-        used = {name: part.__globals__[name] for name in sorted(_global_names(part.__code__) & part.__globals__.keys())}
-        parameters = part.__defaults__, part.__kwdefaults__
+        used, parameters = used_globals(part), (part.__defaults__, part.__kwdefaults__)
         return "function", [part.__qualname__, part.__code__, parameters, part.__closure__, used, _attributes(part)]
     if isinstance(part, CodeType):  # file names, line numbers and docstrings are left out of the digest
         steps = [(step.opname, step.argval) for step in dis.get_instructions(part) if step.opname != "NOP"]
@@ -132,8 +132,3 @@ def _decompose(part: Any) -> tuple[str, Any]:
 
 def _attributes(part: Any) -> dict[str, Any]:
     return {name: value for name, value in sorted(vars(part).items()) if name not in _IGNORED_ATTRIBUTES}
-
-
-def _global_names(code: CodeType) -> set[str]:
-    names = {step.argval for step in dis.get_instructions(code) if step.opname.endswith(("_GLOBAL", "LOAD_NAME"))}
-    return names.union(*(_global_names(inner) for inner in code.co_consts if isinstance(inner, CodeType)))

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import copyreg
+import dis
 import pickle
 import sys
 from collections.abc import Callable, Iterator
 from functools import _lru_cache_wrapper, cached_property, lru_cache
+from types import CodeType, FunctionType
 from typing import Any
 
 import cloudpickle
@@ -114,6 +116,7 @@ def check_loads(value: Any, data: bytes) -> None:
 def check_copyable(value: Any) -> None:
     """Raise UsageError if ``value`` cannot be copied, or if its copy differs. The message names the attribute."""
     if problem := describe_copy_failure(value):
+        check_globals(type(value))
         raise UsageError(
             f"{problem}; create it in the method that uses it, or exclude it from the state with __getstate__"
         )
@@ -137,6 +140,34 @@ def describe_copy_failure(value: Any) -> str:
         found += [each for each in failing if id(each[1]) not in seen]
         seen |= {id(each[1]) for each in failing}
     return f"{name} cannot be copied to other replicas: {problem}"
+
+
+def check_globals(cls: type) -> None:
+    """Raise UsageError if a class cannot be copied because of a global, which is pickled with the code that uses it."""
+    if (problem := _copy_error(cls)) is None:
+        return
+    members = (member for base in cls.__mro__ if not is_importable(base) for member in vars(base).values())
+    functions = [each for member in members if isinstance(each := getattr(member, "__func__", member), FunctionType)]
+    for function in functions:  # the loop appends the functions that they call
+        for name, value in used_globals(function).items():
+            if isinstance(value, FunctionType) and value not in functions and not is_importable(value):
+                functions.append(value)
+            elif not callable(value) and _copy_error(value) == problem:
+                raise UsageError(
+                    f"{function.__qualname__} uses the global {name}, which cannot be copied to other replicas: "
+                    f"{problem}; create it in the method, or move it to another module and write module.{name}"
+                )
+
+
+def used_globals(function: FunctionType) -> dict[str, Any]:
+    """Return the globals that a function refers to, sorted by name."""
+    namespace = function.__globals__
+    return {name: namespace[name] for name in sorted(_global_names(function.__code__) & namespace.keys())}
+
+
+def _global_names(code: CodeType) -> set[str]:
+    names = {step.argval for step in dis.get_instructions(code) if step.opname.endswith(("_GLOBAL", "LOAD_NAME"))}
+    return names.union(*(_global_names(inner) for inner in code.co_consts if isinstance(inner, CodeType)))
 
 
 def _copy_error(value: Any) -> str | None:
