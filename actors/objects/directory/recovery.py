@@ -124,6 +124,9 @@ def _restore(ref: ActorRef, error: Exception) -> ActorRef:
     """Restore a lost actor from storage, unless another caller already has, and return its new reference."""
     close_sessions_of_stopped_actors()
     if ref.spec.storage is None:
+        if isinstance(error, ActorStopped) and ref.spec.namespace is None and not ref.spec.is_pool:
+            why = error.error_msg.rpartition("; ")[0]  # the usual advice needs a name
+            error.error_msg = f"{why}; an unnamed actor is not stored, so pass name= if it must survive a restart"
         raise error
     _require_ray(ref, error)
     head().wait_until_reachable()
