@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import ExitStack
 from types import TracebackType
 from typing import Any, Self
@@ -14,7 +14,7 @@ from rayrdma.actors.objects.persistence.storage_config import STORAGE_PATH_VARIA
 from rayrdma.actors.objects.primitives.base import Primitive
 from rayrdma.model.errors import EnvironmentProblem, UsageError, require_integer
 from rayrdma.testing import ended, real_locks, user_locks
-from rayrdma.testing.deadlock import DeadlockDetector
+from rayrdma.testing.deadlock import DeadlockDetector, name_permit_holders
 from rayrdma.testing.faults import FaultInjector
 from rayrdma.testing.idle_time import IdleTimeSkipper
 from rayrdma.testing.interleaving import run_interleaved
@@ -63,6 +63,7 @@ class SimulatedCluster:
             ended.install(world.linker)
             user_locks.install(world.kernel, world.linker)
             real_locks.install(world.kernel, world.linker)
+            name_permit_holders(world.kernel, world.linker)
             self._replicas = Replicas(world)
             self._deadlocks = DeadlockDetector(world.kernel, self._replicas)
             self._idle_time = IdleTimeSkipper(world, self._deadlocks, self._replicas)
@@ -114,7 +115,8 @@ class SimulatedCluster:
                 if inspect.iscoroutinefunction(caller):
                     raise UsageError(f"cluster.run needs a coroutine; pass {getattr(caller, '__name__', 'function')}()")
                 if not (inspect.iscoroutine(caller) or callable(caller)):
-                    raise UsageError(f"cluster.run needs coroutines or functions, not {type(caller).__name__}")
+                    hint = "; write cluster.run(*callers)" if isinstance(caller, Iterable) else ""
+                    raise UsageError(f"cluster.run needs coroutines or functions, not {type(caller).__name__}{hint}")
             kernel = self._world.kernel
         except UsageError:
             for coroutine in filter(inspect.iscoroutine, callers):
@@ -129,7 +131,8 @@ class SimulatedCluster:
         """
         kernel, handle = self._world.kernel, actor._actor if isinstance(actor, Primitive) else actor
         if not isinstance(handle, Handle):
-            raise UsageError(f"kill_leader needs an actor's handle or a primitive, not {type(actor).__name__}")
+            hint = f"; pass rayrdma.get_actor({handle!r})" if isinstance(handle, str) else ""
+            raise UsageError(f"kill_leader needs an actor's handle or a primitive, not {type(actor).__name__}{hint}")
         self._replicas.check_agreement()
         deadline = kernel.now + LEADER_TIMEOUT_S
         while kernel.now < deadline:

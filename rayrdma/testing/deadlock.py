@@ -16,9 +16,11 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, NamedTuple
 
-from rayrdma.actors.objects.primitives.locks import Lock
+from rayrdma.actors.objects.primitives import locks
+from rayrdma.testing import user_locks
 from rayrdma.testing.replicas import Replicas
 from rayrdma.testing.world.kernel import Fiber, Kernel
+from rayrdma.testing.world.linker import Linker
 
 SAMPLE_INTERVAL_S = 30.0
 MAX_WAIT_FOR_TIMERS_S = 3600.0
@@ -60,7 +62,7 @@ class Wait(NamedTuple):
     @property
     def is_for_lock(self) -> bool:
         """Whether the call waits for a `rayrdma.Lock`. An actor's timer cannot end such a wait."""
-        return self.call is not None and isinstance(self.call.f_locals.get("self"), Lock)
+        return self.call is not None and isinstance(self.call.f_locals.get("self"), locks.Lock)
 
     def describe(self) -> str:
         """Describe the caller and the call in which it is blocked. Describing a primitive calls its actor."""
@@ -71,7 +73,17 @@ class Wait(NamedTuple):
         target = self.call.f_locals.get("self")
         if type(target).__module__.startswith("rayrdma.actors.objects."):
             return f"{who} waits in {type(target).__name__}.{self.call.f_code.co_name} of {target!r}"
+        if isinstance(target, user_locks.Lock):
+            variables = *self.caller.f_globals.items(), *self.caller.f_locals.items()
+            lock = next((f"the lock {name}" for name, value in variables if value is target), "a lock")
+            return f"{who} waits for {lock}{target.holder and ', held by '}{target.holder}"
         return f"{who} waits in {self.call.f_code.co_qualname}"
+
+
+def name_permit_holders(kernel: Kernel, linker: Linker) -> None:
+    """Make a lock's or a semaphore's repr name the callers that hold it. They all run in one process."""
+    process = locks._this_process
+    linker.patch(locks, "_this_process", lambda: f"{kernel.current.name} in {process()}")
 
 
 class DeadlockDetector:
@@ -109,12 +121,20 @@ class DeadlockDetector:
                 continue
             has_messages = self._replicas.have_messages()
             if not has_messages or blocked_s >= MAX_WAIT_FOR_TIMERS_S or all(wait.is_for_lock for wait in waits):
-                message = f"deadlock: {'; '.join(wait.describe() for wait in waits)}"
+                message = f"deadlock: {'; '.join(map(self._describe, waits))}"
                 if has_messages:
                     message += "; if a later timer ends the wait, call cluster.advance(seconds) first"
                 if self.waits() == waits:
                     kernel.interrupt(kernel.main, Deadlock(message))
                 blocked_s = 0.0
+
+    def _describe(self, wait: Wait) -> str:
+        """Describe a wait. Begin with its caller's name, as locks report it, if the caller is in another function."""
+        for fiber in self._fibers:
+            is_other = fiber is not self._kernel.main and fiber.name not in (wait.caller.f_code.co_name, "event loop")
+            if is_other and wait.caller is not wait.call and wait.caller in fiber_stack(fiber):
+                return f"{fiber.name} in {wait.describe()}"
+        return wait.describe()
 
     def _sample(self) -> tuple[list[Wait], set[int]]:
         """Return the callers' waits, and the deadlines in nanoseconds of their event loops' pending timers."""

@@ -65,9 +65,17 @@ def _ended_class(kind: type) -> type:
     def refuse(self: object, name: str) -> Any:
         if name == "__class__":  # isinstance reads this
             return type(self)
+        # Only a repr may read these. Any other caller could go on to start a thread or a real Ray.
+        if name in ("ref", "name", "spec") and _is_in_repr(sys._getframe(1)):
+            return object.__getattribute__(self, name)
         raise UsageError(ENDED)
 
     return type(f"Ended{kind.__name__}", (kind,), {"__getattribute__": refuse})
+
+
+def _is_in_repr(frame: FrameType) -> bool:
+    """Return whether a frame belongs to a ``__repr__``, or to a property that one reads."""
+    return any(each and each.f_code.co_name == "__repr__" for each in (frame, frame.f_back))
 
 
 def _reducing_with_id(reduce: Callable[[Any], tuple[Any, ...]], run_id: str) -> Callable[[Any], tuple[Any, ...]]:
@@ -99,7 +107,7 @@ def _refusing_simulated_refs(function: Callable[..., Any]) -> Callable[..., Any]
     @wraps(function)
     def checked(*args: Any, **kwargs: Any) -> Any:
         for argument in *args, *kwargs.values():
-            if SimulatedObjectRef in map(type, argument if isinstance(argument, list) else [argument]):
+            if not _running and SimulatedObjectRef in map(type, argument if isinstance(argument, list) else [argument]):
                 raise UsageError(ENDED)
         return function(*args, **kwargs)
 

@@ -52,8 +52,10 @@ def run_interleaved(kernel: Kernel, deadlocks: DeadlockDetector, callers: Sequen
         tasks.extend(asyncio.create_task(finish(index)) for index in coroutines)
         await asyncio.wait(tasks)
 
+    names = [getattr(caller, "__name__", "caller") for caller in callers]
+    names = [name if names.count(name) == 1 else f"{name} #{number}" for number, name in enumerate(names, 1)]
     threads = [
-        kernel.spawn(kernel.process, partial(call, index, caller), getattr(caller, "__name__", "caller"))
+        kernel.spawn(kernel.process, partial(call, index, caller), names[index])
         for index, caller in enumerate(callers)
         if index not in coroutines
     ]

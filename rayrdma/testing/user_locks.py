@@ -91,8 +91,13 @@ def _has_new_threads(older: weakref.WeakSet[threading.Thread]) -> bool:
 
 
 class Lock:
-    """A lock that blocks only the calling fiber. On other threads and after the simulation, it is a real lock."""
+    """A lock that blocks only the calling fiber. On other threads and after the simulation, it is a real lock.
 
+    Attributes:
+        holder: the name of the fiber that holds the lock, if one does.
+    """
+
+    holder = ""
     _poll_s = math.inf
 
     def __init__(self, real: Any = None) -> None:
@@ -100,6 +105,11 @@ class Lock:
         self._released = WaitQueue()
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        if (acquired := self._acquire(blocking, timeout)) and (kernel := _current_kernel()) is not None:
+            self.holder = kernel.current.name
+        return acquired
+
+    def _acquire(self, blocking: bool, timeout: float) -> bool:
         if not blocking or (kernel := _current_kernel()) is None:
             return self._real.acquire(blocking, timeout)
         deadline = math.inf if timeout < 0 else kernel.now + timeout
@@ -111,6 +121,7 @@ class Lock:
             kernel.wait((self._released,), left_s, USER_LOCK)
 
     def release(self) -> None:
+        self.holder = ""
         self._real.release()
         if _current_kernel() is not None:
             self._released.wake_all()

@@ -300,7 +300,7 @@ def test_a_replicated_actor_survives_its_manager_and_replays_exactly(node_count)
     ],
 )
 def test_the_real_ray_is_refused_in_one_line(use):
-    with simulated(), pytest.raises(UsageError, match=r"^Ray itself cannot be used in a simulated cluster.*$"):
+    with simulated(), pytest.raises(UsageError, match=r"^.* in a simulated cluster; .*$"):
         use()
     assert not ray.is_initialized()
 

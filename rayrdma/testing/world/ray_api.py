@@ -5,6 +5,7 @@ Each function finds its cluster through the current process, so several clusters
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from functools import partial
 from types import SimpleNamespace
@@ -30,14 +31,17 @@ from rayrdma.testing.world.ray_objects import SimulatedObjectRef
 
 RAYLET_PORT = 6380
 REFUSED_FUNCTIONS = (
-    *("init", "shutdown", "get_actor", "kill", "nodes", "cluster_resources", "available_resources"),
+    *("shutdown", "get_actor", "kill", "nodes", "cluster_resources", "available_resources"),
     "get_runtime_context",
 )
 """The functions of Ray that the user's code cannot call. Those that would start Ray implicitly are refused as well."""
-NO_REAL_RAY = (
-    "Ray itself cannot be used in a simulated cluster, except for ray.get, ray.wait, ray.put and ray.cancel, called by "
-    "these full names. Remove this call, or run the test on a real cluster."
-)
+SUBMISSIONS = "a Ray task", "a plain Ray actor", "a plain Ray actor"
+"""What the user's code has used if it reaches each of `ray_private.SUBMITTERS`."""
+REMEDIES = {
+    "ray.init": "pass ignore_reinit_error=True",
+    "ray.get_actor": "use rayrdma.get_actor",
+    "ray.kill": "use handle.stop()",
+}
 
 
 class RuntimeContext:
@@ -129,7 +133,7 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
 
     private_names = {
         ray_private.DRAINING_NODES: draining_nodes,
-        ray_private.ACTOR_TABLE: _refuse,
+        ray_private.ACTOR_TABLE: partial(_refuse, "a plain Ray actor"),
         ray_private.REMOTE_DECORATOR: ray_private.find(ray_private.REMOTE_DECORATOR),
     }
     linker.substitute(ray_private.find, private_names.get)
@@ -168,12 +172,14 @@ def _install_for_user(kernel: Kernel, linker: Linker) -> None:
     for name, function in _guarded_functions(kernel).items():
         linker.patch(ray, name, function)
     for name in REFUSED_FUNCTIONS:
-        linker.patch(ray, name, _refuse)
+        linker.patch(ray, name, partial(_refuse, f"ray.{name}"))
+    linker.patch(ray, "init", _init)
     linker.patch(ray, "is_initialized", partial(is_connected, kernel))
-    for path in (*ray_private.SUBMITTERS, *ray_private.AUTO_INIT):
+    submitters = zip(ray_private.SUBMITTERS, (partial(_refuse, what) for what in SUBMISSIONS), strict=True)
+    for path, refuse in (*submitters, *((path, _refuse_auto_init) for path in ray_private.AUTO_INIT)):
         if ray_private.find(path) is not None:
             owner, _, name = path.rpartition(".")
-            linker.patch(ray_private.find(owner), name, _refuse)
+            linker.patch(ray_private.find(owner), name, refuse)
 
 
 def _guarded_functions(kernel: Kernel) -> dict[str, Callable[..., Any]]:
@@ -196,9 +202,25 @@ def cancel(kernel: Kernel, ray_waitable: SimulatedObjectRef, *, force: bool = Fa
         ray_waitable.cancel()
 
 
-def _refuse(*args: object, **kwargs: object) -> NoReturn:
+def _init(*args: object, ignore_reinit_error: bool = False, **kwargs: object) -> None:
+    if not ignore_reinit_error:
+        _refuse("ray.init")
+
+
+def _refuse_auto_init() -> NoReturn:
+    """Refuse the real function whose wrapper, which calls this, is about to start Ray."""
+    variables = sys._getframe(1).f_locals
+    function = variables.get("fn") or variables.get("func")
+    name = getattr(function, "__qualname__", "this call")
+    if name in ("get", "put", "wait", "cancel"):
+        raise UsageError(f"`from ray import {name}` does not work in a simulated cluster; write ray.{name}")
+    _refuse(f"Ray's {name}" if function else name)
+
+
+def _refuse(what: str, /, *args: object, **kwargs: object) -> NoReturn:
     forbid_call_in_method("Ray")
-    raise UsageError(NO_REAL_RAY)
+    remedy = REMEDIES.get(what, "remove the call, or run the test on a real cluster")
+    raise UsageError(f"{what} cannot be used in a simulated cluster; {remedy}")
 
 
 def _as_bytes(text: str | bytes) -> bytes:
