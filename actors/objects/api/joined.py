@@ -129,13 +129,12 @@ def join_actor(router: CallRouter, leads: bool, previous: LocalReplica | None = 
     """
 
     def attempt(current: CallRouter) -> Joined:
+        version = current.refresh_version()  # first, because it may restore the actor and so replace `current.ref`
         if isinstance(ref := current.ref, PooledRef):  # read once, because another thread may follow a move
             current.wait_for_ray_calls()
             leave_pool(ref, "a process has joined it")
             raise NotHere  # the recovery follows the move, and keeps the order of other threads' calls in flight
-        # Read the version first, because that may restore the actor and so replace `current.ref`.
-        version = current.refresh_version()
-        spec, ref = current.ref.fetch_full_spec().upgraded(version), current.ref
+        spec = ref.fetch_full_spec().upgraded(version)
         rejoin = None if spec.storage is None else partial(join_actor, current, leads)
         try:
             log_dir = ref.log_directory()

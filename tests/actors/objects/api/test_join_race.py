@@ -59,3 +59,18 @@ def test_a_join_survives_the_loss_of_the_selected_gateways_node(world, monkeypat
     monkeypatch.setattr(GatewaySelector, "current", lose_its_node)
     with ledger.join() as replica:
         assert replica.append(1)[0] == 1
+
+
+def test_a_join_whose_read_finds_the_actor_back_in_its_pool(world, monkeypatch):
+    def restore_as_pooled(router):
+        monkeypatch.undo()
+        router.switch_to(pooled)  # as after a restore of a pool that had not stored the end of the move
+        return b""
+
+    ledger = rayrdma.replicated(ledger_class(0)).options(pool="pool").remote()
+    pooled = ledger._router.ref
+    with ledger.join() as replica:
+        replica.append(1)
+    monkeypatch.setattr(CallRouter, "refresh_version", restore_as_pooled)
+    with ledger.join() as replica:
+        assert replica.history() == [("call", 1)]
