@@ -11,7 +11,7 @@ import pytest
 from tests.simulation import runner
 from tests.simulation.__main__ import main
 from tests.simulation.checks import require
-from tests.simulation.configuration import CALLER_FEATURES, INDEPENDENT_FEATURES, draw
+from tests.simulation.configuration import CALLER_FEATURES, INDEPENDENT_FEATURES, draw, draw_dense
 from tests.simulation.runner import run_seed
 
 SEEDS = 0, 1, 2, 6, 7, 8, 9, 12, 14, 17, 23
@@ -25,6 +25,14 @@ def test_every_guarantee_holds(seed):
 
 def test_the_fixed_seeds_use_every_feature():
     assert {feature for seed in SEEDS for feature in draw(seed).features} == {*CALLER_FEATURES, *INDEPENDENT_FEATURES}
+
+
+def test_the_dense_draw_has_every_feature_and_fault_on_every_number_of_nodes():
+    def combinations(draw):
+        drawn = map(draw, range(3000))
+        return {(each.nodes, each.stored, name) for each in drawn for name in (*each.features, *each.faults)}
+
+    assert combinations(draw_dense) >= combinations(draw)
 
 
 @pytest.mark.parametrize("dense", [False, True])
