@@ -142,7 +142,7 @@ class ActorManager(Gateway):
             return
         self._start_background_jobs()
 
-    def _try_restart(self) -> float:
+    def _try_restart(self, is_repeated: bool = False) -> float:
         """Resume managing the actor after Ray has restarted this process. Return the seconds until a retry."""
         if self._is_lost():
             self._release_lost_actor()
@@ -159,6 +159,8 @@ class ActorManager(Gateway):
             self._release_lost_actor()
             return NEVER
         except Exception as error:
+            if not is_repeated:  # /dev/shm may have been emptied during the attempt, which the next one handles
+                return self._try_restart(True)
             background_failures.report(self._spec.origin, MANAGER_RESTART_JOB, error)
             cause = background_failures.describe(error)
             self._lookup_error = ManagerUnavailable(

@@ -247,3 +247,14 @@ def test_an_actor_does_not_expire_while_its_creator_waits_for_a_silent_node(worl
     world.network.heal()
     assert tally.add() == 1
     wait_for(lambda: "tally" not in actor_names())
+
+
+def test_a_lookup_restores_an_actor_that_is_lost_while_its_manager_restarts(world, stored):
+    def kill_all():
+        for process in world.ray.actor_processes().values():
+            world.kernel.kill(process)
+
+    stored()
+    before(world, manager_actor.ActorManager, "_create_memories", lambda: world.host.wipe(world.kernel.nodes[0]))
+    kill_all()
+    assert get(world.disk.path).add() == 2
