@@ -12,7 +12,7 @@ from enum import IntEnum
 from typing import Any, NamedTuple
 
 import ray
-from ray.exceptions import ActorUnschedulableError, RayActorError
+from ray.exceptions import ActorUnschedulableError, RayActorError, RayError
 
 from rayrdma.actors.objects.hosting.gateway import gateways_of
 from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone
@@ -104,7 +104,9 @@ class GatewaySelector:
             actor, pid = self._selected
             self._next_check_at = now + GATEWAY_CHECK_INTERVAL_S
             gone = pid and (not is_process_running(pid) or self._log_directory.vacated)
-            if gone or ((actor is self.manager or not pid) and now > self._next_reselect_at):
+            # Ray never restarts a replica whose node is lost, so calls sent to it would fail. Check it first.
+            is_silent = not pid and actor is not self.manager and not _responds(actor)
+            if gone or is_silent or ((actor is self.manager or not pid) and now > self._next_reselect_at):
                 try:
                     self.select(None if gone else RESELECT_TIMEOUT_S)
                 except RayActorError:  # the actor was stopped; calls to the dead gateway will raise that error
@@ -213,6 +215,14 @@ class GatewaySelector:
         if rank is GatewayRank.LOCAL_MANAGER:
             return self.spec.replicas <= len(self.spec.machines)
         return rank is GatewayRank.LOCAL_REPLICA
+
+
+def _responds(gateway: Any) -> bool:
+    try:  # no rayrdma has format 0, so the response is short
+        ray.get(gateway.describe.options(max_task_retries=0).remote(format=0), timeout=RESELECT_TIMEOUT_S)
+    except RayError:
+        return False
+    return True
 
 
 def find_gateways(name: str, instance_id: str) -> GatewaySelector:
