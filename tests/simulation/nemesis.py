@@ -180,11 +180,19 @@ class Nemesis:
         if healed and "partition" not in self._active:  # let Ray reach every node between two partitions
             self.run.sleep(healed[-1] + 1.01 * HEALTH_CHECK_INTERVAL_S - self.kernel.now)
         node, network = self.random.choice(self.run.nodes), self.world.network
+        was_alone = self._runs_an_actor_alone(node)
 
-        def cut_off():  # after the loss of a node, an actor may run on the isolated node alone
-            return self._clients_on(self.run.nodes if self._has_injected("lose_node") else [node])
+        def cut_off():  # a log that has left a node may have the majority of its copies on the isolated one
+            has_moved = self._has_injected("lose_node", "empty_shared_memory")
+            isolates_actor = has_moved or was_alone or self._runs_an_actor_alone(node)
+            return self._clients_on(self.run.nodes if isolates_actor else [node])
 
         self._for_a_while("partition", node, partial(network.partition, [node]), network.heal, cut_off)
+
+    def _runs_an_actor_alone(self, node):
+        """Return whether an actor has no other node, because it started while one was lost or isolated."""
+        parts = [(name.partition("/")[0], process.node) for name, process in self.world.ray.actor_processes().items()]
+        return bool({name for name, at in parts if at is node} - {name for name, at in parts if at is not node})
 
     def reset_connections(self):
         self._record("reset_connections", node := self.random.choice(self.run.nodes), self.kernel.now)
