@@ -339,12 +339,18 @@ def check_expiry(history):
 
 
 def check_names(history):
-    """Of the clients that create an actor under one name without ``get_if_exists``, at most one succeeds."""
+    """Of the clients that create an actor under one name without ``get_if_exists``, at most one succeeds.
+
+    After a loss, a further one may restore the same stored stand-alone actor. `check_durability` checks its entries.
+    """
     creators = {}
     for create in history.of_kind("create"):
         if create.succeeded and not _may_be_rolled_back(history, create):
             first = creators.setdefault(create.actors, create)
-            require(first is create, "two actors were created under one name", first, create)
+            (first_id, first_is_alone), (actor_id, is_alone) = first.value, create.value
+            lost = history.faults_during(LOSSES, first.start, max(first.end, create.end))
+            restored = history.configuration.stored and lost and actor_id == first_id and (is_alone or first_is_alone)
+            require(first is create or restored, "two actors were created under one name", first, create)
 
 
 def check_errors(history):

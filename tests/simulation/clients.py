@@ -321,7 +321,9 @@ class Caller(Client):
         pool = self.random.choice([POOL, POOL, "another", None])
         kind, expected = ("create", (ValueError,)) if exclusive else ("get or create", ())
         with self.operation(kind, name, expected=expected) as creation:
-            self._handles[name] = self.new_ledger(name=name, pool=pool, get_if_exists=not exclusive)
+            self._handles[name] = handle = self.new_ledger(name=name, pool=pool, get_if_exists=not exclusive)
+            ref = handle._info
+            creation.value = ref.spec.origin, ref.log is ref  # the actor's id, and whether it is stand-alone
         if creation.succeeded:
             self.run.contested += name not in self.run.created
             self.run.created[name] = None

@@ -191,9 +191,21 @@ def test_an_upgrade_without_effect():
 
 def test_two_creations_of_one_name():
     story = Story()
-    story.add("create", "a")
+    story.add("create", "a", value=("id", True))
     story.accepted()
-    story.add("create", "a")
+    story.add("create", "a", value=("id", True))
+    story.rejected("under one name")
+
+
+def test_a_creation_that_restores_a_lost_actor():
+    story = Story(stored=True)
+    first, second = (story.add("create", "a", value=("id", True)) for _ in range(2))
+    story.rejected("under one name")
+    story.faults.append(Fault("power_loss", 1.5, 1.5))
+    story.accepted()
+    second.value = "another id", True
+    story.rejected("under one name")
+    first.value = second.value = "id", False
     story.rejected("under one name")
 
 

@@ -90,8 +90,7 @@ def read_description(path: str) -> Description | None:
     claim = run_storage_steps(open_storage_files(path), read_latest_claim())
     if claim == NO_CLAIM:
         raise EnvironmentProblem(
-            "the actor's claim file is damaged; create the actor with its class and name, and get_if_exists=True, to "
-            "restore its state"
+            "the actor's claim file is damaged; create the actor with its class and name to restore its state"
         )
     return None if claim is None else _decode_description(claim.about)
 

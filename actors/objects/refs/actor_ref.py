@@ -343,7 +343,7 @@ def create_actor(
     Raises:
         EnvironmentProblem: a node was lost during the creation, or the actor cannot be restored from storage.
         UsageError: an actor of another class has the name.
-        ValueError: a running or stored actor has the name. Ray raises the same type for its own actors.
+        ValueError: a running actor has the name. Ray raises the same type for its own actors.
     """
     running, short_name, name = actor_names(), name, full_name(spec.namespace or "", name)
     is_new = name not in running
@@ -382,8 +382,6 @@ def create_actor(
     # An unnamed actor (namespace None) gets no notice, because nobody expects to find it in a later cluster.
     elif is_new and spec.namespace is not None and not meant_to_end:
         warn_not_stored(name)
-    if not get_if_exists and ref.spec.origin != spec.origin:  # the manager has restored an existing actor
-        raise name_taken_error(name)
     return ref
 
 

@@ -74,9 +74,12 @@ def lose_everything(world):
 def test_a_stored_actor_keeps_its_name_while_it_is_not_running(world, stored, first, second, lose):
     tally = stored(pool=first)
     lose(world)
+    again = Tally.options(name="tally", storage_path=world.disk.path, pool=second)
+    if first is None:  # a program that is started again gets its stand-alone actor back without get_if_exists
+        assert again.remote().add() == 2
     with pytest.raises(ValueError, match="there is a replicated actor 'tally' already"):
-        stored(pool=second)
-    assert rayrdma.get_actor("tally").add() == 2
+        again.remote()
+    assert rayrdma.get_actor("tally").add() == (3 if first is None else 2)
     tally.stop()
     stored(pool=second)
 
