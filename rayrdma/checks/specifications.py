@@ -69,13 +69,15 @@ class Specification(ABC):
         return self.overwrites(operation, argument)
 
     def sight(self, answered: Sequence[tuple[str, Any, Any]]) -> Callable[[Any], Hashable]:
-        """Return a function that maps a state to the part of it that the history's operations can observe.
+        """Return a function that merges the states which the history cannot tell apart, to shorten the search.
+
+        Overriding this method is optional. By default, no states are merged.
 
         Args:
             answered: (operation, argument, response) for each operation in the history.
 
         Returns:
-            A function of a state. It returns UNSEEN if no operation observes that state, and if neither these
+            A function of a state. It may return UNSEEN if no operation observes that state, and if neither these
             operations nor `silent` ones can turn it into an observed state except by overwriting it.
         """
         return lambda state: state

@@ -6,10 +6,10 @@ is in flight, has failed, or whose process has died may be visible without being
 
 Each period in which one cluster owns the actor is an *epoch*. Storage holds the claims of epochs and, for each epoch,
 snapshots and streams of decided batches. Several leaders of an epoch may write concurrently. They write the same data,
-because each slot of the log has only one decided batch (invariant L3).
+because each slot of the log has only one decided batch (invariant L3 in ``replication/consensus/log.py``).
 
 Guarantees:
-    D1  Everything that was acknowledged or read is present in every later epoch.
+    D1  Everything that was acknowledged or read is present in every later epoch, except as K8 allows.
     D2  Each epoch starts with a complete prefix of the previous one.
 
 Rules:
@@ -19,8 +19,8 @@ Rules:
         the leader never acknowledges anything again.
     K4  A new epoch claims a number above all others, checks for a rival with the same number, and then reads the
         newest epoch that has a snapshot. It stores that state as its own first snapshot before it starts.
-    K5  A file is deleted only when two snapshots cover it, so one of them may be damaged. With a retention time, the
-        file is marked as past instead, and only point-in-time restores (`read_state_at`) use it.
+    K5  A file is deleted only when two snapshots cover it, so that one damaged snapshot loses nothing. With a
+        retention time, it is marked as past instead, and only point-in-time restores (`read_state_at`) use it.
     K6  Each piece records its first slot, and all earlier slots were durable when it was written. Heartbeats record
         the last durable slot too. A reader that cannot reach that slot reports the gap, so nothing is rolled back
         silently.

@@ -114,7 +114,7 @@ class IdleTimeSkipper:
             stack = fiber_stack(fiber)
             if (wait := wait_of(stack)) is None and fiber.name != "asyncio":  # `to_thread` leaves no frame of the test
                 continue
-            # A primitive's long polls hide its `until`: the caller's timeout, or the end of another holder's lease.
+            # A lock or queue waits in repeated requests, so its deadline is no timer, but the local variable `until`.
             frames = (frame for frame in stack if frame.f_globals.get("__name__", "").startswith("rayrdma.actors."))
             deadlines = [until for frame in frames if isinstance(until := frame.f_locals.get("until"), float)]
             if deadlines:

@@ -282,8 +282,8 @@ class MemberTable(MemberGroup):
             return member.call(called, arguments, READ_MOMENT)
         except ReplayDiffers as error:
             return pack_exception(EnvironmentProblem(str(error)))
-        # This process cannot load the member. Only a command reports why, so return `NotHere`, which makes the caller
-        # locate the member with a command.
+        # This process cannot load the member. `NotHere` makes the caller send the command `LOCATE_MEMBER`, which the
+        # leader answers by loading the member or by moving it out of the pool.
         except CodeUnavailable:
             return pack_exception(NotHere())
         finally:
