@@ -155,10 +155,10 @@ def test_an_actor_may_leave_its_pool_just_after_an_upgrade_has_located_it(clean_
     tally = rayrdma.replicated(pool="tallies")(Counts).remote()
     router = tally._router
 
-    def move_first() -> bytes:
+    def move_first(*args) -> bytes:
         del router.refresh_version
         leave_pool(router.ref, "a test")
-        return router.refresh_version()
+        return router.refresh_version(*args)
 
     router.refresh_version = move_first
     try:

@@ -1,6 +1,7 @@
 """An upgrade survives a move of its actor. If its dry run loses a process, it says that nothing was upgraded."""
 
 import time
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
@@ -8,6 +9,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.api import upgrade
+from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from tests.simulation.actors import ledger_class
@@ -57,3 +59,19 @@ def test_an_upgrade_follows_a_move_that_another_thread_has_followed_first(world,
     monkeypatch.setattr(upgrade, "bundle_upgrade", move_and_bundle)
     ledger.upgrade(ledger_class(1))
     assert ledger.class_version() == 1
+
+
+def test_a_return_to_the_first_version_waits_for_a_paused_actor(world):
+    ledger = rayrdma.replicated(ledger_class(0)).remote()
+    ledger.upgrade(ledger_class(1))
+
+    def pause_and_read(router, *args):
+        for process in world.ray.actor_processes().values():
+            world.kernel.pause(process)
+            world.kernel.call_later(4, partial(world.kernel.resume, process))
+        return refresh_version(router, *args)
+
+    refresh_version = CallRouter.refresh_version
+    world.linker.patch(CallRouter, "refresh_version", pause_and_read)
+    ledger.upgrade(ledger_class(0))
+    assert ledger.class_version() == 0
