@@ -125,6 +125,8 @@ class Gateway:
         self._name, self._spec, self._log_directory, self._directory = name, spec, log_directory, directory
         expect_exit_from_methods()  # `call` runs methods on the main thread, where a SystemExit would end the worker
         self._replica: LocalReplica | None = None
+        # Successive replicas share the modules, because cloudpickle reuses a class that it has loaded with them.
+        self._modules = BundleImporter()
         self._exclusion_reason = ""  # why this process can never host a replica; empty if it can
         self._lookup_error: EnvironmentProblem | None = None  # the error that lookups get instead of the spec
         self._call_latency = Histogram(
@@ -296,7 +298,7 @@ class Gateway:
             if self._spec.storage is not None and len(self._spec.machines) > 1:
                 check_storage_is_shared(self._spec.storage)
             self._replica = LocalReplica(
-                self._log_directory, self._spec, claim_id, modules=BundleImporter(), directory=self._directory
+                self._log_directory, self._spec, claim_id, modules=self._modules, directory=self._directory
             )
         except CodeUnavailable as error:
             self._exclusion_reason = str(error)
