@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-import math
 import os
 import runpy
 import secrets
@@ -86,6 +85,10 @@ MAX_BLOCKED_CALLS, CALL_OVERFLOW_TIMEOUT_S = 24, 0.2
 """How many calls may wait indefinitely for earlier calls of their session, and how long any further call waits before
 Ray has to retry it.
 """
+EARLY_COMMAND_TIMEOUT_S, STALLED_SESSION_TIMEOUT_S = 1.0, 0.01
+"""How long a command holds the only thread of `Gateway.call` while its predecessor is missing, before Ray has to retry
+it: at first, and after that has happened in its session.
+"""
 EARLIER_READ_TIMEOUT_S = 5.0
 """How long a command holds a thread while it waits for an earlier read, before Ray has to retry it."""
 STATUS_RESPONSE_TIMEOUT_S = 1.0
@@ -140,6 +143,7 @@ class Gateway:
         self._reorder_buffer = ReorderBuffer(self._execute_now, MAX_BLOCKED_CALLS, CALL_OVERFLOW_TIMEOUT_S)
         self._server: TcpServer | None = None
         self._watchdog: PoolWatchdog | None = None
+        self._stalled_sessions: set[int] = set()
 
     @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def describe(
@@ -209,6 +213,8 @@ class Gateway:
         with self._retry_on_node_loss():
             return self._client().open(nonce)
 
+    # A dead caller never sends a missing command. Ray does not retry its calls, so AskAgain frees the thread for good.
+    @ray_method(retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
     def call(self, call: bytes) -> Any:
         """Return the result of an encoded `Command`. This is the fast path of ``.remote()``.
 
@@ -221,7 +227,12 @@ class Gateway:
         replica = self._replica if len(self._spec.machines) == 1 else None
         response = replica.calls.read(request) if replica is not None else None
         if response is None:
-            response = self._client().ask(request, reorder_timeout=math.inf)
+            assert isinstance(request, Command)
+            stalled = self._stalled_sessions
+            timeout = STALLED_SESSION_TIMEOUT_S if request.session in stalled else EARLY_COMMAND_TIMEOUT_S
+            stalled.add(request.session)
+            response = self._client().ask(request, reorder_timeout=timeout)
+            stalled.discard(request.session)
         self._call_latency.observe(time.perf_counter() - start)
         return _portable_result(response)
 
