@@ -85,6 +85,7 @@ def test_a_failed_read_does_not_fail_the_next_write(tally):
 def test_a_read_with_no_other_call_in_flight_takes_no_slot(world):
     tally = rayrdma.replicated(Tally).remote()
     ray.get(tally.add.remote())
+    world.kernel.sleep(0.5)  # the command may be resent once, which takes a slot
     applied = tally.status().applied
     assert [ray.get(tally.get.remote()) for _ in range(10)] == [1] * 10
     assert tally.status().applied == applied
