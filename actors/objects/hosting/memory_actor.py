@@ -22,7 +22,7 @@ from typing import Any
 import ray
 
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.node.errors import DirectoryGone, MajorityLost, SharedMemoryFull
+from rayrdma.actors.objects.node.errors import DirectoryGone, MajorityLost, SharedMemoryFull, explain_full_shared_memory
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.objects.replica.status import Failure, local_failures
@@ -102,6 +102,9 @@ class LogMemoryHost:
             raise DirectoryGone
         try:
             yield self._log_directory.reload()
+        except OSError:
+            with explain_full_shared_memory():  # here, so that the message names this node
+                raise
         finally:
             if not address_file.exists():
                 raise DirectoryGone
@@ -180,7 +183,9 @@ class LogMemoryHost:
     def settle(self, memories: MemorySet) -> None:
         """Record this memory set as the one that the log now uses."""
         with self._intact_directory() as log_directory:
-            log_directory.segments.activate(memories)
+            segments = log_directory.segments
+            if not segments.has_active_set or segments.active_set != memories:  # a write fails if /dev/shm is full
+                segments.activate(memories)
 
     def vacate(self, shares: MachineShares, memories: MemorySet) -> None:
         """Remove this node's memories after a move, and record the new placement for local callers."""

@@ -180,6 +180,8 @@ class MemoryPlacement:
                 results.append(ray.get(call))
             except DirectoryGone:
                 self._mark_emptied(node)
+            except RayTaskError as error:  # Ray's wrapper has no errno, and a traceback in its message
+                raise error.cause from None
         return results
 
     def _mark_emptied(self, node: str) -> None:

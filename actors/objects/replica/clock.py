@@ -23,7 +23,7 @@ from rayrdma.replication.consensus.log_clock import LogClock
 from rayrdma.replication.consensus.serving import LOG_TIME, ReadCall
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, unpack
 
-SYNC_JOB = "clock synchronization"
+SYNC_JOB, SAVE_JOB = "clock synchronization", "saving the log time"
 SYNC_TIMEOUT_S = 30.0
 SYNC_RETRY_DELAY_S = 1.0
 
@@ -57,13 +57,13 @@ def synchronize(clock: weakref.ref[LogClock], log_dir: LogDirectory) -> float:
     """
     with contextlib.closing(LogClient(LocalDialer(log_dir))) as client:
         for _ in range(2):  # the second request is faster, and so more precise, because the leader is known by then
-            if clock() is None or log_dir.removed or log_dir.vacated:
+            if clock() is None or not log_dir.has_share:
                 break
             sent_at = elapsed_ns()
             try:
                 log_time = unpack(client.ask(ReadCall(LOG_TIME, NO_ARGUMENTS), SYNC_TIMEOUT_S))
             except Exception:
-                if log_dir.removed:
+                if not log_dir.has_share:
                     break
                 raise
             if (live := clock()) is not None:
@@ -72,14 +72,23 @@ def synchronize(clock: weakref.ref[LogClock], log_dir: LogDirectory) -> float:
 
 
 def _save_offset(path: Path, actor_id: str, offset_ns: int) -> None:
+    """Write the offset now. If that fails, keep trying in the background, which also clears the reported failure."""
+    write = partial(_write_offset, path, offset_ns)
+    with attempt(actor_id, SAVE_JOB):
+        write()
+        return
+    Job(actor_id, SAVE_JOB, write, SYNC_RETRY_DELAY_S).run_in(SYNC_RETRY_DELAY_S)
+
+
+def _write_offset(path: Path, offset_ns: int) -> float:
     temporary = path.with_name(f"{path.name}.{os.urandom(4).hex()}")
-    # The directory is gone if the actor was stopped.
-    with attempt(actor_id, "saving the log time"), contextlib.suppress(FileNotFoundError):
+    with contextlib.suppress(FileNotFoundError):  # the directory is gone if the actor was stopped
         try:
             temporary.write_bytes(b"%d" % offset_ns)
             temporary.replace(path)
         finally:
             temporary.unlink(missing_ok=True)
+    return NEVER
 
 
 def _time_namespace() -> int:

@@ -11,6 +11,7 @@ from rayrdma.actors.objects.hosting.manager_actor import ActorManager
 from rayrdma.actors.objects.hosting.memory_actor import LogMemoryHost
 from rayrdma.actors.objects.hosting.placement import stop_helper_actors
 from rayrdma.actors.objects.refs import actor_ref
+from rayrdma.actors.objects.replica import clock
 from rayrdma.actors.ray_support.nodes import NAMESPACE, addresses
 from tests.simulated import in_client, restart_cluster
 from tests.tally import Tally
@@ -92,6 +93,25 @@ def test_a_full_node_is_named_in_one_line(clean_world, node):
         rayrdma.EnvironmentProblem, match=rf"^'tally' has no room: /dev/shm is full on node-{node}; .*\Z"
     ):
         Tally.options(name="tally").remote()
+
+
+@pytest.mark.parametrize("step", STEPS[2:], ids=["take", "settle"])
+def test_a_node_that_fills_up_during_the_creation_is_reported_in_one_line(clean_world, step):
+    inject(clean_world, step, partial(clean_world.host.fill_shared_memory, clean_world.kernel.nodes[1]))
+    with pytest.raises(rayrdma.EnvironmentProblem, match=r"^'tally' has no room.* on node-1\b.*\Z"):
+        Tally.options(name="tally").remote()
+
+
+def test_a_log_time_that_could_not_be_saved_is_saved_later(world):
+    def fill_for_a_second():
+        world.host.fill_shared_memory(node := world.kernel.process.node)
+        world.kernel.call_later(1, partial(world.host.fill_shared_memory, node, False))
+
+    inject(world, (clock, "_save_offset"), fill_for_a_second)
+    tally = Tally.remote()
+    tally.add()
+    time.sleep(5)
+    assert not tally.status().failures
 
 
 def test_a_full_node_is_skipped_as_a_replacement(world):
