@@ -64,7 +64,7 @@ def test_a_lost_actor_needs_a_name_only_if_it_has_none(options):
     with SimulatedCluster(storage=False) as cluster:
         unnamed, named = Wallet.options(**options).remote(), Wallet.options(name="w", **options).remote()
         cluster.restart()
-        for wallet, advice in 2 * [(unnamed, "^[^;]*; an unnamed actor is not stored, .*name="), (named, "its name$")]:
+        for wallet, advice in 2 * [(unnamed, "^[^;]*; create a new actor .*name"), (named, "; create it again")]:
             with pytest.raises(ray.exceptions.ActorDiedError, match=advice):
                 wallet.balance()
 

@@ -126,7 +126,7 @@ def _restore(ref: ActorRef, error: Exception) -> ActorRef:
     if ref.spec.storage is None:
         if isinstance(error, ActorStopped) and ref.spec.namespace is None and not ref.spec.is_pool:
             why = error.error_msg.rpartition("; ")[0]  # the usual advice needs a name
-            error.error_msg = f"{why}; an unnamed actor is not stored, so pass name= if it must survive a restart"
+            error.error_msg = f"{why}; create a new actor (surviving a cluster restart takes a name and storage)"
         raise error
     _require_ray(ref, error)
     head().wait_until_reachable()

@@ -26,7 +26,7 @@ class ActorStopped(EnvironmentProblem, ActorDiedError):  # type: ignore[misc]
 
     def __init__(self, why: str = "the actor was stopped, or Ray has shut down on this node") -> None:
         ActorDiedError.__init__(self)
-        self.error_msg = f"{why}; if the actor has been recreated, get a new handle by its name"
+        self.error_msg = f"{why}; create it again, or use rayrdma.get_actor() if it has been recreated"
 
 
 class DirectoryGone(ActorStopped):
