@@ -70,7 +70,8 @@ def _ended_class(kind: type) -> type:
             return object.__getattribute__(self, name)
         raise UsageError(ENDED)
 
-    return type(f"Ended{kind.__name__}", (kind,), {"__getattribute__": refuse})
+    names = {"__module__": kind.__module__, "__qualname__": kind.__qualname__}  # a repr shows these
+    return type(kind.__name__, (kind,), {"__getattribute__": refuse, **names})
 
 
 def _is_in_repr(frame: FrameType) -> bool:

@@ -84,3 +84,11 @@ def test_everything_from_a_block_is_refused_after_it(later):
     }
     with SimulatedCluster() if later else nullcontext():
         assert [name for name, use in uses.items() if not is_refused(use)] == []
+
+
+def test_a_repr_is_the_same_after_the_block():
+    with SimulatedCluster():
+        tally = Tally.remote()
+        things = tally, tally.join(), rayrdma.Group("group", processes=2).join(0)
+        before = list(map(repr, things))
+    assert list(map(repr, things)) == before
