@@ -214,3 +214,21 @@ def test_the_guides_program_runs(tmp_path):
     (tmp_path / "program.py").write_text(program)
     ran = subprocess.run([sys.executable, "program.py"], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (ran.returncode, ran.stderr) == (0, "")
+
+
+@pytest.mark.parametrize("kind", ["blocking", "remote", "awaited"])
+def test_a_call_during_a_restart_fails_and_the_handle_works_afterwards(simulated_cluster, kind):
+    def call_during_outage():
+        time.sleep(1)
+        with pytest.raises(ray.exceptions.ActorDiedError):
+            call()
+
+    account = Account.options(name="a").remote()
+    call = {
+        "blocking": lambda: account.add(1),
+        "remote": lambda: ray.get(account.add.remote(1)),
+        "awaited": lambda: asyncio.run(account.add.call_async(1)),
+    }[kind]
+    assert call() == 1
+    simulated_cluster.run(call_during_outage, simulated_cluster.restart)
+    assert call() == 2
