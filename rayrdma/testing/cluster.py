@@ -18,6 +18,7 @@ from rayrdma.testing.deadlock import DeadlockDetector, name_permit_holders
 from rayrdma.testing.faults import FaultInjector
 from rayrdma.testing.idle_time import IdleTimeSkipper
 from rayrdma.testing.interleaving import run_interleaved
+from rayrdma.testing.older_locks import OlderLocks
 from rayrdma.testing.replicas import Replicas
 from rayrdma.testing.world.world import World
 
@@ -62,6 +63,7 @@ class SimulatedCluster:
                 world.kernel.process.environ[STORAGE_PATH_VARIABLE] = str(world.disk.path)
             ended.install(world.linker)
             user_locks.install(world.kernel, world.linker)
+            self._older_locks = OlderLocks(world.linker)
             real_locks.install(world.kernel, world.linker)
             name_permit_holders(world.kernel, world.linker)
             self._replicas = Replicas(world)
@@ -118,6 +120,7 @@ class SimulatedCluster:
                     hint = "; write cluster.run(*callers)" if isinstance(caller, Iterable) else ""
                     raise UsageError(f"cluster.run needs coroutines or functions, not {type(caller).__name__}{hint}")
             kernel = self._world.kernel
+            self._older_locks.wrap_for(callers)
         except UsageError:
             for coroutine in filter(inspect.iscoroutine, callers):
                 coroutine.close()

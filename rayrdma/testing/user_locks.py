@@ -4,7 +4,7 @@ A real lock would block the one thread on which all fibers run. Conditions, even
 built from ``threading.Lock``, so only the locks and the clock need replacing. Libraries and real threads get real ones.
 
 Of those that are older than the simulation, a condition waits in virtual time when the test waits for it, and a lock is
-wrapped if it is a global of the user's module. `real_locks` reports a wait for any other lock.
+wrapped if `older_locks` finds it. `real_locks` reports a wait for any other lock.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import weakref
 from collections.abc import Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from time import monotonic
-from types import FrameType, GenericAlias, ModuleType
+from types import FrameType, GenericAlias
 from typing import Any
 
 from rayrdma.actors.objects.code.bundle import INSTALL_DIRECTORIES
@@ -60,17 +60,6 @@ def install(kernel: Kernel, linker: Linker) -> None:
 
     linker.patch(ThreadPoolExecutor, "submit", record)
     linker.on_unlink(_submitted.clear)
-    _wrap_global_locks(linker)
-
-
-def _wrap_global_locks(linker: Linker) -> None:
-    wrappers: dict[type, type[Lock]] = {_thread.LockType: _WrappedLock, _thread.RLock: _WrappedRLock}
-    wrapped: dict[object, Lock] = {}
-    for module in list(sys.modules.values()):
-        if type(module) is ModuleType and is_user_module(vars(module)):
-            for name, value in list(vars(module).items()):
-                if type(value) in wrappers:
-                    linker.patch(module, name, wrapped.setdefault(value, wrappers[type(value)](value)))
 
 
 def has_real_work() -> bool:
@@ -171,40 +160,60 @@ class RLock(Lock):
         self._depth = depth
 
 
-class _WrappedLock(Lock):
+class WrappedLock(Lock):
     """A `Lock` around a real lock that is older than the simulation."""
 
     _poll_s = ALIAS_POLL_S
 
+    def _acquire(self, blocking: bool, timeout: float) -> bool:
+        return self._real.acquire(False) or super()._acquire(blocking, timeout)
+
     def _has_threads(self) -> bool:
-        return self.locked() and has_real_work()
+        return has_real_work()
 
 
-class _WrappedRLock(RLock):
-    """An `RLock` that also takes a real one. The real one alone excludes other real threads, but not other fibers."""
+class WrappedRLock(WrappedLock):
+    """A real ``RLock`` that is older than the simulation. Fibers first take an `RLock`, which excludes other fibers.
+
+    Real threads use only the real lock, so they may hold it or wait for its condition as the simulation begins or ends.
+    """
+
+    _real: Any
 
     def __init__(self, real: Any) -> None:
-        super().__init__()
-        self._shared = real
+        super().__init__(real)
+        self._fibers = RLock()
 
-    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        if not super().acquire(blocking, timeout):
+    def _acquire(self, blocking: bool, timeout: float) -> bool:
+        if _current_kernel() is None:
+            return super()._acquire(blocking, timeout)
+        if not self._fibers.acquire(blocking, timeout):
             return False
-        if not (acquired := bool(self._shared.acquire(blocking, timeout))):
-            super().release()
-        return acquired
+        acquired = False
+        try:
+            return (acquired := super()._acquire(blocking, timeout))
+        finally:
+            if not acquired:
+                self._fibers.release()
 
     def release(self) -> None:
-        super().release()
-        self._shared.release()
+        if not self._is_owned():
+            raise RuntimeError("cannot release un-acquired lock")
+        self._real.release()
+        if self._fibers._is_owned():
+            self._fibers.release()
 
-    def _release_save(self) -> int:
-        for _ in range(self._depth):
-            self._shared.release()
-        return super()._release_save()
+    def _is_owned(self) -> bool:
+        is_other_fibers = _current_kernel() is not None and self._fibers.locked() and not self._fibers._is_owned()
+        return bool(self._real._is_owned()) and not is_other_fibers
 
-    def _acquire_restore(self, depth: int) -> None:
-        for _ in range(depth):
+    def _release_save(self) -> Any:
+        if self._fibers._is_owned():
+            self._fibers._release_save()
+        return self._real._release_save()
+
+    def _acquire_restore(self, state: tuple[int, int]) -> None:
+        for _ in range(state[0]):
             self.acquire()
 
 
@@ -265,11 +274,10 @@ def _create_rlock() -> object:
 def _create_waiter() -> object:
     """Return the lock on which ``Condition.wait`` blocks."""
     frame = sys._getframe(1)
-    if _is_virtual(frame):
-        return Lock()
-    if (entry := _test_wait_of(frame)) is not None:
+    is_virtual, is_older = _is_virtual(frame), isinstance(getattr(frame.f_locals.get("self"), "_lock", 0), WrappedLock)
+    if (is_older or not is_virtual) and (entry := _test_wait_of(frame)) is not None:
         return _RealConditionWaiter(entry.f_globals["__name__"].startswith("concurrent."))
-    return _thread.allocate_lock()
+    return Lock() if is_virtual else _thread.allocate_lock()
 
 
 def _read_clock() -> float:
