@@ -87,7 +87,8 @@ def test_an_interrupt_in_a_method_of_a_joined_leader_blocks_no_caller(
     if phase == "apply":  # the leader tries only the first calls of a method on a copy
         for _ in range(20):
             cluster.joined.call("sell_two", NO_ARGUMENTS, False, TIMEOUT_S)
-    before = cluster.sell(0)
+    # A session's first command goes through the socket, so only later ones execute on this thread.
+    before = result(cluster.joined.call("sell", pack([0]), False, TIMEOUT_S))
     pending.append(interrupt)
     with pytest.raises(interrupt) as raised:
         result(cluster.joined.call("sell_two", NO_ARGUMENTS, False, TIMEOUT_S))
