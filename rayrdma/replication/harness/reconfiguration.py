@@ -10,9 +10,10 @@ from __future__ import annotations
 from rayrdma.model.process import Process
 from rayrdma.model.protocol import Failures
 from rayrdma.model.regions import Record, Value
+from rayrdma.replication.client.pipeline import Call
 from rayrdma.replication.consensus.entries import Configure, MemorySet
 from rayrdma.replication.consensus.serving import ClientRequest, Redirect, Response
-from rayrdma.replication.harness.replicated_log import Client, ReplicatedLog
+from rayrdma.replication.harness.replicated_log import Client, Driver, ReplicatedLog
 
 MAX_RANDOM_WAIT_DELAYS = 200
 """The upper bound, in delays, of the random wait before a late start, a restart or a move."""
@@ -107,13 +108,21 @@ class Operator(Client):
             for number in range(1, self._log.sets):
                 await process.sleep(process.rng.randrange(MAX_RANDOM_WAIT_DELAYS // 2))
                 old = self._present
-                moved = await self.send_request(self.next(), Configure(old.base, self._log.set_of_memories(number)))
+                moved = await self.move(Configure(old.base, self._log.set_of_memories(number)))
                 while self._present.base < moved.base:
                     await self._memories_announced.next()
                 for memory in old.memories:
                     process.release(memory)
             self._log.settled = True
             await process.event()  # keep serving the directory for replicas that start later
+
+    async def move(self, request: Configure) -> MemorySet:
+        """Relay a reconfiguration to the leader, and return the log's memories after it."""
+        driver, call = Driver(self), Call(is_relayed=True)
+        driver.pipeline.adopt(call, ClientRequest(next(self.numbers), request))
+        driver.pipeline.on_connect(0.0)
+        moved: MemorySet = await driver.response_to(call)
+        return moved
 
     async def serve_directory(self) -> None:
         """Serve the directory. Announcements may arrive out of order, so those of older sets are ignored."""

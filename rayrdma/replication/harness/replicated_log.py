@@ -7,22 +7,22 @@ together. A swap that was lost, executed twice or reordered breaks the chain, wh
 from __future__ import annotations
 
 import zlib
+from functools import partial
+from itertools import count
 from typing import Any, ClassVar
-
-import msgspec
 
 from rayrdma.model.process import Process
 from rayrdma.model.protocol import Failures, Protocol
 from rayrdma.model.quorums import majority
 from rayrdma.model.regions import Record, Region, Value
-from rayrdma.model.tasks import Event, Shortfall, Signal
-from rayrdma.replication.client.failover import Request
-from rayrdma.replication.client.session import Session
-from rayrdma.replication.consensus.entries import LogShape, MemorySet, Open
-from rayrdma.replication.consensus.interface import REFUSE, UPGRADE, Call, Moment, StateMachine
+from rayrdma.model.tasks import Event, Shortfall
+from rayrdma.replication.client.failover import Failover
+from rayrdma.replication.client.pipeline import Call, Pipeline
+from rayrdma.replication.client.session import AbandonedCommands, Session
+from rayrdma.replication.consensus.entries import LogShape, MemorySet
+from rayrdma.replication.consensus.interface import REFUSE, UPGRADE, Moment, StateMachine
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response, Server
-from rayrdma.replication.consensus.sessions import Forgotten, UnknownSession
 from rayrdma.replication.consensus.waits import WaitCall, digest_of
 
 REQUEST_NOTE, RESULT_NOTE, REFUSED, EXECUTED, DIVERGED = "asked", "told", "refused", "executed", "diverged"
@@ -72,7 +72,7 @@ class RegisterMachine(StateMachine):
             self._stored = arguments[::-1] if self._backwards else arguments
         return old
 
-    def try_call(self, call: Call, max_bytes: int) -> int | bytes:
+    def try_call(self, call: tuple[str, bytes, Moment], max_bytes: int) -> int | bytes:
         method, arguments, _ = call
         return FULL if method == SWAP and len(arguments) > max(len(self._stored), max_bytes) else 0
 
@@ -171,28 +171,80 @@ class PendingResponse(Event[Any]):
         return "an answer"
 
 
+class Driver:
+    """The laboratory's driver of a `Pipeline`, with a session of its own.
+
+    Processes have no clock, so Omega names the leader and timeouts are fixed. Only the first attempt goes to
+    ``replica``, if one is given, because a follower's read may block.
+    """
+
+    RESPONSE_TIMEOUT_DELAYS, RETRY_BACKOFF_DELAYS = 20.0, 2.0
+    MAX_ATTEMPTS = 200
+    """The number of attempts after which a driver stops resending. All injected faults end long before."""
+
+    def __init__(self, client: Client, replica: int | None = None) -> None:
+        self._client, self._process, self._replica = client, client.process, replica
+        self.session = Session()
+        self.pipeline = Pipeline(Failover(0), self.session, AbandonedCommands(), client.numbers, client.unique_name)
+        self._progress: Event[bool] | None = None  # set to False by a redirect; None while the driver is idle
+
+    async def call(self, call: Call) -> Any:
+        """Submit a call, and return its response."""
+        self.pipeline.submit(call, 0.0)
+        return await self.response_to(call)
+
+    def response_to(self, call: Call) -> PendingResponse:
+        """Drive the pipeline, which has accepted ``call``, and return the call's future response."""
+        response = PendingResponse(self._process)
+        call.on_response = response.set
+        if self._progress is None:
+            self._client.drivers.tidy()
+            self._client.drivers.start(self._run())
+        else:
+            self._progress.set(True)
+        return response
+
+    def on_reply(self, reply: Response | Redirect) -> None:
+        """Pass a reply to the pipeline."""
+        if self._progress is not None:
+            self._progress.set(self.pipeline.on_reply(reply, 0.0) is None)
+
+    async def _run(self) -> None:
+        process, pipeline, attempts = self._process, self.pipeline, 0
+        while pipeline.is_active:
+            leader, self._progress = process.leader(), process.event()
+            sends = attempts < self.MAX_ATTEMPTS and pipeline.flush(partial(self._send, leader % self._client.replicas))
+            # Blocking reads have no timeout, because a retry would hide the bug of a forgotten waiter.
+            times_out = sends and type(pipeline.oldest) is not WaitCall
+            late = [process.sleep(self.RESPONSE_TIMEOUT_DELAYS)] if times_out else []
+            (progressed,) = await process.first(1, [*late, process.deposed(leader), self._progress])
+            attempts = 0 if progressed else attempts + 1
+            if not progressed:
+                self._replica = None
+                await process.sleep(self.RETRY_BACKOFF_DELAYS)
+                pipeline.on_connect(0.0)
+        self._progress = None
+
+    def _send(self, leader: int, message: ClientRequest) -> bool:
+        self._client.senders[message.number] = self
+        self._process.send(leader if self._replica is None else self._replica, message)
+        return True
+
+
 class Client:
-    """A client that sends random requests, up to two at a time, and retries each until it gets a response."""
+    """A client that makes random calls, up to two at a time, and records their results. `listen` must be running."""
 
     LONG_VALUE_PROBABILITY = 0.1
     """The fraction of values that are padded so that their command spans several slots."""
     UPGRADE_PROBABILITY = 0.1
     """The fraction of commands that upgrade the register instead of swapping its value. About half of them fail."""
-    RESPONSE_TIMEOUT_DELAYS = 20.0
-    """The delays after which a request without a response is retried."""
-    RETRY_BACKOFF_DELAYS = 2.0
-    """The delays that a client backs off before each retry."""
-    MAX_ATTEMPTS = 200
-    """The number of attempts after which a client stops resending and blocks. All injected faults end long before."""
 
     def __init__(self, process: Process, replicas: int, name: str) -> None:
-        self.process = process
-        self.replicas = replicas
-        self.name = name
+        self.process, self.replicas, self.name = process, replicas, name
+        self.numbers = count(1)
+        self.senders: dict[int, Driver | None] = {}  # by request number; None after the response
         self._remaining_requests = 0
-        self._pending: dict[int, tuple[Event[Any], Signal]] = {}
-        self._last_request_number = 0
-        self._session: Event[tuple[Session, int]] | None = None  # with the number of commands it is used for
+        self._writer: tuple[Driver, int] | None = None  # with the number of commands that its session is used for
 
     async def run(self, requests: int, waits: bool = False) -> None:
         """Send this many requests and wait for their results. With ``waits``, blocking reads may follow."""
@@ -206,7 +258,7 @@ class Client:
             # Finish with blocking reads in only half of the runs, because their extra requests can mask other bugs.
             if waits and self.process.rng.random() < 0.5:
                 with self.process.nursery() as waiting:
-                    seen = await self.read()
+                    seen = await self.read(self.random_replica())
                     waiting.start(self.wait(seen))
                     waiting.start(self.wait(seen))
                     while not await self.swap():
@@ -214,114 +266,60 @@ class Client:
                     await waiting.first(2)
 
     async def listen(self) -> None:
-        """Deliver the replicas' responses and redirects to the pending requests."""
-        while True:
-            _, message = await self.process.receive(Response, Redirect)
-            answer, again = self._pending[message.number]
-            if isinstance(message, Response):
-                answer.set(message.answer)
-            else:
-                again.happens()
+        """Host the drivers' tasks, and deliver each reply to the driver that sent the request."""
+        with self.process.nursery() as self.drivers:
+            while True:
+                _, reply = await self.process.receive(Response, Redirect)
+                if (driver := self.senders[reply.number]) is not None:
+                    self.senders[reply.number] = driver if isinstance(reply, Redirect) else None
+                    driver.on_reply(reply)
 
     async def work(self) -> None:
         """Send reads and swaps one at a time until the client's quota is used up."""
         while self._remaining_requests > 0:
             self._remaining_requests -= 1
-            if self.process.rng.random() < 0.4:
-                await self.read()
-            else:
-                await self.swap()
+            await (self.read(self.random_replica()) if self.process.rng.random() < 0.4 else self.swap())
 
-    async def read(self) -> bytes:
-        """Read the register at a random replica."""
-        number = self.note_request(READ)
-        held: bytes = await self.send_request(number, ReadCall(READ, b""), self.random_replica())
-        self.note_result(number, held)
-        return held
+    async def read(self, replica: int) -> Any:
+        """Read the register at a replica."""
+        return await self.record(Driver(self, replica), Call(read=ReadCall(READ, b"")))
 
     async def wait(self, seen: bytes) -> None:
         """Wait until the register differs from ``seen``, then either read it or swap it, chosen at random."""
-        call = WaitCall(READ, b"", digest_of(seen), in_turn=True)
-        if self.process.rng.random() < 0.5:
-            number = self.note_request(READ)
-            return self.note_result(number, await self.send_request(number, call))
-        session = await self.open_session()
-        value = f"{self.name}.{self._last_request_number + 1}"
-        number, command = self.note_request(value), session.next_command(SWAP, value.encode())
-        answer = await self.send_request(number, msgspec.structs.replace(call, command=command))
-        if answer == FULL:
-            self.process.note(REFUSED, number)
-        elif not isinstance(answer, UnknownSession | Forgotten):
-            self.note_result(number, answer)
+        event, reads = WaitCall(READ, b"", digest_of(seen), in_turn=True), self.process.rng.random() < 0.5
+        call = Call(read=event) if reads else Call(SWAP, self.unique_name().encode(), event=event)
+        await self.record(Driver(self), call)
 
     def random_replica(self) -> int:
-        """Return a random replica, but none with a lower id than the leader's.
-
-        An accurate failure detector nominates the first live replica, so those have crashed.
-        """
+        """Return a random replica from the leader on. If Omega is accurate, those with lower ids have crashed."""
         return self.process.rng.randrange(self.process.leader() % self.replicas, self.replicas)
 
     async def swap(self) -> bool:
         """Swap in a new value, or sometimes send an upgrade. Return whether the value was certainly changed."""
-        if self._session is None:
-            self._session = self.process.event()
-            self._session.set((await self.open_session(), self.process.rng.choice((1, 2, 99))))
-        opened = self._session
-        session, max_commands = await opened
-        value, draw = f"{self.name}.{self._last_request_number + 1}", self.process.rng.random()
+        rng = self.process.rng
+        driver, max_commands = writer = self._writer = self._writer or (Driver(self), rng.choice((1, 2, 99)))
+        value, draw = self.unique_name().encode(), rng.random()
         upgrades = draw > 1 - self.UPGRADE_PROBABILITY
         if draw < self.LONG_VALUE_PROBABILITY or draw > 1 - self.UPGRADE_PROBABILITY / 4:
-            value = value.ljust(self.process.rng.randrange(250, 500), ".")
-        if upgrades and self._last_request_number % 2:
-            value += FAILING_UPGRADE_SUFFIX.decode()
-        command = session.next_command(UPGRADE if upgrades else SWAP, value.encode())
-        number = self.next() if upgrades else self.note_request(value)
-        answer = await self.send_request(number, command)
-        session.on_response(command, answer, repeated=True)
-        if self._session is opened and (session.last >= max_commands or not session.id):
-            self._session = None
+            value = value.ljust(rng.randrange(250, 500), b".")
+        if upgrades and rng.random() < 0.5:
+            value += FAILING_UPGRADE_SUFFIX
+        answer = await (driver.call(Call(UPGRADE, value)) if upgrades else self.record(driver, Call(SWAP, value)))
+        if self._writer is writer and driver.session.last >= max_commands:
+            self._writer = None
+        return not upgrades and isinstance(answer, bytes) and answer != FULL
+
+    async def record(self, driver: Driver, call: Call) -> Any:
+        """Make a read or a swap, note its start and its outcome in the trace, and return its response."""
+        number = next(self.numbers)
+        self.process.note(REQUEST_NOTE, (number, call.arguments.decode() or READ))
+        answer = await driver.call(call)
         if answer == FULL:
             self.process.note(REFUSED, number)
-        elif not upgrades and not isinstance(answer, UnknownSession | Forgotten):  # these two replies carry no result
-            self.note_result(number, answer)
-        return answer != FULL and not upgrades and not isinstance(answer, UnknownSession)
+        elif isinstance(answer, bytes):  # otherwise the outcome is unknown
+            self.process.note(RESULT_NOTE, (number, answer.decode() or None))
+        return answer
 
-    async def open_session(self) -> Session:
-        """Open a session."""
-        nonce, session = self.next(), Session()
-        session.open((await self.send_request(nonce, Open(f"{self.name}/{nonce}"))).session)
-        return session
-
-    def next(self) -> int:
-        """Return a new request number."""
-        self._last_request_number += 1
-        return self._last_request_number
-
-    def note_request(self, what: str) -> int:
-        """Record the start of a request in the trace, and return its new request number."""
-        number = self.next()
-        self.process.note(REQUEST_NOTE, (number, what))
-        return number
-
-    def note_result(self, number: int, held: bytes) -> None:
-        """Record a request's result in the trace: the register's value, or None for the initial empty value."""
-        self.process.note(RESULT_NOTE, (number, held.decode() or None))
-
-    async def send_request(self, number: int, request: Request, replica: int | None = None) -> Any:
-        """Send a request until it gets a response, and return the result. Try ``replica`` first, if one is given."""
-        answer, again = self._pending[number] = PendingResponse(self.process), self.process.signal()
-        with self.process.nursery() as nursery:
-            nursery.start(self.keep_resending(ClientRequest(number, request), replica, again))
-            return await answer
-
-    async def keep_resending(self, message: ClientRequest, replica: int | None, again: Signal) -> None:
-        """Keep resending a request. Only the first attempt goes to ``replica``, since a follower's read may block."""
-        process = self.process
-        for _ in range(self.MAX_ATTEMPTS):
-            leader = process.leader()
-            process.send(leader % self.replicas if replica is None else replica, message)
-            replica = None
-            # Blocking reads have no timeout, because a retry would hide the bug of a forgotten waiter.
-            late = [] if isinstance(message.request, WaitCall) else [process.sleep(self.RESPONSE_TIMEOUT_DELAYS)]
-            await process.first(1, [*late, process.deposed(leader), again.next()])
-            await process.sleep(self.RETRY_BACKOFF_DELAYS)
+    def unique_name(self) -> str:
+        """Return a new string for a value or a nonce."""
+        return f"{self.name}.{next(self.numbers)}"

@@ -15,8 +15,6 @@ from rayrdma.model.operations import CHANGE_PERMISSION, READ, READ_RANGE, READ_R
 from rayrdma.model.regions import Value
 from rayrdma.model.trace import Issued, Noted
 from rayrdma.replication.consensus.entries import LOG, LogShape
-from rayrdma.replication.consensus.serving import ReadCall
-from rayrdma.replication.harness import replicated_log
 from rayrdma.replication.harness.replicated_log import Client, ReplicatedLog
 from rayrdma.simulator.engine import simulate
 
@@ -42,16 +40,12 @@ class Asking(ReplicatedLog):
                 await client.swap()
                 leader = self.process.leader()
                 follower = 3 - leader  # process 0 is dead
-                await self.read(client, follower)  # from now on it is up to date
+                await client.read(follower)  # from now on it is up to date
                 for what, replica in ((AT_LEADER, leader), (AT_FOLLOWER, follower)):
                     before = self.process.current.depth
-                    await self.read(client, replica)
+                    await client.read(replica)
                     self.process.note(what, self.process.current.depth - before - MESSAGES)
         self.settled = True
-
-    async def read(self, client: Client, replica: int) -> None:
-        number = client.note_request(replicated_log.READ)
-        client.note_result(number, await client.send_request(number, ReadCall(replicated_log.READ, b""), replica))
 
 
 def scenario(transport: str = "auto") -> Scenario:
