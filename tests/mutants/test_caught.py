@@ -76,8 +76,14 @@ FROM = {
     "mm-paxos: a promise reports one's own block alone": 156,
 }
 """Those that show late, and a seed that shows each: whatever changes, the hunt goes on from there."""
-BY_HAND = {"replicated-log: who is behind looks for a snapshot only where the slot is gone"}
-"""About one schedule in 10**8 exposes these. It is written out in `tests/replication/consensus/test_catch_up.py`."""
+BY_HAND = {
+    "replicated-log: who is behind looks for a snapshot only where the slot is gone",  # one schedule in 10**8
+    "replicated-log: the leader's read does not wait for the open slot, though followers may know it",
+}
+"""Too few random schedules expose these mutants.
+
+Their schedules are written out in `test_catch_up.py` and `test_open_slot.py`, in `tests/replication/consensus/`.
+"""
 
 
 def shape(mutant: Mutant) -> Shape | None:
