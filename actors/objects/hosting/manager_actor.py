@@ -11,7 +11,8 @@ Creating an actor with `Inventory.remote()` takes these steps:
 A pool has a manager like any other actor.
 
 The manager's background jobs check the actor's health, replace nodes (on several nodes), enforce the ttl (if set), and
-retry a failed restart or shutdown. The manager's only lock keeps two jobs from both starting its replica.
+retry a failed restart or shutdown. One lock keeps two jobs from both starting its replica, and another keeps
+them from creating Ray actors during the shutdown.
 """
 
 from __future__ import annotations
@@ -97,7 +98,7 @@ class ActorManager(Gateway):
         spec = load_spec(spec_or_key)
         super().__init__(name, spec, LogDirectory(spec.shared_memory_name(name, this_node_id())), directory)
         self._restarted, self._has_epoch = was_restarted(), False
-        self._stopped, self._replica_lock = False, threading.Lock()
+        self._stopped, self._replica_lock, self._creation_lock = False, threading.Lock(), threading.Lock()
         # The nodes on which installing the actor's runtime_env has been requested.
         self._prepared_nodes: set[str] = set()
         if not self._restarted:
@@ -253,7 +254,8 @@ class ActorManager(Gateway):
     def _create_memories(self) -> None:
         """Create the log's memories, on this node or on several. After a restart, find the existing ones."""
         name, spec, log_directory = self._name, self._spec, self._log_directory
-        self._placement = MemoryPlacement(name, spec, not self._restarted) if len(spec.machines) > 1 else None
+        is_new, is_multi_node = not self._restarted, len(spec.machines) > 1
+        self._placement = MemoryPlacement(name, spec, is_new, self._creating) if is_multi_node else None
         if self._placement is None and self._restarted:
             # The manager has restarted, so the memories must exist. Raise if they are lost, because recreating them
             # empty would silently lose the state.
@@ -294,7 +296,16 @@ class ActorManager(Gateway):
             share.host: share.machine for share in self._log_directory.segments.shares if share.machine in usable_nodes
         }
         self._replica_assignment = assign_replicas(self._name, self._spec, nodes, this_node_id())
-        start_replica_actors(self._name, self._replica_assignment, self._directory)
+        with self._creating():
+            start_replica_actors(self._name, self._replica_assignment, self._directory)
+
+    @contextlib.contextmanager
+    def _creating(self) -> Iterator[None]:
+        """Allow creating Ray actors, or raise ActorStopped once the shutdown has begun, which would miss them."""
+        with self._creation_lock:
+            if self._stopped:
+                raise ActorStopped
+            yield
 
     def _monitor(self) -> None:
         """Release the actor if it is lost. Check its health if a check is due, or if the state has become large."""
@@ -436,7 +447,8 @@ class ActorManager(Gateway):
     def _release_resources(self) -> None:
         if not self._log_directory.removed and self._log_directory.taken_over:
             publish_takeover(self._spec.birth)
-        stop_helper_actors(self._name)
+        with self._creation_lock:
+            stop_helper_actors(self._name)
         self._log_directory.remove()
         delete_spec(self._spec)
 

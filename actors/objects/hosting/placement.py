@@ -13,7 +13,7 @@ import contextlib
 import itertools
 import logging
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
 from typing import Any
 
@@ -81,6 +81,8 @@ def choose_nodes(memories: int, machines: int | None, needs: Needs = ANY) -> tup
 class MemoryPlacement:
     """The placement of a multi-node actor's memories. It keeps the original number of nodes if the cluster allows.
 
+    Args:
+        creating: returns the context in which a memory actor may be created. It raises if the actor is being stopped.
     Attributes:
         memories: the memory set that the log currently uses.
         shares: which node hosts which of those memories.
@@ -88,8 +90,10 @@ class MemoryPlacement:
         MajorityLost: a node was lost while a new log was being created, or no node knows an existing log.
     """
 
-    def __init__(self, name: str, spec: ActorSpec, is_new: bool) -> None:
-        self._name, self._spec = name, spec
+    def __init__(
+        self, name: str, spec: ActorSpec, is_new: bool, creating: Callable[[], contextlib.AbstractContextManager[None]]
+    ) -> None:
+        self._name, self._spec, self._creating = name, spec, creating
         # Whether a move may be unfinished, or may have left old memories or Ray actors behind.
         self._needs_cleanup = True
         # By node id: the monotonic time at which the node was found to have no capacity.
@@ -160,13 +164,10 @@ class MemoryPlacement:
     def _memory_actor(self, host: int, node: str) -> Any:
         """Return the memory actor with this host number, and create it on the given node if it does not exist."""
         spec = self._spec
-        return ObjectMemoryActor.options(name=f"{self._name}/memory-{host}", **pinned_actor_options(node)).remote(
-            spec.shared_memory_name(self._name, node),
-            spec.shape,
-            spec.processes,
-            spec.regions,
-            self._name * spec.is_pool,
-        )
+        directory_name, pool = spec.shared_memory_name(self._name, node), self._name * spec.is_pool
+        actor = ObjectMemoryActor.options(name=f"{self._name}/memory-{host}", **pinned_actor_options(node))
+        with self._creating():
+            return actor.remote(directory_name, spec.shape, spec.processes, spec.regions, pool)
 
     def _call_memory_actors(self, shares: Sequence[MachineShare], method: str, *args: Any) -> list[Any]:
         """Call a method on the memory actor of each of these shares whose node is alive, and return the results."""

@@ -62,3 +62,14 @@ def test_a_firewall_fails_the_creation(world, monkeypatch):
     with pytest.raises(rayrdma.EnvironmentProblem, match="open all TCP ports"):
         create()
     assert not nodes.actor_names()
+
+
+@pytest.mark.world(nodes=3)
+def test_a_repair_does_not_recreate_what_stop_has_removed(world):
+    """The first round of repairs runs just after the creation."""
+    for delay_ms in range(0, 30, 3):
+        actor = rayrdma.Counter("brief", pool=None)
+        world.kernel.sleep(delay_ms / 1000)
+        actor.stop()
+        world.kernel.sleep(0.1)
+        assert not nodes.actor_names()
