@@ -18,6 +18,8 @@ from collections.abc import Callable
 SECOND_NS = 1_000_000_000
 SLEW_DIVISOR = 10
 """Log time gains or loses at most one second in this many seconds to approach the wall clock."""
+SAVED_OFFSET_TOLERANCE_NS = 10_000_000
+"""How far the saved offset may be out of date. If a replica that starts from it takes over, log time jumps that far."""
 SAMPLE_INTERVAL_NS = 50_000_000
 """How often a busy replica reads the wall clock and checks for an outage."""
 MAX_DELAY_NS = 400_000_000
@@ -40,7 +42,7 @@ class LogClock:
         wall: returns nanoseconds since 1970. It may be set at any time.
         elapsed: returns nanoseconds since an arbitrary instant, including time in which the node was suspended.
         offset_ns: log time minus ``elapsed``, if an earlier replica on this node knew it. Otherwise ``wall`` is used.
-        save_offset: is called with that offset at first, and whenever it has changed by a second.
+        save_offset: is called with that offset at first, and whenever it has changed noticeably.
     """
 
     def __init__(
@@ -55,6 +57,7 @@ class LogClock:
         self._offset = wall() - now if offset_ns is None else offset_ns
         self._saved_offset = offset_ns
         self._sampled_at = self._alive_at = self._next_sample = now
+        self._is_leader = False  # this replica has been able to propose since the last batch of another leader
         self._is_ticking = False  # without ticks, a pause is indistinguishable from idle time
         self._waiting_since: int | None = None  # start of the wait for a quorum or for free slots in the ring
         self._storing_since: int | None = None
@@ -94,7 +97,7 @@ class LogClock:
             self._waiting_since, time = now, now + self._offset
             return time if time > last_time else last_time, 0
         stamp = self.read(last_time)
-        self._waiting_since, self._outage, self._is_steady = self._sampled_at, 0, True
+        self._waiting_since, self._outage, self._is_steady, self._is_leader = self._sampled_at, 0, True, True
         return stamp
 
     def withdraw(self, outage_ns: int) -> None:
@@ -110,7 +113,7 @@ class LogClock:
         """Record that a batch or a snapshot of another leader has been applied."""
         if (now := self.elapsed()) >= self._next_sample:
             self._sample(now)
-        self._waiting_since, self._service, self._is_steady = None, 0, False
+        self._waiting_since, self._service, self._is_steady, self._is_leader = None, 0, False, False
         offset = time - now  # an underestimate, by the time that the batch took to arrive
         self._offset = max(self._offset, offset)
         self._window_offset = best = offset if self._window_offset is None else max(self._window_offset, offset)
@@ -140,7 +143,7 @@ class LogClock:
     def end_wait(self) -> None:
         """Record that requests can be proposed."""
         self._sample(self.elapsed())
-        self._waiting_since = None
+        self._waiting_since, self._is_leader = None, True
 
     def confirmed(self, asked_at: int) -> None:
         """Record that a quorum has confirmed a read that began at the `elapsed` time ``asked_at``.
@@ -178,14 +181,17 @@ class LogClock:
         while self._leader_offsets:
             lowest, highest = self._leader_offsets.pop(0)
             self._offset = min(max(self._offset, lowest), highest)
-        self._slew((running_until - self._sampled_at) // SLEW_DIVISOR)
+        # A follower that got ahead of the leader would make log time jump when it takes over. So it never gains time
+        # by itself, and it loses time even while it is paused. Gaining time in a pause would shorten leases.
+        max_gain = (running_until - self._sampled_at) // SLEW_DIVISOR if self._is_leader else 0
+        self._slew((now - self._sampled_at) // SLEW_DIVISOR, max_gain)
         self._sampled_at, self._next_sample = now, now + SAMPLE_INTERVAL_NS
 
-    def _slew(self, max_step: int) -> None:
+    def _slew(self, max_loss: int, max_gain: int) -> None:
         # The thread may be preempted between two readings, so the wall clock's offset is only known to be in a range.
         before, now, after = self._wall(), self.elapsed(), self._wall()
         error = min(max(self._offset, before - now), after - now) - self._offset
-        self._offset += max(-max_step, min(error, max_step))
-        if self._saved_offset is None or abs(self._offset - self._saved_offset) > SECOND_NS:
+        self._offset += max(-max_loss, min(error, max_gain))
+        if self._saved_offset is None or abs(self._offset - self._saved_offset) > SAVED_OFFSET_TOLERANCE_NS:
             self._saved_offset = self._offset
             self._save_offset(self._offset)

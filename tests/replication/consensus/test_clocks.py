@@ -435,6 +435,28 @@ def test_batches_during_a_stall_of_the_storage_report_one_outage():
     assert outages == ((log_clock.MAX_DELAY_NS, time),)
 
 
+@pytest.mark.parametrize("successor", ["restarted", "paused", "with a clock that is ahead"])
+def test_log_time_does_not_jump_at_a_failover_while_a_clock_is_being_corrected(successor):
+    time, step, saved = 0, 0, []
+    sign = 1 if successor == "with a clock that is ahead" else -1
+    leader = LogClock(lambda: time + min(0, step), lambda: time, save_offset=saved.append)
+    follower = LogClock(lambda: time + step, lambda: time)
+    follower.observe_leader_time(leader.stamp(0)[0])
+    follower.tick()
+    step = sign * HOUR * SECOND
+    for _ in range(50):
+        time += SECOND // 10
+        leader.tick()
+        if successor != "paused":
+            follower.tick()
+    last, _ = leader.stamp(0)
+    if successor == "restarted":
+        follower = LogClock(lambda: time + step, lambda: time, saved[-1])
+    follower.observe_leader_time(last)
+    follower.begin_term(last)
+    assert follower.stamp(last)[0] - last <= log_clock.SAVED_OFFSET_TOLERANCE_NS
+
+
 CAUGHT_BY = {
     "T1": lambda: test_log_time_keeps_its_pace_when_the_wall_clock_is_set("forward", ()),
     "T2": lambda: test_a_leader_with_another_clock_continues_the_time_of_a_busy_log(DAY),
