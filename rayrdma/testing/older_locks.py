@@ -9,7 +9,7 @@ import _thread
 import contextlib
 import sys
 import threading
-from collections import deque
+from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from types import CoroutineType, FunctionType, MemberDescriptorType, MethodType, ModuleType, SimpleNamespace
@@ -27,6 +27,7 @@ REAL_ARGUMENT = (
     "create it inside the `with` block, as threading.RLock()"
 )
 _WRAPPERS: dict[type, Callable[[Any], Lock]] = {_thread.LockType: WrappedLock, _thread.RLock: WrappedRLock}
+_LOCK_FACTORIES = threading.Lock, threading.RLock
 _SCALARS = frozenset({str, bytes, int, float, bool, type(None)})
 _CONDITION_METHODS = ("acquire", "release", "_release_save", "_acquire_restore")
 _Reference = tuple[Any, Callable[[Any], object] | None]
@@ -61,10 +62,23 @@ class OlderLocks:
                 self._wrap_condition(value)
             elif kind not in _SCALARS and depth < MAX_DEPTH and id(value) not in seen:
                 seen[id(value)] = value
+                if kind is defaultdict and any(value.default_factory is each for each in _LOCK_FACTORIES):
+                    self._wrap_factory(value)
                 pending.extend((reference, depth + 1) for reference in _references(value))
 
     def _wrapper(self, real: object) -> Lock:
         return self._wrappers.setdefault(real, _WRAPPERS[type(real)](real))
+
+    def _wrap_factory(self, locks: defaultdict[Any, Any]) -> None:
+        factory: Any = locks.default_factory
+
+        def unwrap() -> None:
+            reals = {id(wrapper): real for real, wrapper in self._wrappers.items()}
+            locks.update({key: reals[id(lock)] for key, lock in locks.items() if id(lock) in reals})
+            locks.default_factory = factory
+
+        locks.default_factory = lambda: self._wrapper(factory())
+        self._linker.on_unlink(unwrap)
 
     def _wrap_condition(self, condition: Any) -> None:
         if type(real := vars(condition).get("_lock")) in _WRAPPERS:
@@ -76,7 +90,7 @@ class OlderLocks:
 def _references(value: Any) -> Iterator[_Reference]:
     """Yield what a container, a function, or a class or instance of the user's refers to. This runs no user code."""
     kind = type(value)
-    if kind in (dict, list, tuple):
+    if kind in (dict, defaultdict, OrderedDict, list, tuple):
         if len(value) <= MAX_CONTAINER_ITEMS:
             yield from ((item, None) for item in value) if kind is tuple else _items(value)
     elif kind in (partial, MethodType, CoroutineType):
@@ -106,7 +120,8 @@ def _items(container: Any) -> Iterator[_Reference]:
 
     def replace(key: object, value: object) -> None:
         with contextlib.suppress(LookupError):  # the test may have removed or moved the lock since
-            if container[key] is getattr(value, "_real", None) or getattr(container[key], "_real", None) is value:
+            current = container.get(key, container) if isinstance(container, dict) else container[key]
+            if current is getattr(value, "_real", None) or getattr(current, "_real", None) is value:
                 container[key] = value
 
     items = list(enumerate(container) if type(container) is list else container.items())

@@ -6,6 +6,7 @@ import queue
 import sys
 import threading
 import time
+from collections import OrderedDict, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from types import SimpleNamespace
@@ -59,6 +60,24 @@ def test_an_older_lock_excludes_other_callers(kind):
         first, second = sorted(cluster.run(hold, hold))
     assert second - first == pytest.approx(5, abs=0.01)
     assert before == (LOCK, RLOCK)
+
+
+@pytest.mark.parametrize("factory", [threading.Lock, threading.RLock])
+@pytest.mark.parametrize("kind", ["ordered", "filled", "empty"])
+def test_an_older_lock_in_a_dict_subclass_excludes_other_callers(kind, factory):
+    def hold():
+        with locks["key"]:
+            began = cluster.now
+            time.sleep(5)
+            return began
+
+    filled = {} if kind == "empty" else {"key": factory()}
+    locks = OrderedDict(filled) if kind == "ordered" else defaultdict(factory, filled)
+    with SimulatedCluster() as cluster:
+        first, second = sorted(cluster.run(hold, hold))
+    assert second - first == pytest.approx(5, abs=0.01)
+    assert type(locks["key"]) is type(factory())
+    assert getattr(locks, "default_factory", factory) is factory
 
 
 def test_a_global_lock_may_be_released_under_another_name():
