@@ -36,7 +36,10 @@ def test_the_dense_draw_has_every_feature_and_fault_on_every_number_of_nodes():
 
 
 @pytest.mark.parametrize("dense", [False, True])
-def test_a_seed_replays_in_this_process_and_under_any_hash_seed(dense):
+def test_a_seed_replays_in_this_process_and_under_any_hash_seed(monkeypatch, dense):
+    # Another test module imports CPython's package `test`. Its name occurs in the pickle of a class from `tests`, so it
+    # would be shipped and stored with the class, and a power loss would tear different writes.
+    monkeypatch.delitem(sys.modules, "test", raising=False)
     digests = [f"{run_seed(REPLAYED_SEED, dense=dense).digest:08x}" for _ in range(2)]
     for hash_seed in "1", "2":
         result = subprocess.run(
