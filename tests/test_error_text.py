@@ -7,12 +7,15 @@ import pytest
 
 from tests.test_imports import MODULES
 
-ERROR_TEXT = r"(?:str\(|repr\(|\{)\w*(?:error|exception|problem)\b"
+ERROR_TEXT = r"(?:str\(|repr\(|\{)\w*(?:error|exception|problem)\b|\.error_msg\b"
 TEXT_OR_NAME = re.compile(rf"{ERROR_TEXT}|(?:type\(.*\)|__class__|_type)\.__(?:qual)?name__")
 SEARCHES = {"startswith", "endswith", "find", "search", "match", "fullmatch"}
+CUTS = {"partition", "rpartition", "split", "rsplit"}
+"""These may cut a message into lines or words, which does not depend on its wording."""
 ALLOWED = {
     "actors/objects/services/ray_delivery.py": "Ray reports a failed import as a RuntimeError",
     "actors/ray_support/cluster.py": "older versions of Ray have no class for an authentication error",
+    "clusters/files.py": "a hint about networkx's own API is cut from its message",
     "replication/serde/calls.py": "a stored result has only the name of an exception that cannot be pickled",
     "replication/state_machine/actor_machine.py": "a class that is pickled by value has no identity across processes",
     "transports/local_socket.py": "the text only keeps a warning from being logged twice",
@@ -22,7 +25,8 @@ ALLOWED = {
 
 def text_tests(tree):
     for node in ast.walk(tree):
-        is_search = isinstance(node, ast.Call) and getattr(node.func, "attr", "") in SEARCHES
+        method = getattr(node.func, "attr", "") if isinstance(node, ast.Call) else ""
+        is_search = method in SEARCHES or (method in CUTS and node.args and ast.unparse(node.args[0]) != repr("\n"))
         if (is_search or isinstance(node, ast.Compare)) and TEXT_OR_NAME.search(code := ast.unparse(node)):
             yield code
 
@@ -34,7 +38,14 @@ def test_the_source_tests_types_and_fields():
 
 @pytest.mark.parametrize(
     "code",
-    ["'gone' in str(error)", "'x' in f'{error}'", "str(error).startswith('no')", "type(value).__name__ == 'Moved'"],
+    [
+        "'gone' in str(error)",
+        "'x' in f'{error}'",
+        "str(error).startswith('no')",
+        "type(value).__name__ == 'Moved'",
+        "error.error_msg.rpartition('; ')",
+        "str(error).partition(';')",
+    ],
 )
 def test_a_test_of_text_is_found(code):
     assert list(text_tests(ast.parse(code)))

@@ -125,8 +125,8 @@ def _restore(ref: ActorRef, error: Exception) -> ActorRef:
     close_sessions_of_stopped_actors()
     if ref.spec.storage is None:
         if isinstance(error, ActorStopped) and ref.spec.namespace is None and not ref.spec.is_pool:
-            why = error.error_msg.rpartition("; ")[0]  # the usual advice needs a name
-            error.error_msg = f"{why}; create a new actor (surviving a cluster restart takes a name and storage)"
+            advice = "create a new actor (surviving a cluster restart takes a name and storage)"
+            raise ActorStopped(error.why, advice) from None  # the usual advice needs a name
         raise error
     _require_ray(ref, error)
     head().wait_until_reachable()

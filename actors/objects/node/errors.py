@@ -24,9 +24,13 @@ class MajorityLost(EnvironmentProblem):
 class ActorStopped(EnvironmentProblem, ActorDiedError):  # type: ignore[misc]
     """The actor was stopped, or Ray has shut down on this node. Code that catches Ray's `ActorDiedError` catches it."""
 
-    def __init__(self, why: str = "the actor was stopped, or Ray has shut down on this node") -> None:
+    def __init__(
+        self,
+        why: str = "the actor was stopped, or Ray has shut down on this node",
+        advice: str = "create it again, or use rayrdma.get_actor() if it has been recreated",
+    ) -> None:
         ActorDiedError.__init__(self)
-        self.error_msg = f"{why}; create it again, or use rayrdma.get_actor() if it has been recreated"
+        self.why, self.error_msg = why, f"{why}; {advice}"
 
 
 class DirectoryGone(ActorStopped):
