@@ -20,7 +20,7 @@ from ray.exceptions import RayError
 from rayrdma.actors.objects.code.bundle import bundle_upgrade, read_code
 from rayrdma.actors.objects.code.class_inspection import methods_of
 from rayrdma.actors.objects.common.background_failures import describe
-from rayrdma.actors.objects.directory.call_router import VERSION_READ_TIMEOUT_S, CallRouter
+from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.hosting.gateway import gateways_of
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef, pool_of
@@ -67,7 +67,7 @@ def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
 
 def _upgrade_class(cls: type, methods: dict[str, bool], timeout: float, router: CallRouter) -> None:
     """Make one attempt to upgrade an actor. It is safe to repeat, because it first compares the versions."""
-    running = router.refresh_version(max(timeout, VERSION_READ_TIMEOUT_S))  # no response counts as the first version
+    running = router.read_version()
     # Fix the location, now that the read has followed any move. The command's argument differs in a pool, and another
     # thread may switch the original router.
     ref = (router := copy.copy(router)).ref

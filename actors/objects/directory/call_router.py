@@ -212,16 +212,20 @@ class CallRouter:
         if not self.ref.spec.is_read_only(method) and self.remote_calls.any_in_flight:
             ray_calls.add(self.ref.spec.origin, call, self)
 
-    def refresh_version(self, timeout: float = VERSION_READ_TIMEOUT_S) -> bytes:
+    def read_version(self, timeout: float | None = None) -> bytes:
         """Read the version of the actor's class, and update the method table in `ref`, which an upgrade may change.
 
         Returns:
-            The encoded version. It is empty if the actor was never upgraded or does not respond in time.
+            The encoded version. It is empty if the actor was never upgraded.
         """
+        version: bytes = self.call(CLASS_VERSION, (), {}, timeout, False)
+        self.ref.spec = self.ref.spec.upgraded(version)
+        return version
+
+    def refresh_version(self) -> bytes:
+        """Try `read_version` briefly. The result is also empty if that fails, so no decision may depend on it."""
         with contextlib.suppress(EnvironmentProblem, GetTimeoutError, RayError):
-            version: bytes = self.call(CLASS_VERSION, (), {}, timeout, False)
-            self.ref.spec = self.ref.spec.upgraded(version)
-            return version
+            return self.read_version(VERSION_READ_TIMEOUT_S)
         return b""
 
     def with_recovery(

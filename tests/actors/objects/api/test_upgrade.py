@@ -156,11 +156,11 @@ def test_an_actor_may_leave_its_pool_just_after_an_upgrade_has_located_it(clean_
     router = tally._router
 
     def move_first(*args) -> bytes:
-        del router.refresh_version
+        del router.read_version
         leave_pool(router.ref, "a test")
-        return router.refresh_version(*args)
+        return router.read_version(*args)
 
-    router.refresh_version = move_first
+    router.read_version = move_first
     try:
         tally.upgrade(Pairs)
         assert (tally.status().pool, tally.upgraded()) == ("", 1)

@@ -9,7 +9,6 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.api import upgrade
-from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from tests.simulation.actors import ledger_class
@@ -61,17 +60,18 @@ def test_an_upgrade_follows_a_move_that_another_thread_has_followed_first(world,
     assert ledger.class_version() == 1
 
 
-def test_a_return_to_the_first_version_waits_for_a_paused_actor(world):
+@pytest.mark.parametrize("timeout", [60, 3], ids=["shorter than the timeout", "longer than the timeout"])
+def test_a_return_to_the_first_version_waits_for_a_paused_actor(world, timeout):
     ledger = rayrdma.replicated(ledger_class(0)).remote()
     ledger.upgrade(ledger_class(1))
 
-    def pause_and_read(router, *args):
+    def pause_and_attempt(*args):
         for process in world.ray.actor_processes().values():
             world.kernel.pause(process)
             world.kernel.call_later(4, partial(world.kernel.resume, process))
-        return refresh_version(router, *args)
+        return attempt(*args)
 
-    refresh_version = CallRouter.refresh_version
-    world.linker.patch(CallRouter, "refresh_version", pause_and_read)
-    ledger.upgrade(ledger_class(0))
+    attempt = upgrade._upgrade_class
+    world.linker.patch(upgrade, "_upgrade_class", pause_and_attempt)
+    ledger.upgrade(ledger_class(0), timeout=timeout)
     assert ledger.class_version() == 0
