@@ -43,7 +43,7 @@ def log_clock(directory: Path, actor_id: str) -> LogClock:
         offset_ns = int(path.read_bytes())
     except FileNotFoundError:
         offset_ns = None
-    clock = LogClock(time.time_ns, elapsed_ns, offset_ns, partial(_save_offset, path, actor_id))
+    clock = LogClock(time.time_ns, elapsed_ns, offset_ns, _OffsetFile(path, actor_id).save)
     if not (log_dir := LogDirectory(directory.name)).segments.single_node:
         Job(actor_id, SYNC_JOB, partial(synchronize, weakref.ref(clock), log_dir), SYNC_RETRY_DELAY_S).run_in(0)
     return clock
@@ -71,13 +71,19 @@ def synchronize(clock: weakref.ref[LogClock], log_dir: LogDirectory) -> float:
     return NEVER
 
 
-def _save_offset(path: Path, actor_id: str, offset_ns: int) -> None:
-    """Write the offset now. If that fails, keep trying in the background, which also clears the reported failure."""
-    write = partial(_write_offset, path, offset_ns)
-    with attempt(actor_id, SAVE_JOB):
-        write()
-        return
-    Job(actor_id, SAVE_JOB, write, SYNC_RETRY_DELAY_S).run_in(SYNC_RETRY_DELAY_S)
+class _OffsetFile:
+    """Saves a clock's offset. After a failure, one job retries with the latest offset, and clears the report."""
+
+    def __init__(self, path: Path, actor_id: str) -> None:
+        self._path, self._actor_id, self._offset_ns = path, actor_id, 0
+        self._retry = Job(actor_id, SAVE_JOB, lambda: _write_offset(path, self._offset_ns), SYNC_RETRY_DELAY_S)
+
+    def save(self, offset_ns: int) -> None:
+        self._offset_ns = offset_ns
+        with attempt(self._actor_id, SAVE_JOB):
+            _write_offset(self._path, offset_ns)
+            return
+        self._retry.run_in(SYNC_RETRY_DELAY_S)
 
 
 def _write_offset(path: Path, offset_ns: int) -> float:

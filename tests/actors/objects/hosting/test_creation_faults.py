@@ -13,6 +13,7 @@ from rayrdma.actors.objects.hosting.placement import stop_helper_actors
 from rayrdma.actors.objects.refs import actor_ref
 from rayrdma.actors.objects.replica import clock
 from rayrdma.actors.ray_support.nodes import NAMESPACE, addresses
+from rayrdma.replication.consensus.log_clock import SAVED_OFFSET_TOLERANCE_NS
 from tests.simulated import in_client, restart_cluster
 from tests.tally import Tally
 
@@ -107,11 +108,32 @@ def test_a_log_time_that_could_not_be_saved_is_saved_later(world):
         world.host.fill_shared_memory(node := world.kernel.process.node)
         world.kernel.call_later(1, partial(world.host.fill_shared_memory, node, False))
 
-    inject(world, (clock, "_save_offset"), fill_for_a_second)
+    inject(world, (clock, "_write_offset"), fill_for_a_second)
     tally = Tally.remote()
     tally.add()
     time.sleep(5)
     assert not tally.status().failures
+
+
+@pytest.mark.world(nodes=1)
+def test_a_log_time_that_changes_while_it_cannot_be_saved_is_retried_with_its_latest_value(world):
+    def record(path, offset_ns):
+        delay = write_offset(path, offset_ns)
+        written.append(offset_ns)
+        return delay
+
+    tally, node, write_offset, written = Tally.remote(), world.kernel.nodes[0], clock._write_offset, []
+    assert becomes_healthy(tally)
+    world.linker.patch(clock, "_write_offset", record)
+    world.host.fill_shared_memory(node)
+    node.wall_offset_ns -= 10**9  # log time takes ten seconds to follow, and each step has to be saved
+    for _ in range(24):
+        tally.get()
+        time.sleep(0.5)
+    world.host.fill_shared_memory(node, False)
+    time.sleep(3)
+    assert len(written) == 3, "one retry per replica"
+    assert max(written) - min(written) <= 2 * SAVED_OFFSET_TOLERANCE_NS
 
 
 def test_a_full_node_is_skipped_as_a_replacement(world):
