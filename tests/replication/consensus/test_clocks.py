@@ -457,6 +457,21 @@ def test_log_time_does_not_jump_at_a_failover_while_a_clock_is_being_corrected(s
     assert follower.stamp(last)[0] - last <= log_clock.SAVED_OFFSET_TOLERANCE_NS
 
 
+@pytest.mark.parametrize("gap_s", [1, 5])
+def test_a_follower_stays_within_12_seconds_of_a_leader_whose_clock_was_set_back(gap_s):
+    time = step = last = 0
+    leader, follower = LogClock(lambda: time + step, lambda: time), LogClock(lambda: time, lambda: time)
+    step, leads = -HOUR * SECOND, []
+    for tenth in range(5_000):
+        time += SECOND // 10
+        if tenth % (10 * gap_s) == 0:
+            last, _ = leader.stamp(last)
+            leader.committed()
+            follower.observe_leader_time(last)
+        leads.append(follower.read(0)[0] - leader.read(0)[0])
+    assert 10 * SECOND < max(leads) <= 12 * SECOND
+
+
 CAUGHT_BY = {
     "T1": lambda: test_log_time_keeps_its_pace_when_the_wall_clock_is_set("forward", ()),
     "T2": lambda: test_a_leader_with_another_clock_continues_the_time_of_a_busy_log(DAY),
