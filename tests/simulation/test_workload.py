@@ -48,6 +48,7 @@ def test_a_seed_replays_in_this_process_and_under_any_hash_seed(monkeypatch, den
             env=os.environ | {"PYTHONHASHSEED": hash_seed},
             capture_output=True,
             text=True,
+            check=True,
         )
         digests += re.findall(r"digest (\w+)", result.stdout)
     assert digests == [digests[0]] * 4
