@@ -8,18 +8,7 @@ import pytest
 import rayrdma
 from rayrdma.actors.objects.hosting import manager_actor
 from tests.simulated import in_client, restart_cluster
-
-
-class Visits:
-    count = 0
-
-    def add(self):
-        self.count += 1
-        return self.count
-
-    @rayrdma.read
-    def total(self):
-        return self.count
+from tests.tally import Tally
 
 
 def get(path, take_over):
@@ -35,7 +24,7 @@ def take_over_later(path):
 @pytest.mark.parametrize("pool", [None, "pool"])
 def test_a_takeover_outlasts_a_restore_that_is_refused(world, pool):
     rayrdma.init(world.disk.path)
-    assert rayrdma.replicated(Visits).options(name="visits", pool=pool).remote().add() == 1
+    assert Tally.options(name="visits", pool=pool).remote().add() == 1
     world.start_another_cluster([node := world.kernel.add_node()])
     refused = in_client(world, get, world.disk.path, False, node=node)
     assert in_client(world, take_over_later, world.disk.path, node=node).result() == 2
@@ -46,7 +35,7 @@ def test_a_takeover_outlasts_a_restore_that_is_refused(world, pool):
 @pytest.mark.parametrize("pool", [None, "pool"])
 def test_a_takeover_outlasts_another_cluster_that_claims_the_actor_meanwhile(world, pool, monkeypatch):
     rayrdma.init(world.disk.path)
-    assert rayrdma.replicated(Visits).options(name="visits", pool=pool).remote().add() == 1
+    assert Tally.options(name="visits", pool=pool).remote().add() == 1
     restart_cluster(world)
     world.start_another_cluster([node := world.kernel.add_node()])
     write_first_heartbeat = manager_actor.write_first_heartbeat
@@ -69,8 +58,8 @@ def test_a_takeover_outlasts_another_cluster_that_claims_the_actor_meanwhile(wor
 @pytest.mark.parametrize(("flush_seconds", "paused"), [(0, False), (1, False), (1, True)])
 def test_a_deposed_cluster_serves_no_read_that_misses_a_call_in_the_new_one(world, flush_seconds, paused):
     rayrdma.init(world.disk.path, flush_seconds=flush_seconds)
-    visits = rayrdma.replicated(Visits).options(name="visits").remote()
-    assert visits.total() == 0
+    visits = Tally.options(name="visits").remote()
+    assert visits.get() == 0
     deposed = list(world.ray.actor_processes().values()) * paused
     for process in deposed:
         world.kernel.pause(process)
@@ -79,4 +68,4 @@ def test_a_deposed_cluster_serves_no_read_that_misses_a_call_in_the_new_one(worl
     for process in deposed:
         world.kernel.resume(process)
     with pytest.raises(rayrdma.EnvironmentProblem):
-        visits.total()
+        visits.get()

@@ -8,15 +8,9 @@ import rayrdma
 from rayrdma.actors.objects.replica.watchdog import Strike, add_strike
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.pools.member_table import DRY_RUN_TIMEOUT_S, MemberTable
+from tests.tally import Tally
 
-
-@rayrdma.replicated(pool="pool")
-class Tally:
-    count = 0
-
-    def add(self):
-        self.count += 1
-        return self.count
+Pooled = Tally.options(pool="pool")
 
 
 def kill_executing_replicas(world, deaths):
@@ -32,14 +26,14 @@ def kill_executing_replicas(world, deaths):
 
 
 def test_a_committed_call_outlasts_two_deaths_of_every_replica(world):
-    tally = Tally.remote()
+    tally = Pooled.remote()
     kill_executing_replicas(world, 6)
     assert [tally.add(), tally.add()] == [1, 2]
     assert tally.status().pool
 
 
 def test_a_committed_call_that_kills_every_replica_does_not_stop_the_pool(world):
-    tally, neighbour = Tally.remote(), rayrdma.Counter(pool="pool")
+    tally, neighbour = Pooled.remote(), rayrdma.Counter(pool="pool")
     original = MemberTable._account_for_command
 
     def account_or_die(table, member, *args):
@@ -55,7 +49,7 @@ def test_a_committed_call_that_kills_every_replica_does_not_stop_the_pool(world)
 
 @pytest.mark.parametrize("seconds", [DRY_RUN_TIMEOUT_S, None], ids=["another dry run hung", "too slow"])
 def test_a_committed_call_keeps_its_result_if_its_actor_has_become_a_suspect(world, seconds):
-    tally, original = Tally.remote(), MemberTable.call_member
+    tally, original = Pooled.remote(), MemberTable.call_member
 
     def call_suspect(table, record, *args):
         if seconds is None:
