@@ -427,7 +427,8 @@ def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_e
     try:
         return _ref_from_gateways(name, GatewaySelector(name, manager))
     except (RayActorError, ActorUnschedulableError):
-        # Clean up after a failed creation, but leave another actor's replicas and memories alone.
+        # Wait even if the manager was another caller's, so that the next attempt finds the name free. Then clean up
+        # after a failed creation, but leave another actor's replicas and memories alone.
         if _wait_for_free_name(name, manager) and is_new:
             stop_helper_actors(name, manager)
         with explain_lost_nodes(spec.machines, f"{name!r} was being created"):

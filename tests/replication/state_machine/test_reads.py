@@ -55,7 +55,7 @@ def test_a_read_that_changes_nothing_is_never_refused(state: Any) -> None:
     assert machine.try_read("look", pack()) == b""
     call(machine, "look", at=READ_MOMENT)
     assert machine.try_read("look", pack()) == b""
-    assert machine.digest() == ActorMachine(Shelf(state)).digest(), "what it has cached does not count"
+    assert machine.digest() == ActorMachine(Shelf(state)).digest(), "cached values are not part of the digest"
 
 
 class Prices:
@@ -77,12 +77,12 @@ class Prices:
 
 
 def test_what_a_read_has_cached_is_not_there_for_a_method_that_writes() -> None:
-    """Only one replica has carried out the read."""
+    """A read executes on one replica only, so a value that it caches must not affect later writes."""
     reader, other = ActorMachine(Prices()), ActorMachine(Prices())
     assert call(reader, "look", at=READ_MOMENT) == 2
     other.restore(reader.snapshot())
     assert call(reader, "look", at=READ_MOMENT) == 2
-    for told in [4], [4, 4]:  # what a method that writes has cached is the same everywhere, and stays
+    for told in [4], [4, 4]:  # a value that a write has cached is equal on all replicas, and is kept
         assert call(reader, "raise_price") == call(other, "raise_price") == told
         assert call(reader, "look", at=READ_MOMENT) == 4
 
@@ -97,4 +97,4 @@ def test_a_read_that_changes_the_object_is_refused() -> None:
     machine.value.counts["a"] = 3
     assert machine.try_read("count", pack(("a",))) == b""
     machine.value.kept = threading.Lock()
-    assert machine.try_read("count", pack(("a",))) == b"", "the next one who writes hears of that"
+    assert machine.try_read("count", pack(("a",))) == b"", "the next write reports the lock"

@@ -102,7 +102,7 @@ def test_what_a_method_puts_into_the_state_is_named_when_it_can_not_be_copied() 
 
 
 class Inventory:
-    """It has ``stock = {}`` in place of an ``__init__``."""
+    """A class that keeps its state in class attributes."""
 
     stock: ClassVar[dict[str, int]] = {}
     _stock: ClassVar[dict[str, int]] = defaultdict(int)
@@ -139,7 +139,7 @@ def test_what_may_be_a_cache_of_the_class_is_named() -> None:
     with pytest.warns(UserWarning, match=r"^Inventory._stock is a class attribute, which is not replicated; "):
         assert isinstance(machine.try_call(("add", pack(("_stock",)), READ_MOMENT), 1000), int)
     assert isinstance(machine.try_call(("add", pack(("_stock",)), READ_MOMENT), 1000), int), (
-        "no replica ends by a warning"
+        "a warning must not stop the replica"
     )
 
 

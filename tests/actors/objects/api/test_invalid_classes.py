@@ -27,7 +27,7 @@ class Stopping:
 
 class Refusing:
     class Refused(ValueError):
-        """Others in a class are no methods."""
+        """A nested class is not a method, so it is accepted."""
 
 
 @pytest.mark.parametrize(

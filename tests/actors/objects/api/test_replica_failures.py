@@ -71,7 +71,7 @@ def test_a_large_state_is_brought_back(store: Handle) -> None:
         assert len(ray.get(store.last.remote())) == 3_000_000
         for _ in range(15):
             joined.put(bytes(200_000))
-        for _ in range(1_100):  # more slots than the ring has: they can only be had as a snapshot
+        for _ in range(1_100):  # more slots than the ring has, so a new replica needs a snapshot
             joined.put(b".")
         replicas = wait_for(lambda: known(store), "the replicas to answer")
         for replica in replicas:
@@ -81,7 +81,7 @@ def test_a_large_state_is_brought_back(store: Handle) -> None:
 
 
 def test_nothing_is_lost_or_done_twice_when_leaders_die_while_it_grows(clean_world: Any) -> None:
-    """Past the size from which on one follower alone copies the state, and back."""
+    """The state grows past the size at which only one follower takes snapshots, and shrinks again."""
     log = Log.remote()
     for part in range(120):
         assert log.append(part, bytes(40_000)) == part + 1
@@ -131,7 +131,7 @@ def test_whoever_leads_may_be_stopped_and_no_method_ends_it(store: Handle, clean
     assert leads.wait(60)
     clean_world.kernel.pause(leading)
     try:
-        # More than there is room to keep answers for, while it is not known that they came.
+        # These results exceed the capacity for results that their caller has not acknowledged.
         answers = ray.get([store.last.remote() for _ in range(40)], timeout=30)
     finally:
         clean_world.kernel.kill(leading)
@@ -150,7 +150,7 @@ def test_what_kills_all_its_replicas_can_be_stopped(clean_world: Any) -> None:
 
 
 def known(store: Handle) -> list[ReplicaStatus]:
-    """The replicas, if all of them answer."""
+    """Return the replicas' statuses if all of them respond."""
     replicas = [replica for replica in store.status().replicas.values() if replica is not None]
     return replicas if len(replicas) == 2 else []
 
@@ -160,7 +160,7 @@ def test_a_method_that_depends_on_its_process_is_named(clean_world: Any) -> None
         return [replica for replica in rolling.status().replicas.values() if replica is not None]
 
     rolling = Rolling.options(name="rolling").remote()
-    wait_for(lambda: len(replicas()) == 3, "all replicas")  # who comes later may have a snapshot of another one's state
+    wait_for(lambda: len(replicas()) == 3, "all replicas")  # a replica that starts later may copy another's state
     with rolling.join() as joined:
         for _ in range(600):  # the states are compared now and then
             joined.count()

@@ -36,7 +36,7 @@ def test_a_process_that_leads_as_soon_as_it_is_back_stores_what_the_log_holds(tm
 
 
 def test_who_asks_in_the_leaders_process_hears_only_what_is_stored(tmp_path: Path, monkeypatch: Any) -> None:
-    """With memories on other machines a slot is decided while its caller waits, and not as it is asked for."""
+    """With remote memories, a slot is decided while its caller waits, and not when it is submitted."""
     first, _ = begin(spec_of(tmp_path))
     with log_of(first) as folder:
         local = LocalReplica(folder, first, partial(folder.membership.claim_id, process=0))

@@ -52,7 +52,7 @@ def test_what_only_looks_like_a_folder_is_refused(path: Path | str, told: str) -
 
 
 def test_a_machine_that_has_another_folder_there_begins_nothing(tmp_path: Path) -> None:
-    """A machine that is lost would else leave the object to one that has nothing of it."""
+    """Otherwise the actor could fail over to a node that cannot read its files."""
     storage = begin(spec_of(tmp_path / "here"))[0].storage
     assert storage is not None
     check_storage_is_shared(storage)
