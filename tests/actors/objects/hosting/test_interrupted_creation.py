@@ -10,12 +10,12 @@ from rayrdma.actors.objects.hosting.placement import choose_nodes
 from rayrdma.actors.objects.node import port_check
 from rayrdma.actors.objects.refs import actor_ref
 from rayrdma.actors.ray_support import nodes
-from tests.actors.objects.directory.test_takeover_race import Visits
 from tests.simulated import in_client
+from tests.tally import Tally
 
 
 def create():
-    return rayrdma.replicated(Visits).options(name="visits", get_if_exists=True).remote().add()
+    return Tally.options(name="visits", get_if_exists=True).remote().add()
 
 
 @pytest.mark.world(nodes=4)
