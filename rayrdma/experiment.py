@@ -29,7 +29,7 @@ from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Value
 from rayrdma.model.trace import encode_trace
 from rayrdma.results.recording import Recording
-from rayrdma.results.replay import NotReproduced, Replay, load_replay
+from rayrdma.results.replay import NotReproduced, Replay, explain_changed_log, load_replay
 from rayrdma.results.result import Result
 from rayrdma.simulator.determinism import check_deterministic
 from rayrdma.simulator.engine import SimulatedRound, simulate
@@ -324,7 +324,7 @@ def replay(file: Path | str, storage: Path | str | None = None) -> Result:
     recorded = load_replay(Path(file))
     scenario = replace(_recorded_scenario(recorded), trace=storage is not None)
     digest = hashlib.sha256()
-    with Recording(scenario, "sim", storage) as recording:
+    with Recording(scenario, "sim", storage) as recording, explain_changed_log(file, recorded):
         try:
             for simulated in simulate(scenario, recorded.choices):
                 recording.add(simulated.observation, simulated.quiescent, simulated.choices)
@@ -350,7 +350,7 @@ def _recorded_scenario(recorded: Replay) -> Scenario:
     scenario, renamed = recorded.scenario(), recorded.scenario(RENAMED_BEHAVIOURS)
     if scenario != renamed:
         digest = hashlib.sha256()
-        with suppress(UsageError):
+        with suppress(UsageError, ProtocolError):
             for simulated in simulate(renamed, recorded.choices):
                 digest.update(encode_trace(list(simulated.observation.trace)))
         if digest.hexdigest() == recorded.trace_sha256:

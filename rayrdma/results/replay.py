@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from rayrdma.faults.plan import Byzantine, ClockSkew, Crash, Fault, LostCompletion, Partition, Pause, Restart
-from rayrdma.inputs.reference import reference_to, resolve, resolve_behaviour
+from rayrdma.inputs.reference import LOGS, reference_to, resolve, resolve_behaviour
 from rayrdma.inputs.scenario import Scenario
 from rayrdma.inputs.text import read_text
-from rayrdma.model.errors import RayrdmaError, UsageError
+from rayrdma.model.errors import ProtocolError, RayrdmaError, UsageError
 from rayrdma.model.graph import Graph
 from rayrdma.model.regions import Value
 from rayrdma.simulator.engine import Choices
+from rayrdma.version import VERSION as RAYRDMA_VERSION
 
 FORMAT = "rayrdma-replay"
 VERSION = 3
@@ -173,6 +175,26 @@ def load_replay(path: Path) -> Replay:
     if not replay.choices:
         raise UsageError(f"{path} is a corrupt replay file: it has no round; {hint}")
     return replay
+
+
+@contextmanager
+def explain_changed_log(file: Path | str, recorded: Replay) -> Iterator[None]:
+    """If the replay of a built-in log fails and another version recorded it, raise `NotReproduced` with that cause.
+
+    The logs run the consensus core and the client of replicated actors, so their steps change between releases. The
+    recorded choices then drive a different run, in which a Byzantine process may also make the protocol raise.
+    """
+    try:
+        yield
+    except (NotReproduced, ProtocolError) as error:
+        recorded_with = recorded.versions.get("rayrdma", RAYRDMA_VERSION)
+        if recorded.protocol not in LOGS or recorded_with == RAYRDMA_VERSION:
+            raise
+        raise NotReproduced(
+            f"{file} is not reproduced: it was recorded with rayrdma {recorded_with}, whose {recorded.protocol} takes "
+            f"different steps than in {RAYRDMA_VERSION}; replay it with the release that recorded it, or record a new "
+            f"run with `rayrdma run {recorded.protocol}`"
+        ) from error
 
 
 def _encode_input(value: Value) -> Any:
