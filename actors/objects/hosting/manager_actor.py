@@ -122,6 +122,9 @@ class ActorManager(Gateway):
             self._lookup_error = refusal(str(error) if names_actor else f"{self._name!r} cannot be restored: {error}")
             return
         try:
+            # Ray actors that a predecessor of this name has left behind would be adopted, but serve another log.
+            # Without storage, the creator has already started this actor's own replica actors.
+            stop_helper_actors(self._name, with_replicas=self._spec.storage is not None)
             with self._log_directory.explain_errors():
                 self._create_memories()
                 self._start_replica_actors()
@@ -232,7 +235,7 @@ class ActorManager(Gateway):
         # After a failed creation, the creator normally kills this process to free the name. A job does so if the
         # creator has died.
         if isinstance(self._lookup_error, NotRestored):
-            Job(self._spec.origin, SHUTDOWN_JOB, self._exit, RESTART_DELAY_S).run_in(REFUSAL_LINGER_S)
+            self._clean_up_and_exit(self._release_resources, REFUSAL_LINGER_S)
         return super()._check_lookup()
 
     @contextlib.contextmanager
@@ -456,7 +459,7 @@ class ActorManager(Gateway):
         """Stop the actor permanently, including its storage, and then exit this process."""
         self._clean_up_and_exit(self._delete)
 
-    def _clean_up_and_exit(self, step: Callable[[], None]) -> None:
+    def _clean_up_and_exit(self, step: Callable[[], None], delay_s: float = 0) -> None:
         """End the other jobs, retry a cleanup step in the background until it succeeds, and then exit this process."""
 
         def clean_up() -> float:
@@ -469,7 +472,7 @@ class ActorManager(Gateway):
             return NEVER
 
         self._stopped = True
-        Job(self._spec.origin, SHUTDOWN_JOB, clean_up, RESTART_DELAY_S).run_in(0)
+        Job(self._spec.origin, SHUTDOWN_JOB, clean_up, RESTART_DELAY_S).run_in(delay_s)
 
     def _report_shutdown(self, error: Exception) -> ManagerUnavailable:
         background_failures.report(self._spec.origin, SHUTDOWN_JOB, error)

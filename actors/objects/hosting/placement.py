@@ -356,15 +356,16 @@ class MemoryPlacement:
             ray.kill(actor)
 
 
-def stop_helper_actors(name: str, manager: Any = None) -> None:
+def stop_helper_actors(name: str, manager: Any = None, with_replicas: bool = True) -> None:
     """Stop a replicated actor's replica actors and memory actors, and remove their memories. The manager stays.
 
     Args:
         manager: the actor's manager, unless it is the caller. If another manager has taken the name meanwhile, that
             one's Ray actors are left alone.
+        with_replicas: if False, stop only the memory actors.
     """
     # Stop the replicas first, because one that is still starting would report its missing memories as an error.
-    for role, final_method in ("replica", "replicas"), ("memory", "stop"):
+    for role, final_method in [("replica", "replicas")] * with_replicas + [("memory", "stop")]:
         actors = list(actors_of(name, rf"/{role}-\d+").values())
         # Check after the listing, so that no delay of this process can make it list a newer actor's parts unnoticed.
         if manager is not None and actors_of(name, "").get(name, manager) != manager:

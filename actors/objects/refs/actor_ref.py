@@ -408,7 +408,7 @@ def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_e
     """Start an actor's manager and replicas unless they exist, and return a reference once a gateway responds.
 
     Args:
-        is_new: whether the name was free a moment ago. Only then does a failure stop the other Ray actors.
+        is_new: whether the name was free a moment ago. Only then does the manager's death stop its Ray actors.
     """
     options = pinned_actor_options(spec.machines[0]) | {"get_if_exists": get_if_exists}
     # Use soft affinity, so that Ray restarts the manager on another node if this one is lost.
@@ -434,8 +434,7 @@ def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_e
         with explain_lost_nodes(spec.machines, f"{name!r} was being created"):
             raise
     except NotRestored:
-        if is_new:
-            stop_helper_actors(name, manager)
+        stop_helper_actors(name, manager)
         ray.kill(manager)
         raise
 

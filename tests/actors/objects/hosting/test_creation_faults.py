@@ -188,3 +188,27 @@ def test_a_late_cleanup_after_a_failed_restore_leaves_the_next_restore_alone(wor
     with pytest.raises(rayrdma.EnvironmentProblem, match="No space left"):
         restore()
     assert restored[0].add() == 2
+
+
+def test_a_refused_creation_leaves_nothing_behind_if_its_creator_is_gone(clean_world):
+    nodes = clean_world.kernel.nodes
+    clean_world.host.fill_shared_memory(nodes[1])
+    creator = clean_world.start_client(nodes[0], "creator", Tally.options(name="tally").remote)
+    inject(clean_world, (ActorManager, "_check_lookup"), partial(clean_world.kernel.kill, creator))
+    time.sleep(30)
+    assert not clean_world.ray.actor_processes()
+
+
+@stored_or_not
+def test_a_new_actor_does_not_adopt_the_memory_actors_of_its_predecessor(world, stored):
+    named = Tally.options(name="tally", storage_path=world.disk.path if stored else None)
+    named.remote()
+    ray.kill(ray.get_actor("tally", namespace=NAMESPACE))
+    for name in [] if stored else [name for name in world.ray.actor_processes() if "/replica-" in name]:
+        ray.kill(ray.get_actor(name, namespace=NAMESPACE))
+    time.sleep(1)
+    before = {process for name, process in world.ray.actor_processes().items() if "/memory-" in name}
+    tally = named.remote()
+    assert tally.add() == 1
+    assert becomes_healthy(tally)
+    assert before.isdisjoint(world.ray.actor_processes().values())
