@@ -25,7 +25,7 @@ import math
 import os
 import signal
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import cycle
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
@@ -128,10 +128,13 @@ class MemoryBoard:
     def look(self) -> Mapping[int, int]:
         """Start reading the memories that are due in this step. Return each process's highest known count."""
         for memory in next(self._looks):
-            if self._busy[memory] is not READ_HEARTBEATS:
-                self._unread.add(memory)
-            self._post(memory, READ_HEARTBEATS)
+            self._read(memory)
         return self._seen
+
+    def _read(self, memory: int) -> None:
+        if self._busy[memory] is not READ_HEARTBEATS:
+            self._unread.add(memory)
+        self._post(memory, READ_HEARTBEATS)
 
     def _post(self, memory: int, operation: HeartbeatOperation) -> None:
         """Send an operation to a memory, unless an earlier operation is still in flight there."""
@@ -302,7 +305,7 @@ class LiveOmega:
             own.hold()
             self._held = own  # keep the mutex mapped after this thread exits, so that the kernel can release it
         while not self._stopped.is_set():
-            if not self._hangs():
+            if not self._is_unfit():
                 self._count = self._next_count()
                 self._board.show(self._count)
             self.step(self._board.look())
@@ -337,7 +340,7 @@ class LiveOmega:
         self._silent[process] = DEAD_SILENCE_STEPS
         self._leader_mutex = None
 
-    def _hangs(self) -> bool:
+    def _is_unfit(self) -> bool:
         """Return whether this process's protocol code is stuck in one step for so long that another should lead.
 
         The time is derived from the number of checks, not from the clock, so a process that was paused by a signal does
@@ -382,8 +385,10 @@ class LiveOmega:
         A process that has just restarted defers to any other trusted process. The others have not seen it yet, so there
         would otherwise be two leaders.
         """
-        trusted = (q for q, silent in enumerate(self._silent) if silent < self._patience[q] or q == self._process)
-        return next((q for q in trusted if q != self._process or not self._new), self._process)
+        return next((q for q in self._trusted_processes() if q != self._process or not self._new), self._process)
+
+    def _trusted_processes(self) -> Iterator[int]:
+        return (q for q, silent in enumerate(self._silent) if silent < self._patience[q] or q == self._process)
 
     def _was_killed(self, process: int) -> bool:
         """Return whether the kernel reports the process as killed or gone. Return False if its PID is unknown."""
@@ -413,7 +418,7 @@ class LiveOmega:
 
     def trusted(self) -> int:
         """Return how many processes are not suspected."""
-        return sum(silent < timeout for silent, timeout in zip(self._silent, self._patience, strict=True))
+        return len([*self._trusted_processes()])
 
     def stop(self) -> None:
         """Stop sending heartbeats, and let the thread exit."""

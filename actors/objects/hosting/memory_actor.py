@@ -91,6 +91,7 @@ class LogMemoryHost:
             draft = address_file.with_suffix(".new")
             draft.write_text(f"{self._address.partition('|')[0]}|{key}|{secret}")
             draft.rename(address_file)
+        log_directory.membership.register_server()
         if pool:
             PoolWatchdog(log_directory.path, partial(_broadcast_strike, pool), name)
 

@@ -10,6 +10,7 @@ ids' locks without blocking.
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 from collections.abc import Iterator, Sequence
@@ -20,7 +21,7 @@ import msgspec
 
 from rayrdma.actors.objects.node.errors import DirectoryGone
 from rayrdma.actors.objects.node.metadata import write_metadata
-from rayrdma.actors.process.omega import is_process_dead
+from rayrdma.actors.process.omega import is_process_dead, is_process_running
 from rayrdma.actors.process.robust_mutex import RobustMutex
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
@@ -54,7 +55,7 @@ class Membership:
     """
 
     def __init__(self, path: Path) -> None:
-        self._path = path
+        self._path, self._server_pid = path, 0
 
     @cached_property
     def ids(self) -> range:
@@ -196,3 +197,17 @@ class Membership:
         """Return the socket path of ``process``, or that of another live process on this node if it is not alive."""
         is_alive = process in self.alive()
         return self.socket_path(process if is_alive else next(self.alive(), process))
+
+    def register_server(self) -> None:
+        """Record that this process serves the other nodes. The file is empty, so that it fits into a full /dev/shm."""
+        for path in self._path.glob("*.server"):
+            path.unlink()
+        (self._path / f"{os.getpid()}.server").touch()
+
+    def is_server_running(self) -> bool:
+        """Return whether the process that serves the other nodes is alive and not paused."""
+        if is_process_running(self._server_pid):
+            return True
+        with contextlib.suppress(OSError):  # the directory is being removed
+            self._server_pid = max((int(path.stem) for path in self._path.glob("*.server")), default=0)
+        return is_process_running(self._server_pid)

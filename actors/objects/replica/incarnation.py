@@ -30,6 +30,7 @@ from rayrdma.actors.objects.replica.clock import log_clock
 from rayrdma.actors.objects.replica.idle_heartbeats import IdleAwareOmega
 from rayrdma.actors.objects.replica.machine_factory import build_machine
 from rayrdma.actors.objects.replica.memory_connections import connect_heartbeats, connect_memories
+from rayrdma.actors.objects.replica.reachability import MultiNodeBoard, MultiNodeOmega
 from rayrdma.actors.objects.replica.wal_writer import WalWriter
 from rayrdma.actors.objects.replica.watchdog import SharedMarkers
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
@@ -300,10 +301,12 @@ class Incarnation:
         self._heartbeat_connections = connect_heartbeats(log_dir, replica_id)
         for connection in (*self._connections, *self._heartbeat_connections):
             on_close(connection.close)
-        self.omega = IdleAwareOmega(
+        self.omega = (IdleAwareOmega if segments.single_node else MultiNodeOmega)(
             id,
             n,
-            MemoryBoard(id, self._heartbeat_connections),
+            MemoryBoard(id, self._heartbeat_connections)
+            if segments.single_node
+            else MultiNodeBoard(id, self._heartbeat_connections, log_dir.membership.is_server_running),
             SINGLE_NODE_HEARTBEAT_INTERVAL_S if segments.single_node else MULTI_NODE_HEARTBEAT_INTERVAL_S,
             log_dir.membership.pid,
             steps=lambda: self.process.steps,

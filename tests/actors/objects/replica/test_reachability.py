@@ -1,0 +1,63 @@
+"""A multi-node actor stays reachable while the memory actor of one node is not running."""
+
+import time
+
+import pytest
+
+from tests.simulated import in_client
+from tests.tally import Tally
+
+pytestmark = pytest.mark.world(nodes=3)
+
+
+def memory_actors(world):
+    processes = world.ray.actor_processes().items()
+    return {process.node.index: process for name, process in processes if "/memory-" in name}
+
+
+def slowest_call(tally):
+    slowest = 0
+    for _ in range(10):
+        started = time.monotonic()
+        tally.add.options(timeout=5)()
+        slowest = max(slowest, time.monotonic() - started)
+        time.sleep(0.1)
+    return slowest
+
+
+@pytest.fixture
+def tally(world):
+    tally = Tally.options(name="tally").remote()
+    time.sleep(1)
+    assert tally.status().leader.pid == world.ray.actor_processes()["tally"].pid
+    return tally
+
+
+@pytest.mark.parametrize("paused", [0, 1], ids=["leader's node", "follower's node"])
+def test_callers_on_all_nodes_continue_while_a_memory_actor_is_paused(world, tally, paused):
+    world.kernel.pause(memory_actors(world)[paused])
+    callers = [in_client(world, slowest_call, tally, node=node) for node in world.kernel.nodes]
+    assert max(caller.result() for caller in callers) < 1
+    assert tally.get() == 30
+
+
+def test_a_follower_behind_a_paused_memory_actor_does_not_take_over(world, tally):
+    changes = tally.status().leaders
+    world.kernel.pause(memory_actors(world)[1])
+    slowest_call(tally)
+    assert all(replica.leaders[-1:] <= changes[-1:] for replica in tally.status().replicas.values())
+
+
+def test_the_leader_stays_if_no_other_node_could_reach_a_majority(world, tally):
+    for node in 0, 1:
+        world.kernel.pause(memory_actors(world)[node])
+    assert slowest_call(tally) < 1
+
+
+def test_the_preferred_leader_returns_with_its_memory_actor(world, tally):
+    leader, memory_actor = tally.status().leader.pid, memory_actors(world)[0]
+    world.kernel.pause(memory_actor)
+    slowest_call(tally)
+    world.kernel.resume(memory_actor)
+    slowest_call(tally)
+    assert tally.status().leader.pid == leader
