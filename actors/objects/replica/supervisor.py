@@ -176,6 +176,7 @@ class ReplicaSupervisor:
             lambda: log_dir.membership.highest_alive() == process,
             log_dir.mark_taken_over,
             self.spec.origin,
+            lambda: log_dir.has_share,
         )
 
     def _snapshot_for_storage(self) -> tuple[int, bytes] | None:

@@ -97,6 +97,7 @@ class WalWriter:
         is_preferred: returns whether this replica is the one that stores snapshots while the actor is busy.
         on_taken_over: called if another cluster has claimed the actor.
         actor_id: the id under which background failures are reported.
+        has_log: returns whether the log still exists on this node.
     Attributes:
         thread: the storage thread, which the owner starts after `attach`.
         last_error: the storage error that calls are waiting on; empty if the storage works.
@@ -110,10 +111,11 @@ class WalWriter:
         is_preferred: Callable[[], bool],
         on_taken_over: Callable[[], None],
         actor_id: str,
+        has_log: Callable[[], bool] = lambda: True,
     ) -> None:
         self.thread = threading.Thread(target=self._run, name="storage", daemon=True)
         self._files, self._epoch, self._outbox = open_storage_files(storage.place), storage.epoch, outbox
-        self._flush_s, self._actor_id = storage.flush_seconds, actor_id
+        self._flush_s, self._actor_id, self._has_log = storage.flush_seconds, actor_id, has_log
         self._take_snapshot, self._on_taken_over = snapshot, on_taken_over
         self._checkpoints = Checkpoints(storage, actor_id, self._snapshot, is_preferred)
         self._lock = lock = threading.RLock()
@@ -306,6 +308,9 @@ class WalWriter:
                 if due:
                     self._store_pending()
                 if (now := time.monotonic()) > self._heartbeat_at + HEARTBEAT_INTERVAL_S:
+                    # A joined replica outlives the removal of its log. Its heartbeat would make the restore fail.
+                    if not self._has_log():
+                        return self._stop_responding()
                     run_storage_steps(self._files, heartbeat_steps(self._journal))
                     self._heartbeat_at = now
             self._checkpoints.poll(None if leader is None else self._journal, self._replica.state.sessions.size)
@@ -315,13 +320,16 @@ class WalWriter:
             if not self._closed:
                 self._send_held(held, leader)
         except Moved:
-            self._flush_s = 0.0  # every later response is now held back, and never sent
-            self._on_taken_over()
-            self.close()
+            self._stop_responding(self._on_taken_over)
         except Exception as error:  # after any error, acknowledge nothing until a retry has succeeded
             self._report_storage_error(error)
             with self._lock:
                 self._held = held + self._held
+
+    def _stop_responding(self, notify: Callable[[], None] = lambda: None) -> None:
+        self._flush_s = 0.0  # every later response is now held back, and never sent
+        notify()  # before the thread ends, which the supervisor would otherwise report as a failure
+        self.close()
 
     def _report_storage_error(self, error: Exception) -> None:
         """Report a storage error, and make the next attempt start a new journal."""
