@@ -301,12 +301,14 @@ class Incarnation:
         self._heartbeat_connections = connect_heartbeats(log_dir, replica_id)
         for connection in (*self._connections, *self._heartbeat_connections):
             on_close(connection.close)
+        board = MemoryBoard(id, self._heartbeat_connections)
+        if not segments.single_node:
+            ids = [range(*log_dir.locate_memory(memory).ids) for memory in segments.active_set.memories]
+            board = MultiNodeBoard(id, self._heartbeat_connections, ids, log_dir.membership.is_server_running)
         self.omega = (IdleAwareOmega if segments.single_node else MultiNodeOmega)(
             id,
             n,
-            MemoryBoard(id, self._heartbeat_connections)
-            if segments.single_node
-            else MultiNodeBoard(id, self._heartbeat_connections, log_dir.membership.is_server_running),
+            board,
             SINGLE_NODE_HEARTBEAT_INTERVAL_S if segments.single_node else MULTI_NODE_HEARTBEAT_INTERVAL_S,
             log_dir.membership.pid,
             steps=lambda: self.process.steps,

@@ -22,13 +22,18 @@ MAX_RESPONSE_STEPS = 5
 class MultiNodeBoard(MemoryBoard):
     """A `MemoryBoard` that reads the remote memories while this node's memory actor is not running.
 
+    Args:
+        ids: the process ids of each memory's node.
     Attributes:
-        is_dispensable: whether this node is unreachable, and the other nodes have a majority without it.
+        substitutes: the process ids of the nodes that respond. Empty unless this node is unreachable, and those nodes
+            have a majority without it.
     """
 
-    def __init__(self, owner: int, connections: Sequence[Connection], is_reachable: Callable[[], bool]) -> None:
+    def __init__(
+        self, owner: int, connections: Sequence[Connection], ids: Sequence[range], is_reachable: Callable[[], bool]
+    ) -> None:
         super().__init__(owner, connections)
-        self._is_reachable, self.is_dispensable = is_reachable, False
+        self._ids, self._is_reachable, self.substitutes = ids, is_reachable, set[int]()
         # The steps since the last response, by remote memory.
         self._silent_steps = {memory: 0 for memory, each in enumerate(connections) if each.transport != "shm"}
 
@@ -38,8 +43,9 @@ class MultiNodeBoard(MemoryBoard):
             self._silent_steps[memory] += 1
             if not is_reachable:
                 self._read(memory)
-        available = sum(steps <= MAX_RESPONSE_STEPS for steps in self._silent_steps.values())
-        self.is_dispensable = not is_reachable and available >= majority(len(self._connections))
+        available = [self._ids[memory] for memory, steps in self._silent_steps.items() if steps <= MAX_RESPONSE_STEPS]
+        is_dispensable = not is_reachable and len(available) >= majority(len(self._connections))
+        self.substitutes = set().union(*available) if is_dispensable else set()
         return super().look()
 
     def _take(self, memory: int, response: Any) -> None:
@@ -53,8 +59,15 @@ class MultiNodeOmega(IdleAwareOmega):
 
     _board: MultiNodeBoard
 
+    def _find_substitute(self) -> int | None:
+        substitutes = self._board.substitutes
+        return next((q for q in self._trusted_processes() if q in substitutes), None) if substitutes else None
+
+    def _first_trusted(self) -> int:
+        return super()._first_trusted() if (substitute := self._find_substitute()) is None else substitute
+
     def _is_unfit(self) -> bool:
-        if self._board.is_dispensable and any(self._pid(process) is None for process in self._trusted_processes()):
-            self._new = RESTART_GRACE_STEPS
-            return True
-        return super()._is_unfit()
+        if self._find_substitute() is None:
+            return super()._is_unfit()
+        self._new = RESTART_GRACE_STEPS  # afterwards, defer until the others have seen a heartbeat again
+        return True

@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+import rayrdma
 from tests.simulated import in_client
 from tests.tally import Tally
 
@@ -61,3 +62,24 @@ def test_the_preferred_leader_returns_with_its_memory_actor(world, tally):
     world.kernel.resume(memory_actor)
     slowest_call(tally)
     assert tally.status().leader.pid == leader
+
+
+def test_two_replicas_behind_a_paused_memory_actor_do_not_elect_each_other(world, tally):
+    memory_actor = memory_actors(world)[0]
+    with tally.join():
+        for seconds in 0.3, 0.4, 0.6, 1:
+            world.kernel.pause(memory_actor)
+            time.sleep(seconds)
+            world.kernel.resume(memory_actor)
+            time.sleep(0.5)
+        world.kernel.pause(memory_actor)
+        assert slowest_call(tally) < 0.5
+
+
+@pytest.mark.world(nodes=5)
+def test_the_leader_stays_if_no_replica_is_reachable(world):
+    tally = rayrdma.replicated(memories=5, replicas=2)(Tally.__wrapped__).remote()
+    time.sleep(1)
+    for node in 0, 1:
+        world.kernel.pause(memory_actors(world)[node])
+    assert max(slowest_call(tally) for _ in range(6)) < 0.5
