@@ -282,7 +282,9 @@ class Incarnation:
         fans = {region.name: ShmFan(direct_segments, region, id, 0) for region in regions} if direct_segments else {}
         self._single_node_log = fans.get(LOG)
         log = next(region for region in regions if region.name == LOG)
-        self._local_log = self._single_node_log or ShmFan(local_segments, log, id, 0)
+        # A group's participant may run on a node without a memory, and then only polls.
+        local_log = self._single_node_log or (ShmFan(local_segments, log, id, 0) if local_segments else None)
+        self._count_local_changes: Callable[[], int] = int if local_log is None else local_log.changes
         self._on_leader_change, self._closed = on_leader_change, False
         self._changes_at_last_wait = 0  # the log's change counter at the end of the last `wait_for_work`
         # The log's change counter when this replica was last fully caught up.
@@ -433,9 +435,9 @@ class Incarnation:
         deadline, seen = time.monotonic() + seconds, self._changes_at_last_wait
         while (remaining_s := deadline - time.monotonic()) > 0:
             self.clock.alive()
-            if self.socket.is_ready(min(remaining_s, LOG_CHANGE_POLL_S)) or self._local_log.changes() != seen:
+            if self.socket.is_ready(min(remaining_s, LOG_CHANGE_POLL_S)) or self._count_local_changes() != seen:
                 break
-        self._changes_at_last_wait = self._local_log.changes()
+        self._changes_at_last_wait = self._count_local_changes()
         if self._changes_at_last_wait != seen:
             self.omega.wake()
         return self._changes_at_last_wait != seen
