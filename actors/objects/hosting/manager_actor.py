@@ -122,9 +122,6 @@ class ActorManager(Gateway):
             self._lookup_error = refusal(str(error) if names_actor else f"{self._name!r} cannot be restored: {error}")
             return
         try:
-            # Ray actors that a predecessor of this name has left behind would be adopted, but serve another log.
-            # Without storage, the creator has already started this actor's own replica actors.
-            stop_helper_actors(self._name, with_replicas=self._spec.storage is not None)
             with self._log_directory.explain_errors():
                 self._create_memories()
                 self._start_replica_actors()

@@ -55,6 +55,7 @@ MEMORY_CHECK_TIMEOUT_S = 0.5
 SHUTDOWN_TIMEOUT_S = 5.0
 """How long an actor's Ray actors have to shut down cleanly. One that does not respond is presumably on a lost node."""
 MOVE_JOB = "move to another node"
+NO_MANAGER = object()
 
 logger = logging.getLogger(__name__)
 
@@ -356,16 +357,15 @@ class MemoryPlacement:
             ray.kill(actor)
 
 
-def stop_helper_actors(name: str, manager: Any = None, with_replicas: bool = True) -> None:
+def stop_helper_actors(name: str, manager: Any = None) -> None:
     """Stop a replicated actor's replica actors and memory actors, and remove their memories. The manager stays.
 
     Args:
         manager: the actor's manager, unless it is the caller. If another manager has taken the name meanwhile, that
-            one's Ray actors are left alone.
-        with_replicas: if False, stop only the memory actors.
+            one's Ray actors are left alone. Pass `NO_MANAGER` if the name was free.
     """
     # Stop the replicas first, because one that is still starting would report its missing memories as an error.
-    for role, final_method in [("replica", "replicas")] * with_replicas + [("memory", "stop")]:
+    for role, final_method in ("replica", "replicas"), ("memory", "stop"):
         actors = list(actors_of(name, rf"/{role}-\d+").values())
         # Check after the listing, so that no delay of this process can make it list a newer actor's parts unnoticed.
         if manager is not None and actors_of(name, "").get(name, manager) != manager:

@@ -34,7 +34,7 @@ from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.code.bundle import NO_CODE
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.hosting.manager_actor import ObjectManagerActor
-from rayrdma.actors.objects.hosting.placement import SHUTDOWN_TIMEOUT_S, stop_helper_actors
+from rayrdma.actors.objects.hosting.placement import NO_MANAGER, SHUTDOWN_TIMEOUT_S, stop_helper_actors
 from rayrdma.actors.objects.hosting.replica_actor import assign_replicas, start_replica_actors
 from rayrdma.actors.objects.hosting.spec_store import delete_spec, store_spec
 from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone
@@ -350,6 +350,9 @@ def create_actor(
     if is_new and get_if_exists and (existing := find_global_actor(short_name, running)) is not None:
         return require_class(existing, spec.kind)
     for attempts_left in reversed(range(CREATION_ATTEMPTS)):
+        # Ray actors that a predecessor of this name has left behind would be adopted, but serve another log.
+        if is_new and any(each.startswith(f"{name}/") for each in running):
+            stop_helper_actors(name, NO_MANAGER)
         try:
             ref = _start_ray_actors(name, spec, directory, get_if_exists, is_new)
             break
@@ -359,7 +362,8 @@ def create_actor(
             # refused, lost or stopped. Try again, under a new instance id.
             if not (attempts_left and isinstance(error, ActorDiedError) and not error.actor_init_failed):
                 raise
-        spec, is_new = replace(spec, birth=uuid.uuid4().hex), name not in actor_names()
+        spec, running = replace(spec, birth=uuid.uuid4().hex), actor_names()
+        is_new = name not in running
     if ref.spec.birth != spec.birth:
         delete_spec(spec)
     require_class(ref, spec.kind)

@@ -200,15 +200,15 @@ def test_a_refused_creation_leaves_nothing_behind_if_its_creator_is_gone(clean_w
 
 
 @stored_or_not
-def test_a_new_actor_does_not_adopt_the_memory_actors_of_its_predecessor(world, stored):
-    named = Tally.options(name="tally", storage_path=world.disk.path if stored else None)
-    named.remote()
+@pytest.mark.parametrize("machines", [1, 3])
+def test_a_new_actor_does_not_adopt_the_ray_actors_of_its_predecessor(world, stored, machines):
+    cls = rayrdma.replicated(machines=machines)(Tally.__wrapped__)
+    named = cls.options(name="tally", storage_path=world.disk.path if stored else None)
+    assert named.remote().add() == 1
+    before = set(world.ray.actor_processes().values())
     ray.kill(ray.get_actor("tally", namespace=NAMESPACE))
-    for name in [] if stored else [name for name in world.ray.actor_processes() if "/replica-" in name]:
-        ray.kill(ray.get_actor(name, namespace=NAMESPACE))
     time.sleep(1)
-    before = {process for name, process in world.ray.actor_processes().items() if "/memory-" in name}
     tally = named.remote()
-    assert tally.add() == 1
+    assert tally.add() == 1 + stored
     assert becomes_healthy(tally)
     assert before.isdisjoint(world.ray.actor_processes().values())
