@@ -75,6 +75,7 @@ class Checkpoints:
         self._take_snapshot, self._is_preferred = snapshot, is_preferred
         self._files = open_storage_files(storage.place)
         self._bytes_per_write = BUCKET_WRITE_BYTES if is_bucket(storage.place) else 0
+        self._is_closed = False
         self._job: Job | None = None
         # The last applied slot, and the last slot in this replica's stored snapshot.
         self._applied_slot = self._snapshot_slot = 0
@@ -130,8 +131,19 @@ class Checkpoints:
         return is_idle and is_rested and journal.stored >= self._applied_slot
 
     def _start(self, work: Callable[[], None]) -> None:
-        (job := Job(self._actor_id, "checkpoint", work)).run_in(0)
+        def run() -> None:
+            work()
+            if self._is_closed:  # the work was in flight during `close`, and nothing else would resolve its failure
+                self.close()
+
+        (job := Job(self._actor_id, "checkpoint", run)).run_in(0)
         self._job = job
+
+    def close(self) -> None:
+        """Resolve the failures of this incarnation's snapshots and deletions, including those that are in flight."""
+        self._is_closed = True
+        for job in SNAPSHOT_JOB, COLLECTION_JOB:
+            background_failures.resolve(self._actor_id, job)
 
     def store_if_outdated(self) -> None:
         """Store a snapshot on the calling thread, unless the last snapshot already covers every applied slot."""

@@ -29,7 +29,7 @@ from typing import NamedTuple, cast
 
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.persistence.records import heartbeat_steps
-from rayrdma.actors.objects.replica.checkpoints import COLLECTION_JOB, SNAPSHOT_JOB, Checkpoints
+from rayrdma.actors.objects.replica.checkpoints import Checkpoints
 from rayrdma.actors.objects.spec.actor_spec import Storage
 from rayrdma.model.regions import Record
 from rayrdma.replication.consensus.entries import Batch, Command, CommandPart, Request
@@ -264,11 +264,11 @@ class WalWriter:
 
     def close(self) -> None:
         """Stop storing batches, and let the storage thread exit. Responses that are held back are never sent."""
-        for job in WAL_JOB, SNAPSHOT_JOB, COLLECTION_JOB:
-            background_failures.resolve(self._actor_id, job)
         with self._lock:
             self._closed = True
             self._work_available.notify_all()
+        self._checkpoints.close()
+        background_failures.resolve(self._actor_id, WAL_JOB)
 
     # Methods that run on the storage thread
 
@@ -334,6 +334,8 @@ class WalWriter:
     def _report_storage_error(self, error: Exception) -> None:
         """Report a storage error, and make the next attempt start a new journal."""
         background_failures.report(self._actor_id, WAL_JOB, error)
+        if self._closed:  # the write was in flight during `close`, and nothing else would resolve its failure
+            background_failures.resolve(self._actor_id, WAL_JOB)
         self.last_error, self._term = f"calls are waiting for the storage: {background_failures.describe(error)}", None
 
     def _start_journal(self, leader: Leader) -> None:
