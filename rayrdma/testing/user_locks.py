@@ -22,6 +22,7 @@ from types import FrameType, GenericAlias
 from typing import Any
 
 from rayrdma.actors.objects.code.bundle import INSTALL_DIRECTORIES
+from rayrdma.replication.serde.state_parts import LOCK_TYPES
 from rayrdma.testing.world.kernel import Kernel, WaitQueue
 from rayrdma.testing.world.linker import Linker
 
@@ -215,6 +216,9 @@ class WrappedRLock(WrappedLock):
     def _acquire_restore(self, state: tuple[int, int]) -> None:
         for _ in range(state[0]):
             self.acquire()
+
+
+LOCK_TYPES.update({Lock: False, WrappedLock: False, RLock: True, WrappedRLock: True})
 
 
 class _RealConditionWaiter(Lock):

@@ -22,7 +22,7 @@ class Relay:
         return len(self.notes)
 
     def lock(self):
-        self.kept = threading.Lock()
+        self.kept = threading.local()
 
     def clear(self):
         self.notes = []

@@ -53,7 +53,7 @@ class Volatile:
         raise Declined(card, "no money")
 
     def spoil(self, how):
-        self.rows.append(threading.Lock() if how == "unpicklable" else Unloadable())
+        self.rows.append(threading.local() if how == "unpicklable" else Unloadable())
 
     def rows_now(self):
         return self.rows

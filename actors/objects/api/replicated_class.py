@@ -13,7 +13,6 @@ from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
-import cloudpickle
 import msgspec
 from ray.actor import ActorClass
 
@@ -51,7 +50,7 @@ from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.replication.pools.dry_run import MAX_MEMBER_BYTES
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
 from rayrdma.replication.pools.members import pack_initial_state
-from rayrdma.replication.serde import pickling
+from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.serde.values import check_copyable, check_globals
 from rayrdma.replication.state_machine.context import forbid_call_in_method
 
@@ -203,9 +202,9 @@ class ReplicatedClass:
         value = self._kind(*args, **kwargs)
         if self._shares and (handle := self._create_in_pool(self._shares, value, space, name, storage)) is not None:
             return handle
-        check_copyable(value)
+        check_copyable(value, is_strict=True)
         name = name or f"{self._kind.__name__}-{uuid.uuid4().hex[:8]}"
-        first = self._validated_state(value, pickling.dumps(value), storage)
+        first = self._validated_state(value, dump_with_code(value), storage)
         code = bundle_class(self._kind, self._reads, value)
         spec = build_actor_spec(self.label, first, code, self._settings, storage, space)
         return self._make_handle(
@@ -286,7 +285,7 @@ def _describe_for_pool(kind: type, state: bytes, ready_made: bool) -> tuple[str,
     if ready_made:
         return _pooled_class(kind, b"", (), True)
     try:
-        pickled = cloudpickle.dumps(kind)
+        pickled = dump_with_code(kind)
     except Exception:
         check_globals(kind)
         raise

@@ -32,9 +32,9 @@ from rayrdma.actors.objects.code.captured_values import captured_digest, dumps_c
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.interface import CodeUnavailable
-from rayrdma.replication.serde import pickling
 from rayrdma.replication.serde.conversion import is_importable
 from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.serde.values import MSGPACK_TYPES
 
 INSTALL_DIRECTORIES = ("site-packages", "dist-packages")
@@ -112,10 +112,10 @@ def bundle_class(
         if _loaded_without_source(name, own):
             cloudpickle.register_pickle_by_value(sys.modules[name])
     modules: dict[str, ModuleSource] = {}
-    packed = dumps_current(cls) if current else cloudpickle.dumps(cls)
+    packed = dumps_current(cls) if current else dump_with_code(cls)
     _collect_sources([*_modules_named_in(packed, own), cls.__module__, *written.imports], own, modules)
     meaning = {name: _ast_digest(_parse_without_docstrings(source.text)) for name, source in sorted(modules.items())}
-    _collect_sources([*_modules_named_in(pickling.dumps(value), own), *others], own, modules)
+    _collect_sources([*_modules_named_in(dump_with_code(value), own), *others], own, modules)
     version = blake2b(ENCODE((cls.__qualname__, meaning, written.digests)), digest_size=8).hexdigest()
     sources, captured = zlib.compress(ENCODE(modules)), captured_digest(cls, packed, current)
     # Give the class a cloudpickle id that depends on its content, so that a replica keeps its versions apart. If there

@@ -18,6 +18,7 @@ import cloudpickle
 from rayrdma.replication.serde import pickling
 from rayrdma.replication.serde.conversion import is_importable
 from rayrdma.replication.serde.digest import decompose_part, digest
+from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.serde.values import used_globals
 
 _HEAP_TYPE = 1 << 9
@@ -52,7 +53,7 @@ def dumps_current(cls: type) -> bytes:
     Whenever this process unpickles an instance of such a class, cloudpickle replaces the class's methods with copies
     that have a frozen copy of the globals. A plain pickle would ship those outdated values.
     """
-    return pickling.dumps(cls, pickler=_CurrentPickler)
+    return dump_with_code(cls, _CurrentPickler)
 
 
 class _CurrentPickler(pickling.CloudPickler):

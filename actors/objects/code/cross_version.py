@@ -10,7 +10,7 @@ from typing import Any
 
 from cloudpickle import cloudpickle
 
-from rayrdma.replication.serde import pickling
+from rayrdma.replication.serde.state import dump_with_code
 
 FOREIGN_CODE_MESSAGE = (
     "lambdas, and classes and functions defined in a script, run only under the Python version that stored them"
@@ -59,7 +59,7 @@ def forbid_pickled_code(own: str | None) -> None:
 
 def dumps(value: Any) -> bytes:
     """Pickle a value with cloudpickle. Raise `SystemExit` if it contains a function from another version of Python."""
-    return check_no_foreign_code(pickling.dumps(value))
+    return check_no_foreign_code(dump_with_code(value))
 
 
 def check_no_foreign_code(data: bytes) -> bytes:

@@ -23,7 +23,7 @@ from rayrdma.replication.consensus.entries import LogShape, MemorySet
 from rayrdma.replication.lifecycle.replay import Replay, read_stored_batch
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.pools.sessions import create_sessions
-from rayrdma.replication.serde.values import check_copyable, check_loads, describe_copy_failure, load_snapshot
+from rayrdma.replication.serde.values import check_copyable, check_loads, find_copy_problem, load_snapshot
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -61,7 +61,7 @@ def replay(shape: LogShape, stored: StoredState, name: str, accept: bool = False
     try:
         state = _pickle_state(machine)
     except UsageError as error:
-        problem = describe_copy_failure(machine.value) or str(error)
+        problem = found.cause if (found := find_copy_problem(machine.value)) else str(error)
         raise SystemExit(_explain_unpicklable_state(problem, modules, shape, stored, name)) from error
     code = read_code(machine.version) if machine.version else snapshot.code
     if other_python:

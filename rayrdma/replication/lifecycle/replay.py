@@ -28,7 +28,7 @@ from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.pools.member_record import MemberRecord
 from rayrdma.replication.pools.member_table import EXECUTE_TIMEOUT_S
 from rayrdma.replication.pools.pool_machine import TRANSACTION, Pool
-from rayrdma.replication.serde.pickling import is_smaller
+from rayrdma.replication.serde.state import is_smaller
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.methods import READ_ONLY_MARKER

@@ -14,7 +14,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from contextvars import ContextVar
-from types import SimpleNamespace
+from functools import partial
 from typing import Any, TypeAlias
 
 from msgspec.structs import replace
@@ -26,7 +26,8 @@ from rayrdma.replication.serde import pickling
 from rayrdma.replication.serde.calls import may_import
 from rayrdma.replication.serde.conversion import is_importable, missing_field_error
 from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.values import check_copyable, dump, load, load_own
+from rayrdma.replication.serde.state import PICKLERS
+from rayrdma.replication.serde.values import check_copyable, dump_state, load, load_own
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.outbox import Outbox, removed_positions
 from rayrdma.replication.state_machine.outbox_records import Outgoing
@@ -413,7 +414,9 @@ class _OmitsMemberClass:
     Otherwise a class that is pickled by value would be repeated in every member's state.
     """
 
-    kind: type
+    def __init__(self, kind: type, file: Any, protocol: int) -> None:
+        super().__init__(file, protocol)  # type: ignore[call-arg]
+        self.kind = kind
 
     def reducer_override(self, part: Any) -> Any:
         if part is self.kind:
@@ -429,27 +432,16 @@ class _CloudPickler(_OmitsMemberClass, pickling.CloudPickler):
     pass
 
 
-def pack_state(value: Any) -> bytes:
+def pack_state(value: Any, is_strict: bool = False) -> bytes:
     """Pickle a member's instance for its record. If that fails, raise a UsageError that names the attribute."""
-    with suppress(UsageError):
-        if is_importable(type(value)):
-            return dump(value, "it")
-    for pickler_class in _Pickler, _CloudPickler:  # as in `dump`, cloudpickle is the slower fallback
-        pieces: list[bytes] = []
-        pickler = pickler_class(SimpleNamespace(write=pieces.append), pickle.HIGHEST_PROTOCOL)
-        pickler.kind = type(value)
-        with suppress(Exception):
-            pickler.dump(value)
-            state = b"".join(pieces)
-            if pickler_class is _CloudPickler or b"__main__" not in state:
-                return state
-    check_copyable(value)
-    return dump(value, type(value).__name__)
+    kind = type(value)
+    picklers = PICKLERS if is_importable(kind) else (partial(_Pickler, kind), partial(_CloudPickler, kind))
+    return b"".join(dump_state(value, picklers, is_strict))
 
 
 def pack_initial_state(value: Any) -> bytes:
     """Pickle a new member's instance. Raise UsageError if it cannot be pickled, or if its copy differs."""
-    state = pack_state(value)
+    state = pack_state(value, is_strict=True)
     with suppress(Exception):
         if digest(load_state(state, type(value), load_own)) == digest(value):
             return state

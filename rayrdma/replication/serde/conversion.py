@@ -11,13 +11,15 @@ import sys
 from collections.abc import Iterator
 from contextvars import ContextVar
 from dataclasses import fields, is_dataclass
+from functools import partial
 from inspect import getattr_static, getclosurevars
-from types import FunctionType, SimpleNamespace
+from types import FunctionType
 from typing import Any
 from weakref import WeakSet
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.pickling import CloudPickler
+from rayrdma.replication.serde.state import state_pieces
 
 
 class SerializedInstance:
@@ -37,9 +39,9 @@ class SerializedInstance:
             raise UsageError(
                 f"{kind.__name__} is a dict, list or set, whose items migrate would lose; define __setstate__ instead"
             )
-        writer = _Writer(type(value))
-        writer.dump(value.__getstate__() or {} if self._migrates else value)
-        self._classes, self._parts = writer.classes, writer.parts
+        self._classes = [type(value)]
+        state = value.__getstate__() or {} if self._migrates else value
+        self._parts = state_pieces(state, partial(_Writer, self._classes))
 
     def rebuild(self) -> Any:
         """Return an instance of the new class version. Call this after that version's modules have been loaded."""
@@ -59,9 +61,9 @@ def with_classes_of(kind: type, value: Any) -> Any:
     Each non-importable class in the value is replaced by the class of the same name that the methods of ``kind``, the
     actor's class, refer to.
     """
-    writer = _Writer(kind)
-    writer.dump(value)
-    return _read(writer.parts, kind, writer.classes[1:])
+    classes = [kind]
+    parts = state_pieces(value, partial(_Writer, classes))
+    return _read(parts, kind, classes[1:])
 
 
 def _read(parts: list[bytes], kind: type, others: list[type]) -> Any:
@@ -92,10 +94,9 @@ _CLASSES: ContextVar[list[type]] = ContextVar("the new version's non-importable 
 class _Writer(CloudPickler):
     """A pickler that writes non-importable classes as indexes into ``classes``. Index 0 is the actor's class."""
 
-    def __init__(self, kind: type) -> None:
-        self.classes = [kind]
-        self.parts: list[bytes] = []
-        super().__init__(SimpleNamespace(write=self.parts.append))
+    def __init__(self, classes: list[type], file: Any, protocol: int) -> None:
+        self.classes = classes
+        super().__init__(file, protocol)
 
     def reducer_override(self, part: Any) -> Any:
         if not isinstance(part, type) or (part is not self.classes[0] and is_importable(part)):
@@ -138,9 +139,9 @@ def _counterpart(named: dict[str, Any], kind: type) -> type:
 
 def missing_field_error(value: Any) -> str:
     """Return an error message if a dataclass instance inside ``value`` lacks a field, and otherwise an empty string."""
-    search = _MissingFieldFinder(SimpleNamespace(write=len))
-    search.dump(value)
-    return search.found
+    found = [""]
+    state_pieces(value, partial(_MissingFieldFinder, found))
+    return found[-1]
 
 
 class _MissingFieldFinder(CloudPickler):
@@ -149,7 +150,9 @@ class _MissingFieldFinder(CloudPickler):
     Unpickling creates such instances if the new version of a dataclass has added a field.
     """
 
-    found = ""
+    def __init__(self, found: list[str], file: Any, protocol: int) -> None:
+        self.found = found
+        super().__init__(file, protocol)
 
     def reducer_override(self, part: Any) -> Any:
         if isinstance(part, type | FunctionType):  # skip classes and functions, which may not be importable
@@ -158,7 +161,7 @@ class _MissingFieldFinder(CloudPickler):
             for field in fields(part):
                 if field.init and not hasattr(part, field.name):
                     kind = type(part).__name__
-                    self.found = (
+                    self.found.append(
                         f"{kind}.{field.name} is a new field, which existing {kind} instances would lack; give it a "
                         f"plain default (not a default_factory), or set it in {kind}.__setstate__"
                     )

@@ -11,7 +11,7 @@ that it adds to any exception.
 
 Values may contain cycles, so the algorithm is colour refinement. Each *part* (a container or instance inside the value)
 starts with a colour that hashes its own scalar content. Every round then mixes in the colours of the parts that it
-contains, until the number of distinct colours stops growing.
+contains, until the number of distinct colours stops growing, or for `MAX_ROUNDS`.
 """
 
 from __future__ import annotations
@@ -26,11 +26,18 @@ from marshal import dumps
 from types import FunctionType, ModuleType
 from typing import Any
 
+from rayrdma.replication.serde.state_parts import kept_content
+
 MARSHAL_TYPES = frozenset({int, float, complex, str, bytes, bool, type(None)})
 """The scalar types, which marshal serializes to the same bytes in every process."""
 HASHED_BY_NAME_TYPES = (type, FunctionType)
 ITEMS_PER_CHUNK = 100
 """The number of items that are serialized at a time. Serializing a whole container would double its memory use."""
+MAX_ROUNDS = 100
+"""The limit on rounds of refinement, without which a chain of equal parts would take quadratic time.
+
+Two such chains that are longer than this have the same digest.
+"""
 MARSHAL_VERSION = 2
 """The last marshal version whose output does not depend on whether two equal values are the same object."""
 
@@ -63,14 +70,16 @@ def digest(value: Any, opener: Callable[[Any], tuple[str, Any]] | None = None) -
         parts.append((int.from_bytes(own.digest(), "big"), [indexes[id(each)] for each in inner], tag == "set"))
 
     colours = [own for own, _, _ in parts]
-    distinct, distinct_before = len(set(colours)), 0
-    while distinct > distinct_before:
+    distinct = len(set(colours))
+    for _ in range(MAX_ROUNDS):
         # hash() of integers, unlike that of strings, is the same in every process.
         colours = [
             hash((own, *(sorted if unordered else iter)([colours[i] for i in inner]))) if inner else own
             for own, inner, unordered in parts
         ]
         distinct, distinct_before = len(set(colours)), distinct
+        if distinct <= distinct_before:
+            break
     return hash((colours[0], sum(set(colours)))) & 0xFFFF_FFFF_FFFF_FFFF
 
 
@@ -98,6 +107,8 @@ def decompose_part(part: Any) -> tuple[str, Any]:
     numpy = sys.modules.get("numpy")
     if numpy and kind is numpy.ndarray:  # hash an array by its elements, because a copy may have another memory layout
         return "array", [part.dtype, part.shape, _elements(part)]
+    if (kept := kept_content(part)) is not None:
+        return "kept", kept
     reduced = dispatch_table[kind](part) if kind in dispatch_table else part.__reduce_ex__(4)
     if isinstance(reduced, str):
         return "name", [reduced]

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import copyreg
 import pickle
+from collections.abc import Callable, Mapping
 from io import BytesIO
-from types import FunctionType, SimpleNamespace
+from types import FunctionType
 from typing import Any, ClassVar
 
 import cloudpickle
@@ -37,16 +38,28 @@ def _reduce_exception(error: BaseException) -> Any:
 
 
 class Pickler(pickle.Pickler):
-    """A standard pickler, which refers to classes and functions by name, that keeps exceptions intact."""
+    """A standard pickler, which refers to classes and functions by name, that keeps exceptions intact.
+
+    Attributes:
+        reducers: maps any type to a replacement for its ``__reduce__``, or to None. Only a state's pickler has it.
+    """
+
+    reducers: Mapping[type, Callable[[Any], Any] | None] | None = None
 
     def reducer_override(self, part: Any) -> Any:
+        if self.reducers is not None and (reduce := self.reducers[type(part)]) is not None:
+            return reduce(part)
         return _reduce_exception(part) if isinstance(part, BaseException) else NotImplemented
 
 
 class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
-    """A cloudpickle pickler, which includes non-importable classes and functions, that keeps exceptions intact."""
+    """A `Pickler` that is based on cloudpickle, and so includes non-importable classes and functions."""
+
+    reducers: Mapping[type, Callable[[Any], Any] | None] | None = None
 
     def reducer_override(self, part: Any) -> Any:
+        if self.reducers is not None and (reduce := self.reducers[type(part)]) is not None:
+            return reduce(part)
         return _reduce_exception(part) if isinstance(part, BaseException) else super().reducer_override(part)
 
 
@@ -55,32 +68,6 @@ def dumps(value: Any, protocol: int = pickle.HIGHEST_PROTOCOL, pickler: Any = Cl
     file = BytesIO()
     pickler(file, protocol).dump(value)
     return file.getvalue()
-
-
-class _TooLarge(Exception):
-    pass
-
-
-class _Measure(Pickler):
-    def reducer_override(self, part: Any) -> Any:
-        return (len, ("",)) if isinstance(part, type | FunctionType) else super().reducer_override(part)
-
-
-def is_smaller(value: Any, max_bytes: int) -> bool:
-    """Return whether a value pickles to fewer than ``max_bytes``, not counting code. Pickling stops at the limit."""
-    size = 0
-
-    def write(piece: Any) -> None:
-        nonlocal size
-        size += memoryview(piece).nbytes
-        if size >= max_bytes:
-            raise _TooLarge
-
-    try:
-        _Measure(SimpleNamespace(write=write), pickle.HIGHEST_PROTOCOL).dump(value)
-    except _TooLarge:
-        return False
-    return True
 
 
 def load_keeping_classes(data: bytes) -> Any:

@@ -6,10 +6,11 @@ import copyreg
 import dis
 import pickle
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import _lru_cache_wrapper, cached_property, lru_cache
+from itertools import islice
 from types import CodeType, FunctionType
-from typing import Any
+from typing import Any, NamedTuple
 
 import cloudpickle
 import msgspec
@@ -18,7 +19,11 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.serde.conversion import is_importable
 from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.frames import is_pandas
 from rayrdma.replication.serde.pickling import Pickler, dumps, load_keeping_classes, load_repairing, recreate_exception
+from rayrdma.replication.serde.refusals import CannotKeep
+from rayrdma.replication.serde.state import PICKLERS, NewPickler, portable_pieces
+from rayrdma.replication.serde.state_parts import reducer_for
 
 MSGPACK_TYPES = frozenset({type(None), bool, int, float, str, bytes})
 """The types that MessagePack copies as faithfully as pickle does, in a quarter of the time."""
@@ -104,6 +109,15 @@ def load_snapshot(data: bytes) -> Any:
         return load_repairing(data)
 
 
+def dump_state(value: Any, picklers: Sequence[NewPickler] = PICKLERS, is_strict: bool = False) -> list[bytes]:
+    """Pickle an actor's state, as consecutive pieces. If that fails, raise a UsageError that names the attribute."""
+    try:
+        return portable_pieces(value, picklers, is_strict)
+    except Exception as error:
+        check_copyable(value, is_strict)
+        raise UsageError(f"{type(value).__name__} cannot be sent to other processes: {error}") from error
+
+
 def check_loads(value: Any, data: bytes) -> None:
     """Check that ``data``, the pickle of ``value``, loads. If not, raise UsageError with the attribute's name."""
     try:
@@ -113,33 +127,47 @@ def check_loads(value: Any, data: bytes) -> None:
         raise UsageError(f"{type(value).__name__} cannot be copied to other replicas: {error}") from error
 
 
-def check_copyable(value: Any) -> None:
-    """Raise UsageError if ``value`` cannot be copied, or if its copy differs. The message names the attribute."""
-    if problem := describe_copy_failure(value):
+class CopyProblem(NamedTuple):
+    """Why a value cannot be copied, and what to write instead if there is specific advice."""
+
+    cause: str
+    advice: str = ""
+
+
+def check_copyable(value: Any, is_strict: bool = False) -> None:
+    """Raise UsageError if ``value`` cannot be copied, or if its copy differs. The message names the attribute.
+
+    Args:
+        is_strict: whether to also refuse the parts for which a running actor only gets a warning.
+    """
+    if problem := find_copy_problem(value, is_strict):
         check_globals(type(value))
-        raise UsageError(
-            f"{problem}; create it in the method that uses it, or exclude it from the state with __getstate__"
+        advice = (
+            problem.advice or "create it in the method that uses it, or exclude it from the state with __getstate__"
         )
+        raise UsageError(f"{problem.cause}; {advice}")
 
 
-def describe_copy_failure(value: Any) -> str:
-    """Return which attribute of ``value`` cannot be copied and why, or an empty string if the copy is faithful."""
-    if (problem := _copy_error(value)) is None:
-        return ""
-    name = type(value).__name__
-    found = [(name, value, problem)]
+def find_copy_problem(value: Any, is_strict: bool = False) -> CopyProblem | None:
+    """Return which attribute of ``value`` cannot be copied and why, or None if the copy is faithful."""
+    if (problem := _copy_error(value, is_strict)) is None:
+        return None
+    found = [(type(value).__name__, value, problem)]
     seen = {id(value)}
-    for path, part, why in found:  # breadth-first: the loop appends to the list
-        problems = [(*inner, _copy_error(inner[1])) for inner in named_parts(path, part)]
-        failing = [(name, value, reason) for name, value, reason in problems if reason is not None]
+    for name, part, problem in found:  # breadth-first: the loop appends to the list
+        kind: type = type(part)
+        is_opaque = reducer_for(kind) or is_pandas(kind)  # the private attributes of those explain nothing
+        parts = () if is_opaque else named_parts(name, part)
+        problems = ((*inner, _copy_error(inner[1], is_strict)) for inner in parts)
+        failing = [*islice(((path, inner, why) for path, inner, why in problems if why), MAX_INSPECTED_PARTS)]
         if not failing:
-            name, problem = path, why
-            break
-        if len(found) > MAX_INSPECTED_PARTS:
             break
         found += [each for each in failing if id(each[1]) not in seen]
         seen |= {id(each[1]) for each in failing}
-    return f"{name} cannot be copied to other replicas: {problem}"
+        if len(found) > MAX_INSPECTED_PARTS:
+            name, _, problem = found[1]
+            break
+    return problem._replace(cause=f"{name} cannot be copied to other replicas: {problem.cause}")
 
 
 def check_globals(cls: type) -> None:
@@ -155,28 +183,30 @@ def check_globals(cls: type) -> None:
             elif not callable(value) and _copy_error(value) == problem:
                 raise UsageError(
                     f"{function.__qualname__} uses the global {name}, which cannot be copied to other replicas: "
-                    f"{problem}; create it in the method, or move it to another module and write module.{name}"
+                    f"{problem.cause}; create it in the method, or move it to another module and write module.{name}"
                 )
 
 
 def used_globals(function: FunctionType) -> dict[str, Any]:
     """Return the globals that a function refers to, sorted by name."""
     namespace = function.__globals__
-    return {name: namespace[name] for name in sorted(_global_names(function.__code__) & namespace.keys())}
+    return {name: namespace[name] for name in sorted(global_names(function.__code__) & namespace.keys())}
 
 
-def _global_names(code: CodeType) -> set[str]:
+def global_names(code: CodeType) -> set[str]:
+    """Return the names of the globals that some code, including nested functions, reads or sets."""
     names = {step.argval for step in dis.get_instructions(code) if step.opname.endswith(("_GLOBAL", "LOAD_NAME"))}
-    return names.union(*(_global_names(inner) for inner in code.co_consts if isinstance(inner, CodeType)))
+    return names.union(*(global_names(inner) for inner in code.co_consts if isinstance(inner, CodeType)))
 
 
-def _copy_error(value: Any) -> str | None:
+def _copy_error(value: Any, is_strict: bool = False) -> CopyProblem | None:
     try:
-        return None if digest(load_own(dump(value, "it"))) == digest(value) else "the copy differs"
-    except UsageError as error:
-        return str(error.__cause__).rstrip(".")
+        is_equal = digest(load_own(b"".join(portable_pieces(value, is_strict=is_strict)))) == digest(value)
+    except CannotKeep as error:
+        return CopyProblem(str(error), error.advice)
     except Exception as error:
-        return str(error)
+        return CopyProblem(str(error).rstrip("."))
+    return None if is_equal else CopyProblem("the copy differs")
 
 
 def named_parts(name: str, value: Any) -> Iterator[tuple[str, Any]]:

@@ -6,18 +6,14 @@ a MessagePack array of ``(version, state)`` or ``(version, state, outbox)``. The
 
 from __future__ import annotations
 
-import pickle
 from collections.abc import Sequence
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 
-from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Pieces
 from rayrdma.replication.consensus.interface import HUGE_SNAPSHOT_BYTES
-from rayrdma.replication.serde import pickling
-from rayrdma.replication.serde.values import check_copyable, check_loads, dump
+from rayrdma.replication.serde.values import check_loads, dump_state
 
 _TWO_PARTS_HEADER = ENCODE((b"", b""))[:1]
 _THREE_PARTS_HEADER = ENCODE((b"", b"", b""))[:1]
@@ -38,11 +34,7 @@ def split_snapshot(snapshot: bytes) -> tuple[bytes, bytes, bytes]:
 
 def pickle_state(value: Any) -> bytes:
     """Pickle an actor's state. If that fails, raise a UsageError that names the attribute at fault."""
-    try:
-        return dump(value, type(value).__name__)
-    except UsageError:
-        check_copyable(value)
-        raise
+    return b"".join(dump_state(value))
 
 
 def snapshot_pieces(version: bytes, value: Any, outbox: bytes) -> Sequence[bytes]:
@@ -53,20 +45,9 @@ def snapshot_pieces(version: bytes, value: Any, outbox: bytes) -> Sequence[bytes
     Raises:
         UsageError: the state cannot be pickled or loaded again. The message names the attribute at fault.
     """
-    for pickler in pickling.Pickler, pickling.CloudPickler:  # as in `dump`, cloudpickle is the slower fallback
-        pieces: list[bytes] = []
-        # Later commands could change a mutable buffer before the snapshot is written, so bytes() copies it. It does not
-        # copy a piece that already is a bytes object.
-        file = SimpleNamespace(write=lambda piece, add=pieces.append: add(bytes(piece)))
-        try:
-            pickler(file, pickle.HIGHEST_PROTOCOL).dump(value)
-        except Exception:
-            continue
-        if pickler is pickling.CloudPickler or all(piece.find(b"__main__") < 0 for piece in pieces):
-            if sum(map(len, pieces)) < HUGE_SNAPSHOT_BYTES:  # test-loading a huge state is left until it is stored
-                check_loads(value, b"".join(pieces))
-            if outbox:
-                return _THREE_PARTS_HEADER, ENCODE(version), *Pieces(pieces).encoded, ENCODE(outbox)
-            return (_TWO_PARTS_HEADER, ENCODE(version), *Pieces(pieces).encoded) if version else pieces
-    # Both picklers failed, so `pickle_state` raises an error that names the attribute at fault.
-    return (join_snapshot(version, pickle_state(value), outbox),)
+    pieces = dump_state(value)
+    if sum(map(len, pieces)) < HUGE_SNAPSHOT_BYTES:  # test-loading a huge state is left until it is stored
+        check_loads(value, b"".join(pieces))
+    if outbox:
+        return _THREE_PARTS_HEADER, ENCODE(version), *Pieces(pieces).encoded, ENCODE(outbox)
+    return (_TWO_PARTS_HEADER, ENCODE(version), *Pieces(pieces).encoded) if version else pieces

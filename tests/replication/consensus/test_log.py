@@ -176,7 +176,7 @@ class Shelf:
         self.things *= 2
 
     def lock(self, thing: Any = None) -> None:
-        self.things.append(thing or threading.Lock())
+        self.things.append(thing or threading.local())
 
 
 def answers(of: type, calls: Sequence[tuple[Any, ...]], processes: int = 1, **more: Any) -> Any:
@@ -246,4 +246,4 @@ def test_a_log_whose_state_can_not_be_copied_refuses_everything() -> None:
     """As soon as the ring is full; until then it goes on: the method did so only after it had been tried."""
     last = answers(Shelf, [*[("lock", ("a",))] * 3, ("lock", ()), *[("lock", ("more",))] * 20]).answers[-1]
     assert isinstance(last, RequestRefused)
-    assert "cannot be copied to other replicas: cannot pickle '_thread.lock' object" in last.why
+    assert "cannot be copied to other replicas: cannot pickle '_thread._local' object" in last.why

@@ -71,7 +71,7 @@ class Account:
         self.things.append(bytes(size))
 
     def lock(self):
-        self.things.append(threading.Lock())
+        self.things.append(threading.local())
 
     def try_to(self, other, method, *args):
         with suppress(ValueError):

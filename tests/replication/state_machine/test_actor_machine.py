@@ -58,7 +58,7 @@ class Account:
         return (note for note in self.seen)
 
     def keep(self, what: str) -> None:
-        self.seen["kept"] = threading.Lock() if what == "lock" else what
+        self.seen["kept"] = threading.local() if what == "lock" else what
 
     def clock(self) -> None:
         self.seen["clock"] = time.perf_counter_ns()

@@ -96,5 +96,5 @@ def test_a_read_that_changes_the_object_is_refused() -> None:
     assert not machine.value.counts
     machine.value.counts["a"] = 3
     assert machine.try_read("count", pack(("a",))) == b""
-    machine.value.kept = threading.Lock()
+    machine.value.kept = threading.local()
     assert machine.try_read("count", pack(("a",))) == b"", "the next write reports the lock"

@@ -26,7 +26,7 @@ class Holder:
 class Back:
     def __init__(self) -> None:
         self.children = [Child(self)]
-        self.guard = threading.Lock()
+        self.guard = threading.local()
 
 
 class Child:
@@ -38,7 +38,7 @@ class Slot:
     __slots__ = ("lock",)
 
     def __init__(self) -> None:
-        self.lock = threading.Lock()
+        self.lock = threading.local()
 
 
 class Forgetful:
@@ -63,20 +63,20 @@ HOW = "; create it in the method that uses it, or exclude it from the state with
     ("make", "message"),
     [
         (
-            lambda: Holder(threading.Lock()),
+            lambda: Holder(threading.local()),
             "Holder.jobs['a'][1] cannot be copied to other replicas: cannot pickle '_t",
         ),
         (
             lambda: Holder(x for x in "ab"),
             "Holder.jobs['a'][1] cannot be copied to other replicas: cannot pickle 'gen",
         ),
-        (Back, "Back.guard cannot be copied to other replicas: cannot pickle '_thread.lock' object" + HOW),
-        (Slot, "Slot.lock cannot be copied to other replicas: cannot pickle '_thread.lock' object" + HOW),
+        (Back, "Back.guard cannot be copied to other replicas: cannot pickle '_thread._local' object" + HOW),
+        (Slot, "Slot.lock cannot be copied to other replicas: cannot pickle '_thread._local' object" + HOW),
         (
             lambda: Holder(Forgetful()),
             "Holder.jobs['a'][1] cannot be copied to other replicas: the copy differs" + HOW,
         ),
-        (lambda: Holder(chain(10_000)), "Holder cannot be copied to other replicas: "),
+        (lambda: Holder(chain(10_000)), "Holder.jobs cannot be copied to other replicas: it is nested too deeply"),
     ],
 )
 def test_what_can_not_be_copied_is_refused_by_its_name(make: Any, message: str) -> None:

@@ -1,0 +1,203 @@
+"""Pickles an actor's state so that the copy behaves like the original.
+
+An ordinary state takes one pass and yields an ordinary pickle. Another pass is needed only if that one hits the
+recursion limit (see `linked`), or finds arrays that share memory (see `shared_arrays`).
+"""
+
+from __future__ import annotations
+
+import math
+import pickle
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from types import FunctionType, SimpleNamespace
+from typing import Any
+from warnings import warn
+
+from rayrdma.replication.serde.frames import is_frame, is_pandas
+from rayrdma.replication.serde.linked import Flattened
+from rayrdma.replication.serde.pickling import CloudPickler, Pickler
+from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail
+from rayrdma.replication.serde.shared_arrays import Blocks
+from rayrdma.replication.serde.state_parts import Reducer, reducer_for
+from rayrdma.replication.serde.tensors import TensorStorage, new_storage
+
+NewPickler = Callable[[Any, int], Any]
+"""Creates a `Pickler` or a `CloudPickler`, given a file and a protocol."""
+PICKLERS: Sequence[NewPickler] = Pickler, CloudPickler
+
+
+class _TooLarge(Exception):
+    pass
+
+
+class _Pass(dict[type, Reducer | None]):
+    """The reducers for one pass over a state, by type.
+
+    Args:
+        is_strict: whether to raise `LosesDetail`, instead of warning.
+        blocks: the shared memory that an earlier pass has found; None in the first pass.
+    Attributes:
+        arrays, pandas_objects: those that this pass has met.
+    """
+
+    def __init__(self, is_strict: bool, flattened: Flattened | None = None, blocks: Blocks | None = None) -> None:
+        self._is_strict, self._flattened, self._blocks = is_strict, flattened, blocks
+        self.arrays: list[Any] = []
+        self._storages: dict[tuple[int, int], TensorStorage] = {}
+        self.pandas_objects: list[Any] = []
+
+    def __missing__(self, kind: type) -> Reducer | None:
+        numpy = sys.modules.get("numpy")
+        reducer = reducer_for(kind)
+        if reducer is not None:
+            reducer = partial(self._reduce_part, reducer)
+        elif kind is TensorStorage:
+            reducer = self._reduce_storage
+        elif issubclass(kind, getattr(numpy, "ndarray", ())):
+            reducer = self._reduce_array
+        elif any(map(is_pandas, kind.__mro__)) and not issubclass(kind, type | BaseException):
+            reducer = self._reduce_pandas
+        elif self._flattened is not None and kind in self._flattened.deferred_types:
+            reducer = self._flattened.reduce
+        self[kind] = reducer
+        return reducer
+
+    def _reduce_part(self, reducer: Reducer, part: Any) -> Any:
+        try:
+            reduced = reducer(part)
+        except LosesDetail as loss:
+            if self._is_strict:
+                raise
+            _warn(f"a value in the state is not copied faithfully: {loss}; {loss.advice}")
+            return NotImplemented
+        if reduced is NotImplemented or type(storage := reduced[1][0]) is not TensorStorage or not storage.array.size:
+            return reduced
+        # Tensors with the same storage must refer to one object, which pickle then writes only once.
+        storage = self._storages.setdefault((storage.address, storage.array.size), storage)
+        return reduced[0], (storage, *reduced[1][1:])
+
+    def _reduce_storage(self, storage: TensorStorage) -> Any:
+        return new_storage, (storage.array, self._blocks is not None and self._blocks.find(storage.array) is not None)
+
+    def _reduce_array(self, array: Any) -> Any:
+        self.arrays.append(array)
+        if self._blocks is None or (block := self._blocks.find(array)) is None:
+            return NotImplemented
+        if (reduced := block.reduce(array)) is NotImplemented:
+            _warn_separated(f"an array ({type(array).__name__}, dtype {array.dtype})")
+        return reduced
+
+    def _reduce_pandas(self, part: Any) -> Any:
+        self.pandas_objects.append(part)
+        if not is_frame(type(part)):
+            return NotImplemented
+        self.pandas_objects.append(copied := part.copy(deep=True))
+        return copied.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+
+
+def _warn_separated(what: str) -> None:
+    _warn(
+        f"{what} in the state shares memory with another array, but will not in the state's copies; "
+        "store a .copy() of one of them, or create the view in the method that uses it"
+    )
+
+
+def _warn(message: str) -> None:
+    with suppress(UserWarning):  # a filter may turn warnings into errors, which must not affect a replica
+        warn(message, stacklevel=1)
+
+
+def _write(value: Any, new_pickler: NewPickler, reducers: _Pass, max_bytes: float = math.inf) -> list[bytes]:
+    pieces: list[bytes] = []
+
+    def write(piece: Any) -> None:
+        nonlocal max_bytes
+        if (max_bytes := max_bytes - memoryview(piece).nbytes) <= 0:
+            raise _TooLarge
+        # Later commands could change a mutable buffer, so copy it. This does not copy a bytes object.
+        pieces.append(piece.raw().tobytes() if type(piece) is pickle.PickleBuffer else bytes(piece))
+
+    _pickler(new_pickler, write, reducers).dump(value)
+    return pieces
+
+
+def _pickler(new_pickler: NewPickler, write: Callable[[Any], object], reducers: _Pass) -> Any:
+    pickler = new_pickler(SimpleNamespace(write=write), pickle.HIGHEST_PROTOCOL)
+    pickler.reducers = reducers
+    return pickler
+
+
+def _is_too_deep(error: Exception) -> bool:
+    return isinstance(error, RecursionError) or isinstance(error.__cause__, RecursionError)  # cloudpickle wraps it
+
+
+def state_pieces(
+    value: Any, new_pickler: NewPickler = CloudPickler, max_bytes: float = math.inf, is_strict: bool = False
+) -> list[bytes]:
+    """Return the pickle of a state as consecutive pieces. Large ``bytes`` objects become pieces without a copy.
+
+    Args:
+        is_strict: whether to refuse a part whose copy would behave differently, instead of warning.
+    Raises:
+        Exception: the state cannot be pickled.
+    """
+    flattened, first = None, _Pass(is_strict)
+    try:
+        pieces = _write(value, new_pickler, first, max_bytes)
+    except Exception as error:
+        if not _is_too_deep(error):
+            raise
+        flattened = Flattened(value)
+    if flattened is not None:
+        try:
+            flattened.collect(_pickler(new_pickler, id, _Pass(is_strict, flattened)).dump)
+            pieces = _write(flattened, new_pickler, first := _Pass(is_strict, flattened), max_bytes)
+        except Exception as error:
+            if not _is_too_deep(error):
+                raise
+            advice = "link instances of a plain class instead of nesting lists, tuples or dicts"
+            raise CannotKeep("it is nested too deeply", advice) from None
+    if len(first.arrays) < 2:
+        return pieces
+    blocks = Blocks(first.arrays, first.pandas_objects)
+    if blocks.separates_pandas:
+        _warn_separated("a pandas object")
+    if not blocks.blocks:
+        return pieces
+    pieces.clear()
+    return _write(flattened or value, new_pickler, _Pass(is_strict, flattened, blocks), max_bytes)
+
+
+def portable_pieces(value: Any, picklers: Sequence[NewPickler] = PICKLERS, is_strict: bool = False) -> list[bytes]:
+    """Return `state_pieces` with the first pickler if other processes can load the result, and else with the second.
+
+    The standard pickler is faster, but refers to a script's classes as members of ``__main__``.
+    """
+    with suppress(Exception):  # if the second pickler fails too, its error is raised
+        pieces = state_pieces(value, picklers[0], is_strict=is_strict)
+        if all(piece.find(b"__main__") < 0 for piece in pieces):
+            return pieces
+    pieces = []  # free the first attempt's memory
+    return state_pieces(value, picklers[1], is_strict=is_strict)
+
+
+def dump_with_code(value: Any, new_pickler: NewPickler = CloudPickler) -> bytes:
+    """Pickle a state or a class, together with the classes and functions that other processes cannot import."""
+    return b"".join(state_pieces(value, new_pickler))
+
+
+class _Measure(Pickler):
+    def reducer_override(self, part: Any) -> Any:
+        return (len, ("",)) if isinstance(part, type | FunctionType) else super().reducer_override(part)
+
+
+def is_smaller(value: Any, max_bytes: int) -> bool:
+    """Return whether a value pickles to fewer than ``max_bytes``, not counting code. Pickling stops at the limit."""
+    try:
+        state_pieces(value, _Measure, max_bytes)
+    except _TooLarge:
+        return False
+    return True

@@ -1,0 +1,76 @@
+"""Selects the reducers for the parts of a state that pickle rejects or does not copy faithfully, and reduces locks."""
+
+from __future__ import annotations
+
+import threading
+from _thread import RLock, allocate_lock
+from collections.abc import Callable
+from functools import cache
+from typing import Any
+
+from rayrdma.replication.serde.frames import is_pandas, pandas_content
+from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail
+from rayrdma.replication.serde.tensors import new_tensor, storage_content, tensor_content, torch_reducer
+
+LOCK_TYPES: dict[type, bool] = {type(allocate_lock()): False, RLock: True}
+"""Whether each kind of lock is reentrant. The simulation adds its own kinds."""
+# A simulation substitutes a global that is one of these, but not the items of a tuple.
+_THREADING_TYPES, _LOCK_FACTORIES = (threading.Condition, threading.Thread), (allocate_lock, RLock)
+_PICKLE_METHODS = "__getstate__", "__reduce__", "__reduce_ex__"
+
+Reducer = Callable[[Any], Any]
+
+
+@cache
+def reducer_for(kind: type) -> Reducer | None:
+    """Return the function that replaces ``__reduce__`` for this type, or None if it needs no replacement.
+
+    The function may return NotImplemented, or raise `CannotKeep`.
+    """
+    condition, thread = _THREADING_TYPES
+    if kind in LOCK_TYPES:
+        return _reduce_lock
+    if kind is condition:
+        return _reduce_condition
+    if issubclass(kind, thread) and all(getattr(kind, name) is getattr(thread, name) for name in _PICKLE_METHODS):
+        return _refuse_thread
+    return torch_reducer(kind)
+
+
+def new_lock(is_reentrant: bool) -> Any:
+    """Return a lock that nobody holds. Stored pickles refer to this function by name."""
+    return _LOCK_FACTORIES[is_reentrant]()
+
+
+def _reduce_lock(lock: Any) -> Any:
+    is_reentrant = LOCK_TYPES[type(lock)]
+    if (is_reentrant and lock._is_owned()) or not lock.acquire(blocking=False):
+        raise CannotKeep("it is a lock that is held", "release it before the method returns")
+    lock.release()
+    return new_lock, (is_reentrant,)
+
+
+def _reduce_condition(condition: Any) -> Any:
+    if condition._waiters:
+        raise CannotKeep("a thread waits for it", "give the actor a Condition of its own")
+    return type(condition), (condition._lock,)
+
+
+def _refuse_thread(thread: Any) -> Any:
+    raise CannotKeep("it is a thread", "schedule background work with rayrdma.send(self.method, every=seconds)")
+
+
+def kept_content(part: Any) -> list[Any] | None:
+    """Return what a digest covers of a lock or of a part from PyTorch or pandas, or None if the usual rules apply."""
+    kind: type = type(part)
+    if (reduce := reducer_for(kind)) is None:
+        if is_pandas(kind):
+            return pandas_content(part)
+        return storage_content(part) if kind.__module__ == "torch.storage" else None
+    try:
+        reduced = reduce(part)
+    except LosesDetail:
+        return None
+    if reduced is NotImplemented:
+        return None
+    return tensor_content(part, reduced) if reduced[0] is new_tensor else [*reduced[1], *reduced[2:3]]
