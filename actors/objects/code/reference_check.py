@@ -1,23 +1,19 @@
-"""Rejects values that a replicated actor cannot keep: ObjectRefs, and handles of Ray actors that it may outlive.
+"""Rejects values that a replicated actor cannot keep: ObjectRefs, and handles of Ray actors if it is stored.
 
-Ray frees the value of an ObjectRef, and kills an actor that is not detached, when the process that owns it exits.
+Ray frees the value of an ObjectRef when the process that owns it exits, and no Ray actor outlives its cluster.
 """
 
 from __future__ import annotations
 
-import time
-from io import BytesIO
+from functools import partial
 from typing import Any
 
-import cloudpickle
 import ray
 from ray.actor import ActorHandle
 
-from rayrdma.actors.ray_support.ray_private import actor_entry
 from rayrdma.model.errors import UsageError
-
-REGISTRATION_TIMEOUT_S, REGISTRATION_POLL_INTERVAL_S = 30.0, 0.005
-"""How long to wait for Ray's control store to register a new actor, and the interval at which to poll it."""
+from rayrdma.replication.serde.pickling import CloudPickler
+from rayrdma.replication.serde.state import state_pieces
 
 
 def check_no_transient_refs(value: Any, data: bytes, where: str, stored: bool = False, hint: str = "") -> None:
@@ -26,32 +22,21 @@ def check_no_transient_refs(value: Any, data: bytes, where: str, stored: bool = 
     Args:
         data: the pickled value.
         where: how the error message refers to the value, such as "an argument".
-        stored: whether the value must outlive this Ray cluster, which rules out even handles of detached actors.
+        stored: whether the value must outlive this Ray cluster, which rules out the handles of Ray actors.
         hint: text to append to the error for an ObjectRef, which names another fix.
     Raises:
-        UsageError: the value contains an ObjectRef, or an actor handle that may not stay valid.
+        UsageError: the value contains an ObjectRef, or is stored and contains an actor handle.
     """
     # Searching the pickle for these class names is fast, and spares most values the slower traversal.
-    if data.find(b"ObjectRef") >= 0 or data.find(b"ActorHandle") >= 0:
-        ReferenceChecker(where, stored, hint).dump(value)
+    if data.find(b"ObjectRef") >= 0 or (stored and data.find(b"ActorHandle") >= 0):
+        state_pieces(value, partial(ReferenceChecker, where, stored, hint))
 
 
-def is_detached(actor: ActorHandle) -> bool:
-    """Return whether a Ray actor is detached, and so outlives its owner.
+class ReferenceChecker(CloudPickler):
+    """A pickler that only serves to visit each part of a value and reject Ray references."""
 
-    Ray returns a handle before it registers the actor with its control store, so this waits for the registration.
-    """
-    deadline = time.monotonic() + REGISTRATION_TIMEOUT_S
-    while not (entry := actor_entry(actor)) and time.monotonic() < deadline:
-        time.sleep(REGISTRATION_POLL_INTERVAL_S)
-    return bool(entry.get("IsDetached"))
-
-
-class ReferenceChecker(cloudpickle.Pickler):  # type: ignore[misc]
-    """A pickler that discards its output, and only serves to visit each part of a value and reject Ray references."""
-
-    def __init__(self, where: str, stored: bool, hint: str) -> None:
-        super().__init__(BytesIO())
+    def __init__(self, where: str, stored: bool, hint: str, file: Any, protocol: int) -> None:
+        super().__init__(file, protocol)
         self._where, self._stored, self._hint = where, stored, hint
 
     def reducer_override(self, part: Any) -> Any:
@@ -65,10 +50,5 @@ class ReferenceChecker(cloudpickle.Pickler):  # type: ignore[misc]
             raise UsageError(
                 f"{self._where} contains the handle of a Ray actor, which would not survive a restart of the cluster; "
                 "pass the actor's name instead"
-            )
-        if isinstance(part, ActorHandle) and not is_detached(part):
-            raise UsageError(
-                f"{self._where} contains the handle of a Ray actor that is not detached, and so dies with its owner; "
-                'create that actor with lifetime="detached"'
             )
         return super().reducer_override(part)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -12,7 +14,6 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.api.decorator import Handle
-from rayrdma.actors.objects.code.reference_check import is_detached
 from rayrdma.model.errors import UsageError
 
 pytestmark = pytest.mark.live
@@ -134,24 +135,26 @@ def test_half_a_method_stays_unless_it_is_atomic(on_ray: str, atomic: bool) -> N
 
 
 def test_what_ray_forgets_is_not_kept(shelf: Handle) -> None:
-    actor, reference = ray.remote(num_cpus=0)(Plain).remote(), ray.put(1)
+    reference = ray.put(1)
     for keep in shelf.keep, lambda thing: Shelf.remote([thing]):
-        with pytest.raises(UsageError, match=r"^(an argument|the first state) contains the handle of .* not detached"):
-            keep(actor)
         with pytest.raises(UsageError, match=r"^(an argument|the first state) contains an ObjectRef"):
             keep({"ray": reference, "ObjectRef": reference})
     shelf.keep(["ObjectRef", "ActorHandle", ray.ObjectRef])
     assert shelf.get() == ["ObjectRef", "ActorHandle", ray.ObjectRef]
+
+
+@pytest.mark.parametrize("pool", [None, "handles"])
+def test_the_handle_of_a_plain_actor_survives_a_failover(on_ray, pool):
+    actor = ray.remote(num_cpus=0)(Plain).remote()
+    shelf = Shelf.options(pool=pool).remote([actor])
+    assert ray.get(shelf.get()[0].answer.remote()) == 42
+    shelf.keep({"server": actor})
+    os.kill(shelf.status().leader.pid, signal.SIGKILL)
+    assert ray.get(shelf.get()["server"].answer.remote()) == 42
     ray.kill(actor)  # Ray keeps an actor whose handle was pickled
-
-
-def test_an_actor_that_was_just_made_is_known(on_ray: str) -> None:
-    for lifetime in [None, "detached"] * 5:
-        actor = ray.remote(num_cpus=0)(Plain).options(lifetime=lifetime).remote()
-        try:
-            assert is_detached(actor) == bool(lifetime)
-        finally:
-            ray.kill(actor)
+    with pytest.raises(ray.exceptions.ActorDiedError):
+        ray.get(shelf.get()["server"].answer.remote())
+    shelf.stop()
 
 
 def test_an_array_is_the_objects_own(shelf: Handle) -> None:
