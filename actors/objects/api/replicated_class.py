@@ -19,6 +19,7 @@ from ray.actor import ActorClass
 from rayrdma.actors.objects.api.handle import Handle
 from rayrdma.actors.objects.code.bundle import bundle_class, user_modules_in
 from rayrdma.actors.objects.code.class_inspection import methods_of
+from rayrdma.actors.objects.code.constructor import construct
 from rayrdma.actors.objects.code.reference_check import check_no_transient_refs
 from rayrdma.actors.objects.directory.create import (
     NewMember,
@@ -186,7 +187,8 @@ class ReplicatedClass:
             **kwargs: keyword arguments for the constructor.
         Raises:
             UsageError: the initial state cannot be pickled, holds a reference that may not last (such as an ObjectRef),
-                or is too large; ``storage_path`` is set but the actor has no name; the name belongs to an actor of
+                or is too large; the constructor has started a thread that uses the instance;
+                ``storage_path`` is set but the actor has no name; the name belongs to an actor of
                 another class; or the cluster has too few nodes.
             ValueError: the name is taken and ``get_if_exists`` is False, as with Ray actors.
         """
@@ -199,7 +201,7 @@ class ReplicatedClass:
         if self._shares and name and (known := find_in_known_pool(self._shares, full_name(space or "", name), storage)):
             ref = accept_existing(known, self.label, storage, self._get_if_exists)
             return self._make_handle(ref, _describe_for_pool(self._kind, b"", self.ready_made)[2])
-        value = self._kind(*args, **kwargs)
+        value = construct(self._kind, args, kwargs)
         if self._shares and (handle := self._create_in_pool(self._shares, value, space, name, storage)) is not None:
             return handle
         check_copyable(value, is_strict=True)
