@@ -34,6 +34,7 @@ from rayrdma.replication.pools.members import (
 from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, START_MOVE, TRANSACTION, Pool
 from rayrdma.replication.serde.calls import error_in, largest_number, pack, pack_exception, raised_in
 from rayrdma.replication.serde.class_state import check_class_attributes_unchanged, copy_class_attributes
+from rayrdma.replication.serde.global_state import read_globals, warn_if_globals_changed
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
@@ -233,6 +234,7 @@ class ShadowCopies(MemberGroup):
         calls = self._call_counts[record.key, method] = self._call_counts[record.key, method] + 1
         # Copying the class attributes is slow, so check them only on a method's 1st, 2nd, 4th, 8th... call.
         class_attributes = copy_class_attributes(cls) if calls & (calls - 1) == 0 else None
+        global_values = [] if class_attributes is None else read_globals(cls)
         size_before = record.size
         if (
             near_limit := bool(full or record.since)
@@ -246,6 +248,7 @@ class ShadowCopies(MemberGroup):
         took = clock() - started
         self.record_command(shadow, moment.time_ns)
         shadow.unsaved_bytes += CALL_OVERHEAD_BYTES + len(arguments)
+        warn_if_globals_changed(cls, global_values)
         if reason := shadow.record_duration(method, took - self._nested_ns):
             return START_MOVE, pack((origin, reason))
         if (method == UPGRADE and error_in(result)) or raised_in(result, MemoryError):

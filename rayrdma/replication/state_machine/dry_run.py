@@ -13,6 +13,7 @@ from rayrdma.replication.consensus.interface import READ_MOMENT, Call, StateMach
 from rayrdma.replication.serde.calls import pack, pack_exception, raised_in
 from rayrdma.replication.serde.class_state import check_class_attributes_unchanged, copy_class_attributes
 from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.global_state import read_globals, warn_if_globals_changed
 from rayrdma.replication.serde.values import load, named_parts
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, read_command
 
@@ -54,7 +55,9 @@ def dry_run_command(machine: CopyableMachine, call: Call, max_bytes: int) -> int
         shadow.restore(machine.snapshot())
         size_before = sum(map(len, shadow.pieces()))  # measure the copy: equal states may pickle to different sizes
         class_attributes = copy_class_attributes(type(shadow.value))
+        global_values = read_globals(type(shadow.value))
         result = shadow.call(*call)
+        warn_if_globals_changed(type(shadow.value), global_values)
         check_class_attributes_unchanged(class_attributes)
         size_after = sum(map(len, shadow.pieces()))  # the host may lack the memory for a snapshot in one piece
     except UsageError as error:

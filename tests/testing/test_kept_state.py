@@ -1,0 +1,131 @@
+"""What people keep in an actor survives a failover and a restore, and what cannot is reported at its first use."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import PurePath
+
+import numpy as np
+import pytest
+
+import rayrdma
+from rayrdma.testing import SimulatedCluster
+
+each_kind = pytest.mark.parametrize("pool", [None, "shared"], ids=["stand-alone", "pooled"])
+CALLS, SEEN, TABLE, SQUARE_CACHE = 0, {"a": 0}, [1, 2], {}
+
+
+class Entry:
+    def __init__(self, key, older):
+        self.key, self.older = key, older
+
+
+class Keeper:
+    def __init__(self):
+        self.flat, self.lock, self.newest = np.zeros(4), threading.Lock(), None
+        self.layer, self.ready = self.flat[:2], threading.Event()
+
+    def step(self):
+        with self.lock:
+            self.layer += 1
+            self.ready.set()
+            return self.flat.tolist()
+
+    def extend(self, count):
+        for key in range(count):
+            self.newest = Entry(key, self.newest)
+
+    @rayrdma.read
+    def length(self):
+        entry, length = self.newest, 0
+        while entry is not None:
+            entry, length = entry.older, length + 1
+        return length
+
+    def hold(self):
+        self.lock.acquire()
+
+    def count(self):
+        global CALLS
+        CALLS += 1
+
+    def see(self):
+        SEEN["a"] += 1
+
+    def square(self, n):
+        return SQUARE_CACHE.setdefault(n, n * n) + TABLE[0]
+
+
+@pytest.fixture
+def cluster():
+    with SimulatedCluster() as cluster:
+        yield cluster
+
+
+@each_kind
+@pytest.mark.parametrize("atomic", [False, True])
+def test_views_locks_and_long_chains_survive_a_failover_and_a_restore(cluster, pool, atomic):
+    keeper = rayrdma.replicated(pool=pool, atomic=atomic)(Keeper).options(name="keeper").remote()
+    assert keeper.step() == [1, 1, 0, 0]
+    keeper.extend(1500)
+    cluster.kill_leader(keeper)
+    assert keeper.step() == [2, 2, 0, 0]
+    cluster.restart()
+    assert keeper.length() == 1500
+    assert keeper.step() == [3, 3, 0, 0]
+
+
+@each_kind
+def test_a_method_that_returns_with_its_lock_held_is_not_executed(cluster, pool):
+    keeper = rayrdma.replicated(pool=pool)(Keeper).remote()
+    with pytest.raises(rayrdma.UsageError, match=r"^Keeper.hold was not executed, because Keeper.lock .* is held"):
+        keeper.hold()
+    assert keeper.step() == [1, 1, 0, 0]
+
+
+@each_kind
+@pytest.mark.parametrize(("method", "name"), [("count", "CALLS"), ("see", "SEEN")])
+def test_a_method_that_changes_a_global_causes_a_warning(cluster, recwarn, pool, method, name):
+    keeper = rayrdma.replicated(pool=pool)(Keeper).remote()
+    assert keeper.square(3) == 10
+    assert not recwarn.list
+    with pytest.warns(UserWarning, match=f"^a method of Keeper changes the global {name}, .*; keep the value in self"):
+        getattr(keeper, method)()
+
+
+class Bucket:
+    def __init__(self, start):
+        self.tokens, self.path = [], PurePath("tokens")
+        start(self)
+
+
+@each_kind
+@pytest.mark.parametrize("uses", ["instance", "attribute", "closure", "nothing"])
+def test_a_constructor_cannot_leave_a_thread_working_on_the_instance(cluster, pool, uses):
+    def start(bucket):
+        arguments = {"instance": [bucket], "attribute": [bucket.tokens]}.get(uses, [bucket.path])
+        threads.append(threading.Timer(1e6, (lambda: bucket) if uses == "closure" else print, arguments))
+        threads[0].start()
+
+    threads, create = [], rayrdma.replicated(pool=pool)(Bucket).remote
+    try:
+        if uses == "nothing":
+            create(start)
+        else:
+            with pytest.raises(rayrdma.UsageError, match=r"^Bucket.__init__ started a thread, .*rayrdma.send"):
+                create(start)
+    finally:
+        threads[0].cancel()
+        threads[0].join()
+
+
+def test_a_constructor_cannot_leave_an_executor_working_on_the_instance(cluster):
+    def work(bucket):
+        done.wait()
+
+    done = threading.Event()
+    with ThreadPoolExecutor(1) as executor:
+        try:
+            with pytest.raises(rayrdma.UsageError, match="started a thread"):
+                rayrdma.replicated(Bucket).remote(lambda bucket: executor.submit(work, bucket))
+        finally:
+            done.set()
