@@ -33,6 +33,8 @@ from rayrdma.transports import SHARED_MEMORY
 from rayrdma.transports.ownership import check_directory, is_private, open_trusted
 from rayrdma.transports.shm import BadSegment
 
+REMOVAL_ATTEMPTS = 5
+
 
 class LogDirectory:
     """A view of one log's shared-memory directory on this node. The directory may not exist, or may be removed later.
@@ -194,7 +196,10 @@ class LogDirectory:
         if not is_private(self.path):  # the directory is gone, or another user has recreated it
             return
         self.segments.crash_all()
-        shutil.rmtree(self.path, ignore_errors=True)
+        for _ in range(REMOVAL_ATTEMPTS):  # a replica that is still running may add a file meanwhile
+            shutil.rmtree(self.path, ignore_errors=True)
+            if not self.path.exists():
+                return
 
     @property
     def removed(self) -> bool:
