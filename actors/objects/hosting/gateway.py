@@ -498,7 +498,7 @@ def _portable_result(response: Any) -> Any:
     try:
         return result(response)
     except Exception as error:
-        make_portable(error)
+        make_portable(error, response)
         raise
 
 

@@ -107,8 +107,15 @@ def _exception(record: Raised) -> Exception:
     return error if isinstance(error, Exception) else MethodError(record.text)
 
 
-def make_portable(error: BaseException) -> None:
-    """Make Ray pickle an exception with rayrdma's pickler, so that one with a custom ``__init__`` arrives intact."""
+def make_portable(error: BaseException, answer: object = None) -> None:
+    """Make Ray pickle an exception with rayrdma's pickler, so that one with a custom ``__init__`` arrives intact.
+
+    If the exception comes from the packed result ``answer``, the caller loads it from there. The caller may have a
+    class that this process lacks, or could not import at that moment.
+    """
+    if isinstance(answer, bytes) and isinstance(error, MethodError) and (record := _raised_record(answer)):
+        vars(error)["__reduce_ex__"] = lambda protocol: (_exception, (record,))
+        return
     with suppress(UsageError):  # if we cannot pickle it either, let Ray report the problem
         data = dump(error, "it")
         vars(error)["__reduce_ex__"] = lambda protocol: (load, (data,))
