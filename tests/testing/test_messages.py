@@ -12,6 +12,7 @@ import rayrdma
 from rayrdma.testing import Deadlock, SimulatedCluster
 
 FIRST, SECOND = threading.Lock(), threading.RLock()
+CONNECTIONS = threading.local()
 
 
 @rayrdma.replicated
@@ -23,13 +24,15 @@ class Wallet:
 @rayrdma.replicated
 class Guarded:
     def balance(self):
-        with FIRST:
+        with FIRST, CONNECTIONS.own:
             return 1
 
 
 @pytest.mark.parametrize("options", [{}, {"pool": "shared"}])
 def test_a_global_that_cannot_be_copied_is_named(options, simulated_cluster):
-    with pytest.raises(rayrdma.UsageError, match=r"^Guarded.balance uses the global FIRST, .* write module.FIRST$"):
+    with pytest.raises(
+        rayrdma.UsageError, match=r"^Guarded.balance uses the global CONNECTIONS, .* module.CONNECTIONS$"
+    ):
         Guarded.options(**options).remote()
 
 
