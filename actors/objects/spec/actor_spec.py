@@ -103,6 +103,7 @@ class ActorSpec:
         job: the Ray job that created the actor, and whose modules the actor's processes can import.
         moved: why the actor was moved out of its pool, if that move created this instance; otherwise empty.
         first_time_ns: the log time of the initial state if a move created this instance; otherwise 0.
+        verify: whether a call is acknowledged only after a follower has reproduced it.
     """
 
     kind: str
@@ -127,6 +128,7 @@ class ActorSpec:
     job: str = ""
     moved: str = ""
     first_time_ns: int = 0
+    verify: bool = False
 
     @property
     def is_pool(self) -> bool:

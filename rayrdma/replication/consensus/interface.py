@@ -36,12 +36,15 @@ class Moment(Record, frozen=True):
         outages: recent periods in which the actor could not serve calls.
         legacy: whether an older release logged the command, in storage format 3. True is the default, because stored
             moments of that format lack the field.
+        key: the secret from which the command's `random`, `uuid` and `secrets` values derive. If it is empty, the
+            command was logged by a release that left those modules and the clocks alone, and it is replayed that way.
     """
 
     time_ns: int
     seed: int
     outages: Outages = ()
     legacy: bool = True
+    key: bytes = b""
 
     def service_ns(self, since_ns: int) -> int:
         """Return how much log time has passed since ``since_ns``, not counting outages."""

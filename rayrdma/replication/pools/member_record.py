@@ -51,6 +51,8 @@ class MemberRecord(msgspec.Struct, array_like=True, gc=False):
             the pool executes no more of its calls.
         trouble: the last error of that move; empty if there was none.
         outcomes: the encoded original outcomes of the first ``deferred`` commands, which executing them must reproduce.
+        verify, call_deadline: the actor's `rayrdma.replicated` options of these names. A deadline of 0 is the default.
+        has_transacted: whether the actor has taken part in a transaction, which it could not do outside the pool.
     """
 
     name: str
@@ -72,6 +74,9 @@ class MemberRecord(msgspec.Struct, array_like=True, gc=False):
     leaves: str = ""
     trouble: str = ""
     outcomes: bytes = b""
+    verify: bool = False
+    call_deadline: float = 0.0
+    has_transacted: bool = False
 
     @property
     def size(self) -> int:

@@ -380,7 +380,8 @@ def run_deferred(member: Member) -> None:
     """
     record, comparison = member.record, ReplayComparison()
     for (method, arguments, moment), stored in zip_longest(record.deferred, read_outcomes(record.outcomes)):
-        result = member.call(method, arguments, moment)
+        with member.execution.replaying():
+            result = member.call(method, arguments, moment)
         if stored is not None:
             comparison.add(call_name(record.kind, method), method, stored, result, member.digest)
     if comparison.difference:

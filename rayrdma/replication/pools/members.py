@@ -29,6 +29,7 @@ from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.state import PICKLERS
 from rayrdma.replication.serde.values import check_copyable, dump_state, load, load_own
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.outbox import Outbox, removed_positions
 from rayrdma.replication.state_machine.outbox_records import Outgoing
 
@@ -90,6 +91,10 @@ class ExecutionMarkers:
     def refresh_suspects(self) -> None:
         """Update ``suspects`` from the markers that other processes have left behind."""
 
+    def fatal_call(self, method: str, arguments: bytes) -> str:
+        """Return why a stand-alone actor must refuse a call that has killed two leaders; empty for any other call."""
+        return ""
+
     def may_execute(self, origin: str) -> bool:
         """Return whether this process may still execute a member's committed commands."""
         return origin not in self.suspects
@@ -114,6 +119,7 @@ class Member(ActorMachine):
     def __init__(self, group: MemberGroup, record: MemberRecord, pooled: PooledClass, outbox: Outbox) -> None:
         super().__init__(None, group.is_interruptible)
         self.group, self.record, self.pooled, self.outbox, self.arguments_checked = group, record, pooled, outbox, True
+        self.execution = group.execution
         self.calls_since_pickle: list[PastCall] = pickle.loads(record.since) if record.since else []
         self.unsaved_bytes, self.running, self._is_replaying = 0, False, False
         self.undo_call()
@@ -141,7 +147,7 @@ class Member(ActorMachine):
             for method, arguments, moment, *removed in self.calls_since_pickle:
                 self.outbox.replayed_cancellations = {*removed}
                 # The call raised the same exception originally, and its changes up to that point were kept.
-                with suppress(Exception, SystemExit):
+                with suppress(Exception, SystemExit), self.execution.replaying():
                     self.run(method, arguments, moment)
                 self.outgoing = []  # the original execution has already put these messages in the outbox
         finally:
@@ -269,6 +275,7 @@ class MemberGroup(ABC):
     Args:
         signalled: returns whether a signal, such as Ctrl-C, can interrupt the calling thread.
     Attributes:
+        execution: what the running call has done so far, and whether it is a replay.
         loaded: the members that are loaded in memory, by actor id.
         transaction: the members that the current transaction has reached, by actor id; empty outside a transaction.
         size: the total size of all members' records, in bytes.
@@ -278,6 +285,7 @@ class MemberGroup(ABC):
 
     def __init__(self, load: ClassLoader, signalled: Callable[[], bool], notes: ExecutionMarkers) -> None:
         self.load, self.is_interruptible, self.markers = load, signalled, notes
+        self.execution = Execution()
         self.loaded: dict[str, Member] = {}
         self.transaction: dict[str, Member] = {}
         self.size = 0
@@ -391,6 +399,7 @@ class MemberGroup(ABC):
         Args:
             calls: for each call, the member's name, its actor id, the method and the packed arguments.
         """
+        self.execution.sources = None
         try:
             results = [self.run(*call, moment) for call in calls]
         except BaseException:

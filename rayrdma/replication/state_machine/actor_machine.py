@@ -26,7 +26,7 @@ from contextlib import contextmanager
 from random import Random
 from typing import Any
 
-import msgspec
+from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
@@ -53,6 +53,7 @@ from rayrdma.replication.serde.digest import cached_property_names, digest
 from rayrdma.replication.serde.values import check_copyable, dump, load, load_snapshot
 from rayrdma.replication.state_machine.context import enter_context, forbidden_call_error, leave_context
 from rayrdma.replication.state_machine.dry_run import dry_run_command, dry_run_read, pack_refusal
+from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.interruption import find_interruption
 from rayrdma.replication.state_machine.methods import check_read_only, find_method
 from rayrdma.replication.state_machine.outbox import MAX_MESSAGES_PER_DELIVERY, Outbox
@@ -93,6 +94,7 @@ class ActorMachine:
         upgrade_error: the error text of a logged upgrade that failed in this process; empty if none has.
         arguments_checked: whether a leader has checked, with `try_arguments`, that each logged command's arguments can
             be loaded.
+        execution: what the running call has done so far, and whether it is a replay.
         outbox: the actor's outbox.
         pending_at_start: the number of messages that were in the outbox when the running method started.
         outgoing: the messages that the running method has sent or cancelled so far.
@@ -112,7 +114,7 @@ class ActorMachine:
         self._is_interruptible, self._version_loader = signalled, load or load_no_version
         self.upgrade_error, self.arguments_checked = "", False
         self._set_state(value, version)
-        self.outbox, self.pending_at_start = Outbox(), 0
+        self.outbox, self.pending_at_start, self.execution = Outbox(), 0, Execution()
 
     def _load_version(self, version: bytes) -> type:
         return self._version_loader(version)
@@ -134,7 +136,7 @@ class ActorMachine:
         """Execute a command or read with packed arguments. Return its result or exception, packed for `unpack`."""
         if method.startswith(OUTBOX_PREFIX):
             return self._execute_outbox_command(arguments, moment)
-        self.moment, self.pending_at_start = moment, self.outbox.pending_count
+        self.moment, self.pending_at_start, self.execution.sources = moment, self.outbox.pending_count, None
         if self._prepared_upgrade is not None and method != UPGRADE and moment is not READ_MOMENT:
             self._prepared_upgrade = None
         if self._cached_property_names and moment is not READ_MOMENT:
@@ -197,9 +199,11 @@ class ActorMachine:
         result: Sequence[Message | Receipt] | None = ()
         if isinstance(command, Receive):
             # Give each message in the batch its own random seed, in a range that no command's seed reaches.
+            # Each starts at the time that the previous one's clock has reached.
             first = (1 << 72) + moment.seed * MAX_MESSAGES_PER_DELIVERY
             moments = (
-                msgspec.structs.replace(moment, seed=first + index) for index in range(MAX_MESSAGES_PER_DELIVERY)
+                replace(moment, seed=first + index, time_ns=max(moment.time_ns, self.execution.clock_ns))
+                for index in range(MAX_MESSAGES_PER_DELIVERY)
             )
             is_own = not command.sender
             result = self.outbox.receive(command, lambda message: self._execute_message(message, next(moments), is_own))

@@ -58,7 +58,8 @@ class AtomicMachine(ActorMachine):
         try:
             for method, arguments, self.moment, self.pending_at_start, removed in commands:
                 self.outbox.replayed_cancellations = {*removed}
-                super().execute(method, arguments)
+                with self.execution.replaying():
+                    super().execute(method, arguments)
                 self.outgoing = []  # the original execution has already put these messages in the outbox
         finally:
             self.outbox.replayed_cancellations = None

@@ -14,6 +14,7 @@ from typing import Any, Protocol
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
+from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import Outgoing
 
@@ -24,6 +25,7 @@ class MethodContext(Protocol):
     Attributes:
         value: the instance of the user's class.
         moment: the running command's log timestamp and seed, or `READ_MOMENT` during a read.
+        execution: what the running call has done so far, and whether it is a replay.
         outbox: the actor's outbox.
         pending_at_start: the number of messages that were in the outbox when the method started.
         outgoing: the messages that the method has sent or cancelled so far. They reach the outbox when it ends.
@@ -33,6 +35,7 @@ class MethodContext(Protocol):
 
     value: Any
     moment: Moment
+    execution: Execution
     outbox: Outbox
     pending_at_start: int
     outgoing: list[Outgoing]

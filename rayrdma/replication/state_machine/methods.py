@@ -11,6 +11,8 @@ from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE
 
 READ_ONLY_MARKER = "_rayrdma_reads"
 """The attribute that ``@rayrdma.read`` sets on a read-only method. Stored classes have it, so it must never change."""
+BY_STATE_MARKER = "_rayrdma_by_state"
+"""The attribute that ``@rayrdma.by_state`` sets on a method. Stored classes have it, so it must never change."""
 SUSPENDING_FUNCTION_TESTS = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
 """Predicates that detect functions that can suspend. Those cannot be commands, because other commands would interleave.
 """

@@ -1,0 +1,39 @@
+"""What a running call has done apart from changing the state, and whether it is running for the first time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+
+class Execution:
+    """The record of the call that a state machine is executing. All members of a pool share one.
+
+    Attributes:
+        is_replay: whether the call has already run once: on the leader, or before a restore, rollback or trial.
+            A replay prints nothing and does not really sleep.
+        effect: the first thing that the command did outside the process, as a verb phrase such as ``"opens a file"``;
+            empty if there was none.
+        clock_ns: the latest time that the command's clock has reached, in nanoseconds of log time; 0 if the command has
+            neither read the clock nor slept. The next command starts no earlier.
+        sources: the random generators of the running call. They are created on first use, and reset for each call.
+        log_time_ns: returns the current log time, which is what a read-only method sees. None if there is no log.
+    """
+
+    __slots__ = ("clock_ns", "effect", "is_replay", "log_time_ns", "sources")
+
+    def __init__(self) -> None:
+        self.is_replay, self.effect, self.clock_ns = False, "", 0
+        self.sources: Any = None
+        self.log_time_ns: Callable[[], int] | None = None
+
+    @contextmanager
+    def replaying(self) -> Iterator[None]:
+        """Replay an earlier call in the ``with`` block, without disturbing the record of the running one."""
+        saved = self.is_replay, self.effect, self.clock_ns, self.sources
+        self.is_replay, self.clock_ns, self.sources = True, 0, None
+        try:
+            yield
+        finally:
+            self.is_replay, self.effect, self.clock_ns, self.sources = saved
