@@ -12,7 +12,7 @@ from .legacy import LegacyFinder
 if TYPE_CHECKING:
     from rayrdma.actors.objects.api.config import init
     from rayrdma.actors.objects.api.context import now, random
-    from rayrdma.actors.objects.api.decorator import read, replicated
+    from rayrdma.actors.objects.api.decorator import by_state, read, replicated
     from rayrdma.actors.objects.api.errors import HeadLost
     from rayrdma.actors.objects.api.handle import Handle, get_actor
     from rayrdma.actors.objects.api.joined import Joined
@@ -60,7 +60,7 @@ _MODULES = {
     "actors.objects.primitives.collections": "Agreement Counter Dict",
     "actors.objects.primitives.dead_letters": "DeadLetter",
     "actors.objects.primitives.queues": "Queue",
-    "actors.objects.api.decorator": "read replicated",
+    "actors.objects.api.decorator": "by_state read replicated",
     "actors.objects.api.handle": "Handle get_actor",
     "actors.objects.api.replicated_class": "ReplicatedClass",
     "actors.objects.api.status_types": "MailStatus PoolStatus ReplicaStatus Status",
@@ -137,6 +137,7 @@ __all__ = [
     "UsageError",
     "Value",
     "Violation",
+    "by_state",
     "everyone",
     "exclusive_write_to_caller",
     "exclusive_writer",

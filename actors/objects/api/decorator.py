@@ -36,14 +36,16 @@ from rayrdma.actors.objects.api.replicated_class import (
     check_not_function,
     check_pool,
     pool_argument,
+    validated_call_deadline,
     validated_ttl,
+    validated_verify,
 )
 from rayrdma.actors.objects.persistence.storage_config import check_seconds_options
 from rayrdma.actors.objects.spec.arguments import reject_ray_options
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
 from rayrdma.actors.objects.spec.settings import Settings
 from rayrdma.model.errors import UsageError, require_integer
-from rayrdma.replication.state_machine.methods import READ_ONLY_MARKER
+from rayrdma.replication.state_machine.methods import BY_STATE_MARKER, READ_ONLY_MARKER
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -67,6 +69,8 @@ def replicated(
     ttl: float | None = None,
     *,
     pool: str | None = None,
+    verify: bool = False,
+    call_deadline: float | None = None,
 ) -> Callable[[type], ReplicatedClass]: ...
 @reject_ray_options("@rayrdma.replicated", name="Pass it when you create the actor: Class.options(name=...).remote()")
 def replicated(
@@ -84,6 +88,8 @@ def replicated(
     ttl: float | None = None,
     *,
     pool: str | None = None,
+    verify: bool = False,
+    call_deadline: float | None = None,
 ) -> Callable[[type], ReplicatedClass] | ReplicatedClass:
     """Turn a class into a replicated actor class. Use as ``@replicated`` or ``@replicated(replicas=5)``.
 
@@ -118,6 +124,11 @@ def replicated(
         ttl: the seconds without a call after which the actor is stopped and its state deleted. None means never.
         pool: the name of a pool. All actors in a pool run in the same processes, so each one costs almost nothing. None
             gives each actor its own processes.
+        verify: if True, a call is acknowledged only after a follower has reproduced its outcome, or after the log has
+            recorded the resulting state. Calls are slower, but a failover cannot change an acknowledged outcome.
+        call_deadline: the seconds for which a call may run in a pool, where it delays the pool's other actors. An actor
+            that exceeds it is moved out of the pool. If the actor has taken part in a transaction, it stays, and the
+            call fails. None means 2 seconds. Requires ``pool``, here or in ``options``.
     Returns:
         A `ReplicatedClass`, or a decorator that returns one if no class was passed.
     Raises:
@@ -148,6 +159,8 @@ def replicated(
         flush_seconds,
         keep,
         validated_ttl(ttl),
+        validated_verify(verify),
+        validated_call_deadline(call_deadline),
     )
     pool = pool_argument(pool, shares)
     check_pool(pool, settings)
@@ -177,6 +190,37 @@ def read(method: T) -> T:
         method: the method to mark.
     Returns:
         The method itself.
+    Raises:
+        UsageError: the method also has ``@rayrdma.by_state``.
     """
-    setattr(method, READ_ONLY_MARKER, True)
+    return _mark(method, READ_ONLY_MARKER)
+
+
+@_reject_parentheses
+def by_state(method: T) -> T:
+    """Replicate the state that a method leaves, instead of the call. Use as ``@rayrdma.by_state``.
+
+    Only the leader runs the method, so it need not be deterministic: it may read files, use the network or start
+    processes. After a failover it may run again, so its outside effects happen at least once. Each call copies the
+    actor's whole state to the log, and the state may have up to 16 MB.
+
+    Args:
+        method: the method to mark.
+    Returns:
+        The method itself.
+    Raises:
+        UsageError: the method also has ``@rayrdma.read``.
+    """
+    return _mark(method, BY_STATE_MARKER)
+
+
+def _mark(method: T, marker: str) -> T:
+    """Set a marker on a method, and return the method. Raise UsageError if it already has the other marker."""
+    other = BY_STATE_MARKER if marker == READ_ONLY_MARKER else READ_ONLY_MARKER
+    if getattr(method, other, False):
+        raise UsageError(
+            f"{getattr(method, '__qualname__', 'a method')} has both @rayrdma.read and @rayrdma.by_state. "
+            "Keep @rayrdma.by_state if it changes the state, and @rayrdma.read otherwise."
+        )
+    setattr(method, marker, True)
     return method

@@ -136,6 +136,8 @@ class ReplicatedClass:
         pool: str | None = None,
         ttl: float | None = None,
         shares: str | None = None,
+        verify: bool | None = None,
+        call_deadline: float | None = None,
     ) -> ReplicatedClass:
         """Return a copy of this class with different options, as in ``Class.options(name="x").remote()``.
 
@@ -156,6 +158,9 @@ class ReplicatedClass:
             ttl: the seconds without a call after which the actor is stopped. None keeps the value given to
                 `replicated`.
             shares: the former name of ``pool``.
+            verify: whether a call is acknowledged only after a follower has reproduced it. None keeps the value given
+                to `replicated`.
+            call_deadline: the seconds for which a call may run in a pool. None keeps the value given to `replicated`.
         Raises:
             UsageError: an option is invalid, the name is reserved for rayrdma, or ``pool`` conflicts with an option of
                 `replicated` that needs a stand-alone actor.
@@ -171,7 +176,13 @@ class ReplicatedClass:
             configured._shares = pool
         if storage_path is not None:
             configured._storage_path = hide_credentials(storage_path)
-        given = {"flush_seconds": flush_seconds, "keep": keep, "ttl": validated_ttl(ttl) or None}
+        given = {
+            "flush_seconds": flush_seconds,
+            "keep": keep,
+            "ttl": validated_ttl(ttl) or None,
+            "verify": None if verify is None else validated_verify(verify),
+            "call_deadline": validated_call_deadline(call_deadline) or None,
+        }
         given = {option: value for option, value in given.items() if value is not None}
         configured._settings = msgspec.structs.replace(self._settings, **given)
         return configured
@@ -188,12 +199,17 @@ class ReplicatedClass:
         Raises:
             UsageError: the initial state cannot be pickled, holds a reference that may not last (such as an ObjectRef),
                 or is too large; the constructor has started a thread that uses the instance;
-                ``storage_path`` is set but the actor has no name; the name belongs to an actor of
-                another class; or the cluster has too few nodes.
+                ``storage_path`` is set but the actor has no name; ``call_deadline`` is set but ``pool`` is not; the
+                name belongs to an actor of another class; or the cluster has too few nodes.
             ValueError: the name is taken and ``get_if_exists`` is False, as with Ray actors.
         """
         forbid_call_in_method()
         check_storage_path(self._storage_path)
+        if self._settings.call_deadline and not self._shares:
+            raise UsageError(
+                "call_deadline= applies only in a pool; a stand-alone actor's calls have no time limit. "
+                "Add pool=, or remove call_deadline=."
+            )
         space, name = resolve_namespace(self._name, self._namespace) if self._name else (None, "")
         if self._storage_path and not name:
             raise UsageError("a stored actor needs a name, by which it is restored. Add .options(name=...).")
@@ -252,6 +268,8 @@ class ReplicatedClass:
             key=key,
             watched=not self.ready_made,
             state=state,
+            verify=settings.verify,
+            call_deadline=settings.call_deadline,
         )
         new = NewMember(pool, record, pooled, storage)
         ref = run_in_cluster(create_pooled, name, new, self._get_if_exists, self._storage_path == "")
@@ -310,11 +328,25 @@ def _pooled_class(kind: type, packed: bytes, others: tuple[str, ...], ready_made
 
 def validated_ttl(ttl: float | None) -> float:
     """Return ``ttl`` in seconds, or 0 for None. Raise UsageError if it is not a positive number."""
-    if ttl is not None and (isinstance(ttl, bool) or not (isinstance(ttl, int | float) and 0 < ttl < math.inf)):
-        raise UsageError(
-            f"ttl must be a positive number of seconds, not {ttl!r}. Omit it if the actor must not expire."
-        )
-    return float(ttl or 0)
+    return _positive_seconds("ttl", ttl, "Omit it if the actor must not expire.")
+
+
+def validated_call_deadline(call_deadline: float | None) -> float:
+    """Return ``call_deadline`` in seconds, or 0 for None. Raise UsageError if it is not a positive number."""
+    return _positive_seconds("call_deadline", call_deadline, "For calls without a time limit, omit it and pool=.")
+
+
+def _positive_seconds(option: str, value: float | None, advice: str) -> float:
+    if value is not None and (isinstance(value, bool) or not (isinstance(value, int | float) and 0 < value < math.inf)):
+        raise UsageError(f"{option} must be a positive number of seconds, not {value!r}. {advice}")
+    return float(value or 0)
+
+
+def validated_verify(verify: bool) -> bool:
+    """Return ``verify``. Raise UsageError if it is not a bool."""
+    if not isinstance(verify, bool):
+        raise UsageError(f"verify must be True or False, not {verify!r:.80}.")
+    return verify
 
 
 def pool_argument(pool: str | None, shares: str | None) -> str | None:

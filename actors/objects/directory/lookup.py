@@ -241,6 +241,7 @@ def build_actor_spec(
         namespace=namespace,
         ttl=settings.ttl,
         job=this_job(),
+        verify=settings.verify,
     )
 
 

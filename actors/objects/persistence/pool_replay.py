@@ -347,9 +347,10 @@ def export_as_stand_alone(export: bytes, settings: Settings | None) -> tuple[Des
 
 
 def stand_alone_settings(record: MemberRecord, pool: Settings | None) -> Settings:
-    """Return a pooled actor's settings as a stand-alone actor: its pool's, with its own limit, atomicity and ttl."""
+    """Return a pooled actor's settings as a stand-alone actor: its pool's, with the options that it has itself."""
     limit = NO_LIMIT if record.state_bytes == shape_for(NO_LIMIT).limit else record.state_bytes
-    return msgspec.structs.replace(pool or DEFAULT_SETTINGS, state_bytes=limit, atomic=record.atomic, ttl=record.ttl)
+    own = {option: getattr(record, option) for option in ("atomic", "ttl", "verify", "call_deadline")}
+    return msgspec.structs.replace(pool or DEFAULT_SETTINGS, state_bytes=limit, **own)
 
 
 DEFAULT_SETTINGS = Settings(3, 3, None, NO_LIMIT, {}, {}, False)

@@ -22,6 +22,8 @@ class Settings(Record, frozen=True):
         flush_seconds: how long an acknowledged call may remain unstored; None if the user did not specify it.
         keep: how many seconds earlier states remain in storage; None if the user did not specify it.
         ttl: seconds after its last call at which the actor stops; 0 means never.
+        verify: whether a call is acknowledged only after a follower has reproduced it.
+        call_deadline: the seconds for which a call may run while the actor is in a pool; 0 means the default.
     """
 
     replicas: int
@@ -34,3 +36,5 @@ class Settings(Record, frozen=True):
     flush_seconds: float | None = None
     keep: float | None = None
     ttl: float = 0.0
+    verify: bool = False
+    call_deadline: float = 0.0
