@@ -12,6 +12,9 @@ at once. The death of a process on another host is detected only by the timeout,
 about how slow that process is. Its timeout therefore grows by a bounded amount each time, whereas that of a local
 process doubles, and it is halved again after a period of prompt heartbeats.
 
+A leader that is executing a call keeps leading, however long the call takes, because a failover would discard its work.
+The call may hold the GIL and so stop the heartbeats. Observers therefore check a silent leader with ``is_executing``.
+
 If there are no memories, the counters are sent as messages.
 
 A *step* of the detector is one pass of its loop: publish a heartbeat, read the others, and sleep. An *incarnation* is
@@ -54,9 +57,11 @@ is prompt if it arrives within a quarter of the timeout.
 RESTART_GRACE_STEPS = 2
 """The number of steps after which the other processes can be assumed to have seen a restarted process's heartbeat."""
 HANG_TIMEOUT_S = 10.0
-"""A process that spends this many seconds in one step of its protocol code counts as hung. It then stops sending
-heartbeats, so that another process takes over.
+"""A process that spends this many seconds in one step of its protocol code counts as hung, unless it is executing a
+call. It then stops sending heartbeats, so that another process takes over.
 """
+EXECUTION_CHECK_AFTER_S = 2.0
+"""How long one step of a process's protocol code must last before the detector checks whether it executes a call."""
 DEAD_SILENCE_STEPS = math.inf
 """The count of silent steps that is recorded for a process that is known to be dead. It exceeds every timeout."""
 STATE, FLAGS, SIGNALS = 0, 6, 28
@@ -260,6 +265,7 @@ class LiveOmega:
         timeout_steps: the initial number of steps without a heartbeat after which a process is suspected.
         mutex: maps a process id to the mutex that the process holds while it is alive, or to None if it has none on
             this host.
+        is_executing: maps a process id to whether that process is running, and inside a call that is not committed.
     """
 
     def __init__(
@@ -274,6 +280,7 @@ class LiveOmega:
         changed: Callable[[bool], None] = lambda led: None,
         timeout_steps: int = SUSPICION_TIMEOUT_STEPS,
         mutex: Callable[[int], RobustMutex | None] = lambda process: None,
+        is_executing: Callable[[int], bool] = lambda process: False,
     ) -> None:
         self.thread = threading.Thread(target=self._run, name=f"omega-p{process}", daemon=True)
         self.leader = 0
@@ -284,6 +291,7 @@ class LiveOmega:
         self._changed = changed
         self._mutex = mutex
         self._steps = steps
+        self._is_executing = is_executing
         self._step: int | None = None
         self._stuck_seconds = 0.0
         self._count = life * COUNTS_PER_INCARNATION
@@ -350,7 +358,9 @@ class LiveOmega:
         if step is None or step != self._step:
             self._step, self._stuck_seconds = step, 0.0
             return False
-        self._stuck_seconds += self._period
+        # An idle protocol steps less often than the detector, so skip the check while the delay is still short.
+        is_excused = self._stuck_seconds >= EXECUTION_CHECK_AFTER_S and self._is_executing(self._process)
+        self._stuck_seconds = 0.0 if is_excused else self._stuck_seconds + self._period
         return self._stuck_seconds >= HANG_TIMEOUT_S
 
     def step(self, counts: Mapping[int, int]) -> None:
@@ -370,6 +380,8 @@ class LiveOmega:
                     self._mark_dead(process)
                 elif process == self.leader and self._is_paused(process):
                     self._silent[process] = self._patience[process]
+                elif process == self.leader and self._silent[process] >= 1 and self._is_vouched_for(process):
+                    self._silent[process] = 0
         leader = self._first_trusted()
         while leader not in (self.leader, self._process) and self._was_killed(leader):
             # Skip all dead processes now; a late starter would otherwise need one step for each.
@@ -399,6 +411,10 @@ class LiveOmega:
         """Return whether the kernel reports that the process is not running, as after SIGSTOP or under a debugger."""
         pid = self._pid(process)
         return pid is not None and not is_process_running(pid)
+
+    def _is_vouched_for(self, process: int) -> bool:
+        """Return whether a process that has missed a heartbeat is known to be executing a call."""
+        return self._is_executing(process)
 
     def _increase_timeout(self, process: int) -> None:
         """Increase the timeout of a process that was wrongly suspected."""

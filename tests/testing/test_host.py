@@ -19,7 +19,7 @@ from rayrdma.actors.objects.code.bundle import bundle_class
 from rayrdma.actors.objects.code.importer import BundleImporter, make_class_loader
 from rayrdma.actors.objects.node import dialing, log_directory, membership
 from rayrdma.actors.objects.persistence import pool_replay, storage_config
-from rayrdma.actors.objects.replica import watchdog
+from rayrdma.actors.objects.replica import markers, watchdog
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
 from rayrdma.model.errors import UsageError
 from rayrdma.storage import paths
@@ -143,7 +143,7 @@ def test_a_strike_expires_in_virtual_time():
     with simulated() as world:
         path = create_directory(world.kernel.process).path
         watchdog.SharedMarkers(path).mark_suspect("actor", "it hangs")
-        world.kernel.sleep(watchdog.STRIKE_LIFETIME_S - 1)
+        world.kernel.sleep(markers.STRIKE_LIFETIME_S - 1)
         assert watchdog.SharedMarkers(path).suspects == {"actor": "it hangs"}
         world.kernel.sleep(2)
         assert not watchdog.SharedMarkers(path).suspects

@@ -44,6 +44,7 @@ from rayrdma.actors.objects.node.port_check import probe_port
 from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.objects.persistence.ownership import check_storage_is_shared
 from rayrdma.actors.objects.replica.directory_protocol import Directory
+from rayrdma.actors.objects.replica.markers import has_uncommitted_death
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.replica.status import (
     ALL_MEMBERS,
@@ -290,15 +291,16 @@ class Gateway:
     def _may_start_replica(self) -> bool:
         """Record this start, and return whether a replica may start now. Return False in what may be a crash loop.
 
-        A call that kills the process which executes it does so again after each restart. Delaying the replica leaves a
-        few seconds between crashes in which a user can inspect or stop the actor.
+        A call in the log that kills the process which replays it does so again after each restart. Delaying the replica
+        leaves a few seconds between crashes in which a user can inspect or stop the actor. A call that has killed its
+        leader is not in the log, and needs no delay, because it is refused after its second attempt.
         """
         # The marker file records the last start. It is named after the Ray actor's id, because looking up the Ray
         # actor's name would cost a request to Ray's head.
         marker = self._log_directory.path / f"born-{ray.get_runtime_context().get_actor_id()}"
         restarted_quickly = marker.exists() and -1 < time.time() - marker.stat().st_mtime < CRASH_LOOP_WINDOW_S
         marker.touch()
-        return not restarted_quickly
+        return not restarted_quickly or has_uncommitted_death(self._log_directory.path)
 
     def _start_replica(self, claim_id: Callable[[], ReplicaId]) -> None:
         """Start a replica in this process. If this node cannot load the actor's class, record the reason instead."""

@@ -6,8 +6,8 @@ access the segments directly, without this Ray actor.
 A *memory set* is the group of memories that the log lives on at one time, and its *placement* says which node hosts
 which of them.
 
-Ray runs its methods one at a time, so it needs no lock. The TCP server and, for a pool, the watchdog have their own
-threads.
+Ray runs its methods one at a time, so it needs no lock. The TCP server has its own thread. A pool's watchdog and the
+forwarding of strikes are background jobs.
 """
 
 from __future__ import annotations
@@ -15,32 +15,53 @@ from __future__ import annotations
 import contextlib
 import os
 import secrets
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
+import msgspec
 import ray
 
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.node.errors import DirectoryGone, MajorityLost, SharedMemoryFull, explain_full_shared_memory
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShares
+from rayrdma.actors.objects.replica.markers import add_strike, is_executing
+from rayrdma.actors.objects.replica.reachability import EXECUTING
 from rayrdma.actors.objects.replica.status import Failure, local_failures
-from rayrdma.actors.objects.replica.watchdog import PoolWatchdog, add_strike
+from rayrdma.actors.objects.replica.watchdog import PoolWatchdog, StrikeForwarder
 from rayrdma.actors.process.omega import heartbeat_region, is_process_dead
 from rayrdma.actors.ray_support.nodes import actors_of, raylet, this_node_id, was_restarted
 from rayrdma.actors.ray_support.ray_private import actor_class_by_name
 from rayrdma.model.operations import READ_REGION
-from rayrdma.model.regions import Region
+from rayrdma.model.regions import ENCODE, Region
 from rayrdma.replication.consensus.entries import NOTES, LogShape, MemorySet, SnapshotHeader
 from rayrdma.transports.direct import Direct
+from rayrdma.transports.frames import FrameRequest
 from rayrdma.transports.sealed import new_key
 from rayrdma.transports.service import MemoryService, as_bytes
 from rayrdma.transports.shm import ShmConnection
 from rayrdma.transports.tcp import TcpServer
 
 STRIKE_BROADCAST_TIMEOUT_S = 0.1
-"""How long a watchdog waits for the other nodes to record a strike, which blames a pooled actor for a crash or hang."""
+"""How long a watchdog waits for the other nodes to record a strike, which blames a call for a crash or hang."""
+
+
+class HeartbeatService(MemoryService):
+    """Serves a heartbeat segment. A read reports `EXECUTING` for the process ids that ``find_executing`` returns."""
+
+    def __init__(
+        self, connection: ShmConnection, regions: Sequence[Region], find_executing: Callable[[], list[int]]
+    ) -> None:
+        super().__init__(connection, regions)
+        self._find_executing = find_executing
+
+    def carry_out(self, request: FrameRequest) -> Any:
+        response = super().carry_out(request)
+        if request.kind != READ_REGION or not isinstance(response, tuple):
+            return response
+        executing, report = self._find_executing(), msgspec.Raw(ENCODE(EXECUTING))
+        return tuple(report if process in executing else count for process, count in enumerate(response))
 
 
 class LogMemoryHost:
@@ -52,10 +73,21 @@ class LogMemoryHost:
         processes: the maximum number of processes that use the log at a time, across all nodes.
         extra_regions: regions that each memory has in addition to the log's.
         pool: the actor's full name if it is a pool; otherwise empty.
+        stand_alone: the actor's full name if it is a stand-alone actor; empty for a pool or a group.
     """
 
-    def __init__(self, name: str, shape: LogShape, processes: int, extra_regions: Sequence[Region], pool: str) -> None:
-        self._log_directory = LogDirectory(name)
+    def __init__(
+        self,
+        name: str,
+        shape: LogShape,
+        processes: int,
+        extra_regions: Sequence[Region],
+        pool: str,
+        stand_alone: str = "",
+    ) -> None:
+        self._log_directory, self._runs_calls = LogDirectory(name), bool(pool or stand_alone)
+        send_strike = partial(_broadcast_strike, stand_alone)
+        self._forwarder = StrikeForwarder(self._log_directory.path, send_strike, name) if stand_alone else None
         self._start_error: MajorityLost | SharedMemoryFull | None = None
         if was_restarted():
             # If the directory is gone, stay up only to report that to the manager, which then replaces this node.
@@ -123,7 +155,7 @@ class LogMemoryHost:
         return not is_process_dead(raylet())  # if Ray is ending on this node, the directory disappears with it
 
     def strike(self, name: str, strike: bytes) -> None:
-        """Record a strike from another node's watchdog, which blames a pooled actor for a crash or hang."""
+        """Record a strike from another node, which blames a call for a crash or hang."""
         # The broadcast also reaches the node that raised the strike, which has it already.
         if self._log_directory.path.name not in name:
             add_strike(self._log_directory.path, name, strike)
@@ -133,7 +165,20 @@ class LogMemoryHost:
         segments = self._log_directory.segments
         segment = segments.attach(memory, process) if share >= 0 else segments.attach_heartbeats(memory)
         regions = self._log_regions if share >= 0 else self._heartbeat_regions
-        return MemoryService(ShmConnection(segment, regions, process, 0), regions)
+        connection = ShmConnection(segment, regions, process, 0)
+        if share < 0 and self._runs_calls:
+            return HeartbeatService(connection, regions, self._find_executing)
+        return MemoryService(connection, regions)
+
+    def _find_executing(self) -> list[int]:
+        """Return the ids of this node's processes that are executing a call, for a replica that misses a heartbeat."""
+        # The silent process may have died in a call. That replica must have the strike before it takes over.
+        if self._forwarder is not None:
+            self._forwarder.check_soon()
+        with contextlib.suppress(OSError):  # the directory is being removed
+            path, membership = self._log_directory.path, self._log_directory.reload().membership
+            return [process for process in membership.registered() if is_executing(path, membership.pid(process))]
+        return []
 
     def where(self) -> tuple[str, str]:
         """Return this node's id, and the TCP address at which other nodes reach its memories and replicas.
@@ -208,9 +253,9 @@ class LogMemoryHost:
         self._log_directory.remove()
 
 
-def _broadcast_strike(pool: str, name: str, strike: bytes) -> None:
-    """Send a strike to all nodes of a pool, and wait briefly so that they record it before one of them leads."""
-    calls = [host.strike.remote(name, strike) for host in actors_of(pool, r"/memory-\d+").values()]
+def _broadcast_strike(actor: str, name: str, strike: bytes) -> None:
+    """Send a strike to all nodes of an actor, and wait briefly so that they record it before one of them leads."""
+    calls = [host.strike.remote(name, strike) for host in actors_of(actor, r"/memory-\d+").values()]
     ray.wait(calls, num_returns=len(calls), timeout=STRIKE_BROADCAST_TIMEOUT_S)
 
 

@@ -166,9 +166,10 @@ class MemoryPlacement:
         """Return the memory actor with this host number, and create it on the given node if it does not exist."""
         spec = self._spec
         directory_name, pool = spec.shared_memory_name(self._name, node), self._name * spec.is_pool
+        stand_alone = self._name if spec.replicas and not spec.is_pool else ""
         actor = ObjectMemoryActor.options(name=f"{self._name}/memory-{host}", **pinned_actor_options(node))
         with self._creating():
-            return actor.remote(directory_name, spec.shape, spec.processes, spec.regions, pool)
+            return actor.remote(directory_name, spec.shape, spec.processes, spec.regions, pool, stand_alone)
 
     def _call_memory_actors(self, shares: Sequence[MachineShare], method: str, *args: Any) -> list[Any]:
         """Call a method on the memory actor of each of these shares whose node is alive, and return the results."""

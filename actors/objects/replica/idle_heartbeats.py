@@ -20,12 +20,12 @@ import threading
 import time
 from typing import Any
 
-from rayrdma.actors.process.omega import HANG_TIMEOUT_S, LiveOmega
+from rayrdma.actors.process.omega import LiveOmega
 
 IDLE_HEARTBEAT_INTERVAL_S = 1.0
 """The interval between two heartbeats of an idle process."""
-ACTIVE_PERIOD_S = HANG_TIMEOUT_S
-"""How long a process stays active after a request. A method may run this long, and must not seem idle meanwhile."""
+ACTIVE_PERIOD_S = 10.0
+"""How long a process stays active after a request. If it is executing a call by then, it stays active."""
 IDLE_ANNOUNCEMENT_S = 1.0
 """How long a process keeps sending fast heartbeats, with odd counts, after its active period has ended. If it slowed
 down at once and its first odd counts were lost, the other processes would suspect it.
@@ -68,7 +68,10 @@ class IdleAwareOmega(LiveOmega):
 
     def _next_count(self) -> int:
         """Return the next heartbeat count: even while this process is active, and odd afterwards."""
-        return self._count + 2 - self._count % 2 + (not self._woken and time.monotonic() > self._active_until)
+        is_over = not self._woken and time.monotonic() > self._active_until
+        if is_over and self._count % 2 == 0 and self._is_executing(self._process):
+            self._woken, is_over = True, False
+        return self._count + 2 - self._count % 2 + is_over
 
     def _missed(self, process: int) -> float:
         """Return how many missed heartbeats to charge a process for one detector period without a heartbeat from it.

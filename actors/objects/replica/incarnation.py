@@ -29,6 +29,7 @@ from rayrdma.actors.objects.node.segments import Segments
 from rayrdma.actors.objects.replica.clock import log_clock
 from rayrdma.actors.objects.replica.idle_heartbeats import IdleAwareOmega
 from rayrdma.actors.objects.replica.machine_factory import build_machine
+from rayrdma.actors.objects.replica.markers import is_executing
 from rayrdma.actors.objects.replica.memory_connections import connect_heartbeats, connect_memories
 from rayrdma.actors.objects.replica.reachability import MultiNodeBoard, MultiNodeOmega
 from rayrdma.actors.objects.replica.wal_writer import WalWriter
@@ -320,6 +321,7 @@ class Incarnation:
             if segments.single_node
             else MULTI_NODE_MAX_MISSED_HEARTBEATS,
             mutex=log_dir.membership.mutex,
+            is_executing=lambda process: is_executing(log_dir.path, log_dir.membership.pid(process)),
             can_idle=bool(spec.replicas),
         )
         signer, notes = Signer(id), SharedMarkers(log_dir.path) if spec.is_pool else None

@@ -1,8 +1,12 @@
-"""Keeps a replica from leading while other nodes cannot reach it.
+"""Failure detection on several nodes, where a replica depends on its node's memory actor.
 
 Other nodes reach a replica only through its node's memory actor, which relays their calls and stores their heartbeats.
 While that process is paused or dead, the replica could still commit, but only for local callers. It would also miss
-the other replicas' heartbeats, and take over from a healthy leader.
+the other replicas' heartbeats, and take over from a healthy leader. So it does not lead meanwhile.
+
+The memory actor also vouches for a leader whose call holds the GIL, and so stops its heartbeats. A replica that misses
+a remote leader's heartbeat reads the heartbeats on that leader's node. In the response, the memory actor replaces the
+count of each process that is executing a call with `EXECUTING`.
 """
 
 from __future__ import annotations
@@ -11,12 +15,17 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from rayrdma.actors.objects.replica.idle_heartbeats import IdleAwareOmega
-from rayrdma.actors.process.omega import RESTART_GRACE_STEPS, MemoryBoard
+from rayrdma.actors.process.omega import READ_HEARTBEATS, RESTART_GRACE_STEPS, MemoryBoard
+from rayrdma.model.outcomes import NAK
 from rayrdma.model.quorums import majority
 from rayrdma.transports.connection import PENDING, Connection
 
 MAX_RESPONSE_STEPS = 5
 """A remote memory counts as available if it has responded within this many steps of the failure detector."""
+EXECUTING = -1
+"""The heartbeat count with which a memory actor reports that a process on its node is executing a call."""
+MAX_VOUCH_STEPS = 25
+"""For how many steps such a report holds, unless a newer response or a heartbeat supersedes it."""
 
 
 class MultiNodeBoard(MemoryBoard):
@@ -36,8 +45,22 @@ class MultiNodeBoard(MemoryBoard):
         self._ids, self._is_reachable, self.substitutes = ids, is_reachable, set[int]()
         # The steps since the last response, by remote memory.
         self._silent_steps = {memory: 0 for memory, each in enumerate(connections) if each.transport != "shm"}
+        # By process: the step at which it was last reported to be executing, and its heartbeat count at that time.
+        self._vouched: dict[int, tuple[int, int | None]] = {}
+        self._step = 0
+
+    def is_executing(self, process: int) -> bool:
+        """Return whether a remote process was recently reported to be executing a call, and request a new report."""
+        if (memory := next((memory for memory in self._silent_steps if process in self._ids[memory]), None)) is None:
+            return False
+        self._read(memory)
+        if process not in self._vouched:
+            return False
+        step, count = self._vouched[process]
+        return self._step <= step + MAX_VOUCH_STEPS and count == self._seen.get(process)
 
     def look(self) -> Mapping[int, int]:
+        self._step += 1
         is_reachable = self._is_reachable()
         for memory in self._silent_steps:
             self._silent_steps[memory] += 1
@@ -49,9 +72,17 @@ class MultiNodeBoard(MemoryBoard):
         return super().look()
 
     def _take(self, memory: int, response: Any) -> None:
-        if response is not PENDING and memory in self._silent_steps:
-            self._silent_steps[memory] = 0
+        is_read = self._busy[memory] is READ_HEARTBEATS
         super()._take(memory, response)
+        if response is PENDING or memory not in self._silent_steps:
+            return
+        self._silent_steps[memory] = 0
+        if is_read and response is not NAK:
+            for process in self._ids[memory]:
+                if response[process] == EXECUTING:
+                    self._vouched[process] = self._step, self._seen.get(process)
+                else:
+                    self._vouched.pop(process, None)
 
 
 class MultiNodeOmega(IdleAwareOmega):
@@ -65,6 +96,9 @@ class MultiNodeOmega(IdleAwareOmega):
 
     def _first_trusted(self) -> int:
         return super()._first_trusted() if (substitute := self._find_substitute()) is None else substitute
+
+    def _is_vouched_for(self, process: int) -> bool:
+        return self._board.is_executing(process) or super()._is_vouched_for(process)
 
     def _is_unfit(self) -> bool:
         if self._find_substitute() is None:

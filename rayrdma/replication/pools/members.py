@@ -74,13 +74,22 @@ class ExecutionMarkers:
 
     Attributes:
         suspects: the members that must no longer run in the pool: the reason, by actor id.
+        has_strikes: whether `fatal_call` may return a reason for any call.
     """
 
     def __init__(self) -> None:
         self.suspects: dict[str, str] = {}
+        self.has_strikes = False
 
-    def start_call(self, origin: str, method: str, seconds: float, arguments: bytes = b"") -> None:
-        """Record that a member's method starts. If it runs for longer than ``seconds``, this process may be killed."""
+    def start_call(
+        self, origin: str, method: str, seconds: float, arguments: bytes = b"", is_committed: bool = False
+    ) -> None:
+        """Record that a method starts. If it runs for longer than ``seconds``, unless 0, this process may be killed.
+
+        Args:
+            origin: the member's actor id; empty for a stand-alone actor.
+            is_committed: whether the call is replayed from the log, as opposed to a first execution or a read.
+        """
 
     def set_nested_call(self, origin: str = "", method: str = "") -> None:
         """Record that the running method calls another member's method. Empty arguments record that call's return."""
@@ -92,8 +101,15 @@ class ExecutionMarkers:
         """Update ``suspects`` from the markers that other processes have left behind."""
 
     def fatal_call(self, method: str, arguments: bytes) -> str:
-        """Return why a stand-alone actor must refuse a call that has killed two leaders; empty for any other call."""
+        """Return why a call must be refused, such as "crashed its process twice"; empty if it may be executed.
+
+        In a pool, ``method`` has the form ``name@origin``.
+        """
         return ""
+
+    def pardon(self, origin: str) -> None:
+        """Keep a member in the pool if it is a suspect only because of fatal calls. Those calls stay fatal."""
+        self.suspects.pop(origin, None)
 
     def may_execute(self, origin: str) -> bool:
         """Return whether this process may still execute a member's committed commands."""

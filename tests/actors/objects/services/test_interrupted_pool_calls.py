@@ -5,7 +5,7 @@ import os
 import pytest
 
 import rayrdma
-from rayrdma.actors.objects.replica.watchdog import Strike, add_strike
+from rayrdma.actors.objects.replica.markers import Strike, add_strike
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.pools.member_table import DRY_RUN_TIMEOUT_S, MemberTable
 from tests.tally import Tally
