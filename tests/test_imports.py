@@ -16,8 +16,8 @@ import rayrdma
 ROOT = Path(__file__).parents[1]
 REPLICATION = "serde", "consensus", "client", "state_machine", "pools", "lifecycle", "harness"
 FRAMEWORK = (
-    *("common", "node", "code", "spec", "persistence", "client", "replica", "hosting", "refs", "services", "directory"),
-    *("api", "primitives"),
+    *("common", "determinism", "node", "code", "spec", "persistence", "client", "replica", "hosting", "refs"),
+    *("services", "directory", "api", "primitives"),
 )
 LAYERS: tuple[tuple[str, ...], ...] = (
     ("model", "version", "legacy", "process_state"),

@@ -18,6 +18,7 @@ import cloudpickle
 from rayrdma.replication.serde import pickling
 from rayrdma.replication.serde.conversion import is_importable
 from rayrdma.replication.serde.digest import decompose_part, digest
+from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
 from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.serde.values import used_globals
 
@@ -124,6 +125,8 @@ def _decompose(part: Any) -> tuple[str, Any]:
         return "task", [getattr(part, "_function", None), getattr(part, "_default_options", None)]
     if isinstance(part, TypeVar):  # a TypeVar's pickle has a random id too, so use only its name
         return "name", [part.__name__]
+    if type(part) in METHOD_TYPES and reduce_generator_function(part) is not NotImplemented:
+        return decompose_part(part)
     if (reducer := cloudpickle.CloudPickler.dispatch_table.get(type(part))) is not None:
         reduced = reducer(part)
         return type(part).__name__, [reduced] if isinstance(reduced, str) else [*reduced[1:]]

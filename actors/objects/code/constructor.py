@@ -12,6 +12,7 @@ from traceback import walk_stack
 from types import FrameType, FunctionType, ModuleType
 from typing import Any
 
+from rayrdma.actors.objects.determinism.install import constructing
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.values import MSGPACK_TYPES
 
@@ -24,7 +25,8 @@ _NOT_STATE = (*MSGPACK_TYPES, type, ModuleType, FrameType, Logger, Enum)
 def construct(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     """Return a new instance. Raise UsageError if a new thread refers to it or to one of its attributes."""
     before = running_threads()
-    value = cls(*args, **kwargs)
+    with constructing() as instances:
+        instances.append(value := cls(*args, **kwargs))
     for thread in running_threads():
         if thread not in before and _refers_to(thread, _mutable_parts(value)):
             raise UsageError(

@@ -18,6 +18,7 @@ from types import CodeType, ModuleType
 import cloudpickle
 
 from rayrdma.actors.objects.code.bundle import ClassCode, ModuleSource, check_same_modules, read_code
+from rayrdma.actors.objects.determinism.install import install
 from rayrdma.replication.pools.members import ClassLoader
 from rayrdma.replication.serde.conversion import set_migrates
 
@@ -119,6 +120,7 @@ def make_class_loader(modules: Modules, first: ClassCode) -> Callable[[bytes], t
     Args:
         first: the version that the actor was created with. The function loads it if it is passed empty bytes.
     """
+    install()  # every process that runs methods creates a class loader first
 
     def load(version: bytes) -> type:
         code = read_code(version) if version else first
@@ -132,6 +134,7 @@ def make_class_loader(modules: Modules, first: ClassCode) -> Callable[[bytes], t
 
 def make_pool_class_loader(modules: BundleImporter) -> ClassLoader:
     """Return the function with which a `Pool` loads the classes of its actors."""
+    install()
     code_of = lru_cache(maxsize=MAX_CACHED_CLASSES)(read_code)
     class_of = lru_cache(maxsize=MAX_CACHED_CLASSES)(lambda code: cloudpickle.loads(code_of(code).kind))
 

@@ -11,6 +11,7 @@ import inspect
 import os
 import sys
 from collections.abc import Callable, Sequence
+from inspect import unwrap
 from itertools import pairwise
 from pathlib import Path
 from threading import Thread
@@ -339,7 +340,7 @@ def describe_running_method(thread: Thread) -> str:
         if any(frame.f_code is ReplicaState.install.__code__ for frame, _ in stack):
             continue
         for (frame, line), (caller, _) in pairwise(stack):
-            if caller.f_code is ActorMachine.execute.__code__ and not _is_replication_code(frame):
+            if caller.f_code is unwrap(ActorMachine.execute).__code__ and not _is_replication_code(frame):
                 return f"all calls wait for {frame.f_code.co_qualname}, at {frame.f_code.co_filename}:{line}"
     return ""
 

@@ -26,6 +26,7 @@ from marshal import dumps
 from types import FunctionType, ModuleType
 from typing import Any
 
+from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
 from rayrdma.replication.serde.state_parts import kept_content
 
 MARSHAL_TYPES = frozenset({int, float, complex, str, bytes, bool, type(None)})
@@ -104,6 +105,8 @@ def decompose_part(part: Any) -> tuple[str, Any]:
         return "name", [_stable_name(part)]
     if isinstance(part, ModuleType):
         return "name", [part.__name__]
+    if kind in METHOD_TYPES and (named := reduce_generator_function(part)) is not NotImplemented:
+        return "name", named[1]
     numpy = sys.modules.get("numpy")
     if numpy and kind is numpy.ndarray:  # hash an array by its elements, because a copy may have another memory layout
         return "array", [part.dtype, part.shape, _elements(part)]

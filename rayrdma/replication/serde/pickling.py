@@ -16,6 +16,8 @@ from typing import Any, ClassVar
 
 import cloudpickle
 
+from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
+
 
 def recreate_exception(kind: type[BaseException], args: tuple[Any, ...]) -> BaseException:
     """Create an exception without running any ``__init__`` that is written in Python.
@@ -49,6 +51,8 @@ class Pickler(pickle.Pickler):
     def reducer_override(self, part: Any) -> Any:
         if self.reducers is not None and (reduce := self.reducers[type(part)]) is not None:
             return reduce(part)
+        if type(part) in METHOD_TYPES:
+            return reduce_generator_function(part)
         return _reduce_exception(part) if isinstance(part, BaseException) else NotImplemented
 
 
@@ -60,6 +64,8 @@ class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
     def reducer_override(self, part: Any) -> Any:
         if self.reducers is not None and (reduce := self.reducers[type(part)]) is not None:
             return reduce(part)
+        if type(part) in METHOD_TYPES:
+            return reduce_generator_function(part)
         return _reduce_exception(part) if isinstance(part, BaseException) else super().reducer_override(part)
 
 

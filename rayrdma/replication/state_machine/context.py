@@ -50,11 +50,13 @@ _CONTEXT: ContextVar[MethodContext] = ContextVar("the context of the running rep
 """The context of the replicated method that this thread is running. Unset outside of such a method."""
 _SYSTEM_RANDOM = Random()
 
-# Every command calls the next two functions, so for speed they are bound methods of `_CONTEXT` and not wrappers.
+# Every command calls the next functions, so for speed they are bound methods of `_CONTEXT` and not wrappers.
 enter_context = _CONTEXT.set
 """Mark this thread as running a replicated method in the given context. Return a token for `leave_context`."""
 leave_context = _CONTEXT.reset
 """Restore the context that was current before the `enter_context` call that returned the token."""
+current_context = _CONTEXT.get
+"""Return the context of the replicated method that this thread is running, or else the argument."""
 
 
 def command_context(what: str) -> MethodContext | None:

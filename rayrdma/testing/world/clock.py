@@ -10,9 +10,12 @@ import uuid
 from collections.abc import Callable
 from functools import partial
 from threading import get_ident
+from types import BuiltinFunctionType
 from typing import Any
 
+from rayrdma.actors.objects.determinism import clock as method_clock
 from rayrdma.actors.objects.replica import clock as replica_clock
+from rayrdma.testing.world import real_time
 from rayrdma.testing.world.kernel import Kernel
 from rayrdma.testing.world.linker import Linker
 
@@ -20,6 +23,22 @@ START_OF_TIME_NS = 1_893_456_000 * 10**9
 """Every simulation begins at 2030-01-01 00:00 UTC."""
 YIELD_S = 0.0005
 """How long ``sched_yield`` takes. This is as long as the longest busy wait, which therefore polls only twice."""
+
+
+class _TimeFunction(partial[Any]):
+    """A replacement for a function of `time`, which is pickled and digested by that function's name."""
+
+    __module__ = "time"
+    __name__: str
+
+    @classmethod
+    def create(cls, name: str, function: Callable[..., Any]) -> _TimeFunction:
+        """Return the replacement for ``time.<name>``."""
+        (created := cls(function)).__name__ = name
+        return created
+
+    def __reduce__(self) -> str:  # type: ignore[override]
+        return self.__name__
 
 
 def install(kernel: Kernel, linker: Linker) -> None:
@@ -53,7 +72,14 @@ def install(kernel: Kernel, linker: Linker) -> None:
     }
     for name, fake in for_everyone.items():
         linker.replace(time, name, fake)
-        linker.patch(time, name, partial(on_simulated_thread, getattr(time, name), fake))
+        real = getattr(time, name)
+        virtual = partial(on_simulated_thread, real, fake)
+        linker.patch(time, name, _TimeFunction.create(name, method_clock.wrap(name, virtual)))
+        linker.patch(method_clock.system, name, virtual)
+        if isinstance(real, BuiltinFunctionType):  # a script may have imported it by name, and pickle it with a class
+            linker.patch(real_time, name, real)
+            linker.on_unlink(partial(setattr, real, "__module__", real.__module__))
+            real.__module__ = real_time.__name__
     linker.replace(time, "sleep", sleep_between_polls)
     linker.replace(time, "perf_counter", monotonic)
     linker.replace(time, "perf_counter_ns", monotonic_ns)

@@ -13,6 +13,7 @@ from typing import ClassVar, Self
 import ray
 
 from rayrdma.actors.objects.common import scheduler
+from rayrdma.actors.objects.determinism.install import install
 from rayrdma.model.errors import UsageError
 from rayrdma.testing.world import clock, signals, threads
 from rayrdma.testing.world.disk import Disk
@@ -62,6 +63,7 @@ class World:
             raise UsageError("a simulated cluster is already running; leave its `with` block before entering another")
         if ray.is_initialized():
             raise UsageError("a simulated cluster cannot run while Ray is connected; call ray.shutdown() first")
+        install()  # before the linker, which would make it patch the simulated functions
         with ExitStack() as stack:
             World._active = True
             stack.callback(setattr, World, "_active", False)

@@ -1,0 +1,49 @@
+"""Records in `Execution.effect` that a command has reached outside its process, using the interpreter's audit events.
+
+No event is raised for a file or socket that is already open, or for what compiled code does by itself.
+"""
+
+from __future__ import annotations
+
+from os import O_RDWR, O_WRONLY, PathLike
+from typing import Any
+
+from rayrdma.actors.objects.determinism.callers import PER_PROCESS_WORK, CallerRule
+from rayrdma.replication.consensus.interface import READ_MOMENT
+from rayrdma.replication.state_machine.context import current_context
+
+_FILE_CHANGES = "chmod", "chown", "link", "mkdir", "remove", "removexattr", "rename", "rmdir", "setxattr", "symlink"
+_SPAWNS = "exec", "fork", "forkpty", "posix_spawn", "spawn", "system"
+EFFECTS = {
+    "open": "opens a file",
+    "sqlite3.connect": "opens a file",
+    **dict.fromkeys((f"os.{name}" for name in (*_FILE_CHANGES, "truncate", "utime")), "changes a file"),
+    **dict.fromkeys(("os.listdir", "os.scandir"), "lists a directory"),
+    **dict.fromkeys(("socket.connect", "socket.bind"), "opens a connection"),
+    **dict.fromkeys(("socket.getaddrinfo", "socket.gethostbyname", "socket.gethostbyaddr"), "looks up a host"),
+    **dict.fromkeys(("socket.sendto", "socket.sendmsg"), "sends on a socket"),
+    **dict.fromkeys(("subprocess.Popen", *(f"os.{name}" for name in _SPAWNS)), "starts a process"),
+}
+"""The effect that each audit event stands for."""
+_CALLERS = CallerRule((*PER_PROCESS_WORK, "traceback", "zoneinfo"))
+_HARMLESS_PATHS = "/dev/null", ":memory:", "/etc/localtime", "/etc/timezone"
+_TIME_ZONE_DIRECTORY = "/zoneinfo"
+"""Part of the path of the system's time zones, and of the copies in tzdata, pytz and dateutil."""
+
+
+def record_effect(event: str, args: tuple[Any, ...]) -> None:
+    """The audit hook. It runs for every audited event of the process, such as each call of ``id``."""
+    if event in EFFECTS and (context := current_context(None)) is not None:
+        if context.execution.effect or context.moment is READ_MOMENT or _is_harmless(event, args):
+            return
+        if _CALLERS.is_method_calling():
+            # Popen opens its pipes by descriptor before it raises its own event.
+            is_pipe = event == "open" and next(_CALLERS.method_frames()).f_globals.get("__name__") == "subprocess"
+            context.execution.effect = EFFECTS["subprocess.Popen" if is_pipe else event]
+
+
+def _is_harmless(event: str, args: tuple[Any, ...]) -> bool:
+    if event not in ("open", "sqlite3.connect", "os.listdir", "os.scandir") or not isinstance(args[0], str | PathLike):
+        return False
+    path, is_write = str(args[0]), event == "open" and bool(args[2] & (O_WRONLY | O_RDWR))
+    return path in _HARMLESS_PATHS or (_TIME_ZONE_DIRECTORY in path and not is_write)

@@ -1,0 +1,104 @@
+"""PyTorch's default CPU generator inside a method.
+
+Compiled code draws from it, so no function can be redirected. In a process that has imported PyTorch, the generator's
+state is instead swapped around every call. A changed ``initial_seed`` then shows that the method has seeded it.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import wraps
+from types import ModuleType
+from typing import Any
+
+from rayrdma.actors.objects.determinism.patches import ImportWatcher, Patch, replace_attribute
+from rayrdma.actors.objects.determinism.seeded import keep_generator, seeded_generators
+from rayrdma.actors.objects.determinism.sources import Sources, has_own_sources, sources_of
+from rayrdma.replication.consensus.interface import READ_MOMENT
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.context import MethodContext, current_context
+
+LIBRARY = "torch"
+
+
+def _seed_of(sources: Sources) -> int:
+    return sources.seed(LIBRARY) >> 448
+
+
+def _to_bytes(state: Any) -> bytes:
+    return state.numpy().tobytes()  # type: ignore[no-any-return]
+
+
+@contextmanager
+def _swapped(torch: Any, context: MethodContext) -> Iterator[None]:
+    """Give the default generator the actor's seeded state, or else the call's, for the ``with`` block."""
+    generator, sources, is_command = torch.default_generator, sources_of(context), context.moment is not READ_MOMENT
+    outer, own_seed = generator.get_state(), _seed_of(sources)
+    is_nested = generator.initial_seed() == own_seed
+    if is_nested:
+        sources.generators[LIBRARY] = outer
+    if is_command and (kept := seeded_generators(context.value).get(LIBRARY)) is not None:
+        generator.set_state(torch.frombuffer(bytearray(kept), dtype=torch.uint8))
+    elif (state := sources.generators.get(LIBRARY)) is not None:
+        generator.set_state(state)
+    else:
+        generator.manual_seed(own_seed)
+    try:
+        yield
+    finally:
+        if generator.initial_seed() == own_seed:
+            sources.generators[LIBRARY] = generator.get_state()
+        elif is_command:
+            keep_generator(context.value, LIBRARY, _to_bytes(generator.get_state()))
+        generator.set_state(sources.generators[LIBRARY] if is_nested else outer)
+
+
+def torch_patches(torch: ModuleType) -> Iterator[Patch]:
+    """Yield the patch that swaps the generator around each call. If a method is importing PyTorch, seed it now."""
+    execute = ActorMachine.execute
+
+    @wraps(execute)
+    def execute_with_generator(machine: ActorMachine, *args: Any, **kwargs: Any) -> bytes:
+        if not has_own_sources(machine):
+            return execute(machine, *args, **kwargs)
+        with _swapped(torch, machine):
+            return execute(machine, *args, **kwargs)
+
+    if (context := current_context(None)) is not None and context.moment.key:
+        torch.default_generator.manual_seed(_seed_of(sources_of(context)))
+    yield replace_attribute(ActorMachine, "execute", execute_with_generator)
+
+
+class SeedDetector:
+    """Detects that a constructor seeds PyTorch, even with the seed that the generator already has.
+
+    It flips the top bit of the generator's ``initial_seed``, which has no influence on the numbers that are drawn.
+    """
+
+    def __init__(self) -> None:
+        self._marked_seed: int | None = None
+        self._watcher = ImportWatcher([LIBRARY], self._mark)
+        self._watcher.start()
+
+    def _mark(self, torch: ModuleType) -> None:
+        _flip_initial_seed(torch.default_generator)
+        self._marked_seed = torch.default_generator.initial_seed()
+
+    def stop(self) -> bytes | None:
+        """Return the generator's state if it has been seeded."""
+        self._watcher.stop()
+        if self._marked_seed is None:
+            return None
+        generator = sys.modules[LIBRARY].default_generator
+        if generator.initial_seed() != self._marked_seed:
+            return _to_bytes(generator.get_state())
+        _flip_initial_seed(generator)
+        return None
+
+
+def _flip_initial_seed(generator: Any) -> None:
+    state = generator.get_state()
+    state.numpy()[7 if sys.byteorder == "little" else 0] ^= 0x80  # the state starts with the 64-bit seed
+    generator.set_state(state)
