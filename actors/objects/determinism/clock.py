@@ -11,7 +11,7 @@ from typing import Any
 
 from rayrdma.actors.objects.determinism.callers import PER_PROCESS_WORK, CallerRule
 from rayrdma.actors.objects.determinism.construction import CONSTRUCTION
-from rayrdma.actors.objects.determinism.in_place import redirect, redirect_class_method, unpatched
+from rayrdma.actors.objects.determinism.in_place import find_builtin, redirect, redirect_class_method, unpatched
 from rayrdma.actors.objects.determinism.patches import Patch
 from rayrdma.actors.objects.determinism.sources import has_own_sources, sources_of
 from rayrdma.replication.consensus.interface import READ_MOMENT
@@ -110,19 +110,20 @@ def _formatting_now(localtime: Callable[[int], Any], count: int, real: Callable[
 def monotonic_patches(time: ModuleType) -> Iterator[Patch]:
     """Yield the patches for the monotonic clocks, which a constructor needs too."""
     for name in ("time_ns", "monotonic_ns", "sleep"):
-        setattr(system, name, unpatched(getattr(time, name)))
+        setattr(system, name, unpatched(find_builtin(time, name)))
     for name in MONOTONIC_CLOCKS:
-        yield from redirect(getattr(time, name), partial(wrap, name))
+        yield from redirect(find_builtin(time, name), partial(wrap, name))
 
 
 def time_patches(time: ModuleType) -> Iterator[Patch]:
     """Yield the patches for the rest of `time`."""
     for name in ("time", "time_ns", "sleep"):
-        yield from redirect(getattr(time, name), partial(wrap, name))
-    for function in (time.localtime, time.gmtime, time.ctime):
-        yield from redirect(function, _defaulting_to_now)
-    yield from redirect(time.strftime, partial(_formatting_now, time.localtime, 1))
-    yield from redirect(time.asctime, partial(_formatting_now, time.localtime, 0))
+        yield from redirect(find_builtin(time, name), partial(wrap, name))
+    localtime = unpatched(find_builtin(time, "localtime"))
+    for name in ("localtime", "gmtime", "ctime"):
+        yield from redirect(find_builtin(time, name), _defaulting_to_now)
+    yield from redirect(find_builtin(time, "strftime"), partial(_formatting_now, localtime, 1))
+    yield from redirect(find_builtin(time, "asctime"), partial(_formatting_now, localtime, 0))
 
 
 def _now(cls: Any, real: Callable[..., Any]) -> Callable[..., Any]:

@@ -11,7 +11,7 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any
 
-from rayrdma.actors.objects.determinism.in_place import redirect, redirect_code
+from rayrdma.actors.objects.determinism.in_place import find_builtin, redirect, redirect_code
 from rayrdma.actors.objects.determinism.patches import Patch, replace_attribute
 from rayrdma.actors.objects.determinism.sources import KEY_BYTES, RANDOM_CALLERS, Sources, sources_of
 from rayrdma.replication.state_machine.context import current_context
@@ -37,9 +37,9 @@ def _urandom(real: Callable[..., bytes]) -> Callable[..., bytes]:
     return urandom
 
 
-def os_patches(os: ModuleType) -> Iterator[Patch]:
+def os_patches(posix: ModuleType) -> Iterator[Patch]:
     """Yield the patch for ``os.urandom``."""
-    yield from redirect(os.urandom, _urandom)
+    yield from redirect(find_builtin(posix, "urandom"), _urandom)
 
 
 def unseeded_generator_patches(_random: ModuleType) -> Iterator[Patch]:

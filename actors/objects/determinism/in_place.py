@@ -105,6 +105,19 @@ def _calling(function: Any, definition: _MethodDef, stand_in: object) -> Patch:
     return _overwrite(function, ctypes.addressof(changed), id(stand_in), changed, stand_in)
 
 
+def find_builtin(module: ModuleType, name: str) -> Any:
+    """Return a module's built-in function, even if a library or a test has replaced the attribute with a wrapper."""
+
+    def is_original(function: object) -> bool:
+        return type(function) is BuiltinFunctionType and function.__self__ is module and function.__name__ == name
+
+    found = getattr(module, name)
+    if is_original(found):
+        return found
+    # The copies that `unpatched` makes have no __module__.
+    return next((each for each in _referrers([module]) if is_original(each) and each.__module__), found)
+
+
 def unpatched(function: Any) -> Any:
     """Return a copy of a built-in function, which a later `redirect` does not affect."""
     definition = _definition_of(function)
@@ -128,13 +141,13 @@ def redirect_method(method: Any, wrap: Wrap) -> Iterator[Patch]:
         yield _overwrite(method, id(stand_in), id(method.__self__), stand_in)
 
 
-def _referrers(classes: list[type]) -> list[Any]:
-    """Return the objects that refer to these classes, including those that ``gc.freeze`` has hidden."""
+def _referrers(targets: list[Any]) -> list[Any]:
+    """Return the objects that refer to any of the targets, including those that ``gc.freeze`` has hidden."""
     if gc.get_freeze_count() <= _MAX_FROZEN_BY_PYTHON:
-        return gc.get_referrers(*classes)
+        return gc.get_referrers(*targets)
     gc.unfreeze()
     try:
-        return gc.get_referrers(*classes)
+        return gc.get_referrers(*targets)
     finally:
         gc.freeze()
 

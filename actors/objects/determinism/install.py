@@ -21,7 +21,7 @@ _FOR_CONSTRUCTORS = PatchGroup({
 _FOR_METHODS = PatchGroup({
     "time": clock.time_patches,
     "datetime": clock.datetime_patches,
-    "os": entropy.os_patches,
+    "posix": entropy.os_patches,
     "_random": entropy.unseeded_generator_patches,
     "uuid": entropy.uuid_patches,
     "random": generators.drawing_patches,

@@ -16,7 +16,7 @@ from typing import Any
 
 from rayrdma.actors.objects.determinism import seeded
 from rayrdma.actors.objects.determinism.callers import CallerRule
-from rayrdma.actors.objects.determinism.in_place import redirect
+from rayrdma.actors.objects.determinism.in_place import find_builtin, redirect
 from rayrdma.actors.objects.determinism.patches import Patch, replace_attribute
 from rayrdma.actors.objects.determinism.sources import sources_of
 from rayrdma.replication.state_machine.context import current_context
@@ -57,13 +57,8 @@ def _print(real: Callable[..., None]) -> Callable[..., None]:
 
 
 def print_patches(builtins: ModuleType) -> Iterator[Patch]:
-    """Yield the patch for ``print``. Ray may have replaced it with a wrapper, whose module holds the real one."""
-    found = [builtins.print, *getattr(builtins.print, "__globals__", {}).values()]
-    for function in found:
-        if getattr(function, "__self__", None) is builtins and function.__name__ == "print":
-            yield from redirect(function, _print)
-            return
-    yield replace_attribute(builtins, "print", wraps(builtins.print)(_print(builtins.print)))
+    """Yield the patch for ``print``."""
+    yield from redirect(find_builtin(builtins, "print"), _print)
 
 
 def redirection_patches(contextlib: ModuleType) -> Iterator[Patch]:

@@ -23,6 +23,7 @@ class Sources:
     Attributes:
         generators: the call's replacement for each library's global generator, by the library's name.
         read_at_ns: the real monotonic time at which the call last read its clock; None if it has not.
+        has_swapped_torch: whether PyTorch's default generator holds the state of a method of this call.
         own_outputs: the streams, log handlers and warning recorders that the method has set up itself.
     """
 
@@ -30,6 +31,7 @@ class Sources:
         self.moment, self._key, self._draws = moment, moment.key, 0
         self.generators: dict[str, Any] = {}
         self.read_at_ns: int | None = None
+        self.has_swapped_torch = False
         self.own_outputs: list[object] = []
 
     def derive(self, purpose: str) -> bytes:

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import wraps
-from types import ModuleType
+from traceback import walk_stack
+from types import CodeType, FrameType, ModuleType
 from typing import Any
 
 from rayrdma.actors.objects.determinism.patches import ImportWatcher, Patch, replace_attribute
@@ -36,7 +37,8 @@ def _swapped(torch: Any, context: MethodContext) -> Iterator[None]:
     """Give the default generator the actor's seeded state, or else the call's, for the ``with`` block."""
     generator, sources, is_command = torch.default_generator, sources_of(context), context.moment is not READ_MOMENT
     outer, own_seed = generator.get_state(), _seed_of(sources)
-    is_nested = generator.initial_seed() == own_seed
+    was_swapped, sources.has_swapped_torch = sources.has_swapped_torch, True
+    is_nested = was_swapped and generator.initial_seed() == own_seed  # the caller's sequence continues here
     if is_nested:
         sources.generators[LIBRARY] = outer
     if is_command and (kept := seeded_generators(context.value).get(LIBRARY)) is not None:
@@ -48,6 +50,7 @@ def _swapped(torch: Any, context: MethodContext) -> Iterator[None]:
     try:
         yield
     finally:
+        sources.has_swapped_torch = was_swapped
         if generator.initial_seed() == own_seed:
             sources.generators[LIBRARY] = generator.get_state()
         elif is_command:
@@ -56,7 +59,7 @@ def _swapped(torch: Any, context: MethodContext) -> Iterator[None]:
 
 
 def torch_patches(torch: ModuleType) -> Iterator[Patch]:
-    """Yield the patch that swaps the generator around each call. If a method is importing PyTorch, seed it now."""
+    """Yield the patch that swaps the generator around each call. If a method is importing PyTorch, swap it now."""
     execute = ActorMachine.execute
 
     @wraps(execute)
@@ -66,9 +69,24 @@ def torch_patches(torch: ModuleType) -> Iterator[Patch]:
         with _swapped(torch, machine):
             return execute(machine, *args, **kwargs)
 
-    if (context := current_context(None)) is not None and context.moment.key:
-        torch.default_generator.manual_seed(_seed_of(sources_of(context)))
+    if (context := current_context(None)) is not None and has_own_sources(context):
+        _swap_until_return(torch, context, execute.__code__)
     yield replace_attribute(ActorMachine, "execute", execute_with_generator)
+
+
+def _swap_until_return(torch: ModuleType, context: MethodContext, code: CodeType) -> None:
+    """Swap the generator for the rest of a call that started without the patch. A profile hook sees the call's end."""
+    running = next((frame for frame, _ in walk_stack(sys._getframe()) if frame.f_code is code), None)
+    if running is None or sys.getprofile() is not None:
+        return
+    (swap := ExitStack()).enter_context(_swapped(torch, context))
+
+    def watch(frame: FrameType, event: str, _: object) -> None:
+        if frame is running and event == "return":
+            sys.setprofile(None)
+            swap.close()
+
+    sys.setprofile(watch)
 
 
 class SeedDetector:

@@ -17,7 +17,8 @@ _MODULES = "random", "numpy.random"
 
 def reduce_generator_function(method: Any) -> Any:
     """Reduce a function of a global generator to its name. Return NotImplemented for any other method."""
+    name = getattr(method, "__name__", "")
     for module in _MODULES:
-        if getattr(sys.modules.get(module), getattr(method, "__name__", ""), None) is method:
-            return resolve_name, (f"{module}:{method.__name__}",)
+        if getattr(sys.modules.get(module), name, None) is method:
+            return resolve_name, (f"{module}:{name}",)
     return NotImplemented

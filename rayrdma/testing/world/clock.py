@@ -37,7 +37,7 @@ class _TimeFunction(partial[Any]):
         (created := cls(function)).__name__ = name
         return created
 
-    def __reduce__(self) -> str:  # type: ignore[override]
+    def __reduce__(self) -> str:
         return self.__name__
 
 

@@ -9,6 +9,7 @@ import sys
 import time
 import uuid
 from datetime import datetime
+from importlib.util import find_spec
 from random import choice
 from random import random as uniform
 from uuid import uuid1, uuid4
@@ -249,3 +250,31 @@ def test_pytorch():
             assert call(current, "draw", moment(index)) == torch.rand(2, generator=plain).tolist()
     assert not vars(machine_of(Sampler).value)
     assert torch.initial_seed() == 42
+
+
+@pytest.mark.skipif(not find_spec("torch"), reason="needs PyTorch")
+def test_a_method_may_import_pytorch_first():
+    run_script("""
+def body():
+    import torch
+    first = torch.rand(1).item()
+    torch.manual_seed(42)
+    return first, torch.rand(1).item()
+machine = machine_of()
+first = run(body, machine=machine)
+assert first == run(body) and not machine.execution.effect
+import torch
+plain = torch.rand(2, generator=torch.Generator().manual_seed(42)).tolist()
+assert [first[1], run(lambda: torch.rand(1).item(), moment(1), restored(machine))] == plain
+""")
+
+
+def test_functions_that_are_wrapped_during_the_installation_are_patched():
+    run_script("""
+import os, time
+from unittest.mock import patch
+with patch("time.time"), patch("time.monotonic_ns"), patch("os.urandom"):
+    install()
+assert run(lambda: (time.monotonic_ns(), time.time() // 1)) == (START_NS, START_NS // 10**9)
+assert run(lambda: os.urandom(8)) == run(lambda: os.urandom(8))
+""")
