@@ -13,7 +13,8 @@ if TYPE_CHECKING:
     from rayrdma.actors.objects.api.config import init
     from rayrdma.actors.objects.api.context import now, random
     from rayrdma.actors.objects.api.decorator import by_state, read, replicated
-    from rayrdma.actors.objects.api.errors import HeadLost
+    from rayrdma.actors.objects.api.divergence import accept_state
+    from rayrdma.actors.objects.api.errors import HeadLost, StateDiverged
     from rayrdma.actors.objects.api.handle import Handle, get_actor
     from rayrdma.actors.objects.api.joined import Joined
     from rayrdma.actors.objects.api.messages import cancel, send
@@ -52,7 +53,8 @@ if TYPE_CHECKING:
     from rayrdma.results.result import Result, Round
 
 _MODULES = {
-    "actors.objects.api.errors": "HeadLost",
+    "actors.objects.api.errors": "HeadLost StateDiverged",
+    "actors.objects.api.divergence": "accept_state",
     "actors.objects.primitives.group": "Group Membership",
     "actors.objects.api.joined": "Joined",
     "actors.objects.primitives.barriers": "Barrier",
@@ -107,6 +109,8 @@ __all__ = [
     "Group",
     "Handle",
     "HeadLost",
+    "StateDiverged",
+    "accept_state",
     "Joined",
     "Lock",
     "LostCompletion",

@@ -14,7 +14,7 @@ import pytest
 import rayrdma
 
 ROOT = Path(__file__).parents[1]
-REPLICATION = "serde", "consensus", "client", "state_machine", "pools", "lifecycle", "harness"
+REPLICATION = "serde", "consensus", "client", "state_machine", "pools", "executor", "lifecycle", "harness"
 FRAMEWORK = (
     *("common", "determinism", "node", "code", "spec", "persistence", "client", "replica", "hosting", "refs"),
     *("services", "directory", "api", "primitives"),

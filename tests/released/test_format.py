@@ -19,10 +19,11 @@ from ray.actor import ActorClass
 from rayrdma import now
 from rayrdma.actors import objects
 from rayrdma.actors.objects.ready_made import ReadyMade
-from rayrdma.replication.blame import retrace
 from rayrdma.replication.entries import Batch, Command, MemorySet, Open
 from rayrdma.replication.machine import Call, Moment, ObjectMachine
-from rayrdma.replication.packing import pack
+from rayrdma.replication.packing import Raised, pack
+from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.values import load
 from rayrdma.replication.sessions import Opened, Sessions
 from rayrdma.transports.shm import words
 from rayrdma.version import CONTENT, FORMAT
@@ -77,14 +78,17 @@ def arguments(function: Any, random: Random) -> list[Any]:
 def effects(kind: type) -> Iterator[int]:
     """What some commands do to an object, and what the log makes of some that come twice, late or never."""
     random = Random(kind.__name__)
-    value = kind(*(argument or 1 for argument in arguments(kind, random)))
+    value = kind(*(initial := [argument or 1 for argument in arguments(kind, random)]))
     methods = functions(kind)
     calls: list[Call] = []
     for place in range(500):
         name, method = random.choice(methods)
         calls.append((name, pack(arguments(method, random)), Moment(place * 10**9, place)))
     machine = ObjectMachine(value)
-    yield from retrace(machine, machine.snapshot(), calls)
+    for call in calls:
+        result = load(machine.call(*call))
+        yield digest((result.text.partition(":")[0] if isinstance(result, Raised) else result, machine.value))
+    machine = ObjectMachine(kind(*initial))
     sessions, opened = Sessions(machine, 2, MemorySet(0, (0,)), room=100, tidy=3), [0]
     for slot, (name, packed, _) in enumerate(calls, 1):
         command = Command(random.choice(opened[-3:]), random.randrange(1, 4), 1, name, packed)

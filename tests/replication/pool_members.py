@@ -9,10 +9,10 @@ import cloudpickle
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
 from rayrdma.replication.consensus.interface import Moment
+from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
 from rayrdma.replication.pools.members import pack_state
 from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, Pool
-from rayrdma.replication.pools.sessions import create_sessions
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine.methods import READ_ONLY_MARKER
 
@@ -64,8 +64,9 @@ class Led:
 
     def decide(self, *requests):
         slot = len(self.log) + 1
-        self.log.append(Batch(self.time, 0, self.sessions.prepare_proposal(slot, self.time, requests, self.most, 0), 0))
-        return self.sessions.apply(slot, self.log[-1])
+        batch, answers = self.sessions.prepare(slot, Batch(self.time, 0, requests, 0), self.most)
+        self.log.append(batch)
+        return answers
 
     def command(self, method, *args):
         self.number += 1

@@ -48,7 +48,7 @@ def _catch_up(context: MethodContext) -> int:
     execution, sources = context.execution, sources_of(context)
     previous_ns, sources.read_at_ns = sources.read_at_ns, system.monotonic_ns()
     elapsed_ns: int = sources.read_at_ns - previous_ns if execution.effect and previous_ns is not None else 0
-    return max(execution.clock_ns, context.moment.time_ns) + elapsed_ns
+    return max(execution.clock_ns, context.moment.time_ns, context.moment.clock_ns) + elapsed_ns
 
 
 def wrap(name: str, real: Callable[..., Any]) -> Callable[..., Any]:

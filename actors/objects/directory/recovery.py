@@ -31,8 +31,7 @@ from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR
 from rayrdma.actors.ray_support.head import head
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.replication.consensus.interface import CLASS_VERSION
-from rayrdma.replication.pools.dry_run import MISSING_IN_POOL_MARKER
-from rayrdma.replication.pools.member_table import NotHere
+from rayrdma.replication.pools.member_table import MISSING_IN_POOL_MARKER, NotHere
 from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, NO_ARGUMENTS
 from rayrdma.storage.journal import Moved
 from rayrdma.storage.paths import display_path, list_actor_paths

@@ -20,9 +20,9 @@ from rayrdma.actors.objects.common.subprocess_call import begin_step
 from rayrdma.actors.objects.persistence.records import PYTHON_VERSION, Snapshot, read_snapshot
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import LogShape, MemorySet
+from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.lifecycle.replay import Replay, read_stored_batch
 from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.pools.sessions import create_sessions
 from rayrdma.replication.serde.values import check_copyable, check_loads, find_copy_problem, load_snapshot
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
@@ -96,17 +96,17 @@ def start_replay(machine: ActorMachine | Pool, shape: LogShape, snapshot: Snapsh
     sessions.time = snapshot.time
     if snapshot.state:
         sessions.restore(snapshot.state)
-    return Replay(sessions, machine, snapshot.kind)
+    return Replay(sessions)
 
 
 def apply_batches(replayed: Replay, stored: StoredState, snapshot: Snapshot, count: int | None = None) -> None:
     """Apply the stored batches that follow the snapshot: all of them, or only the first ``count``."""
     batches = (*snapshot.batches, *stored.batches)[:count]
     for slot, data in enumerate(batches, stored.slot - len(snapshot.batches) + 1):
-        batch, outcomes = read_stored_batch(data)
-        timeout_s = STEP_TIMEOUT_S if outcomes is None else BATCH_TIMEOUT_S + MAX_BATCH_SLOWDOWN * outcomes.took_s
+        batch, took_s = read_stored_batch(data)
+        timeout_s = STEP_TIMEOUT_S if took_s is None else BATCH_TIMEOUT_S + MAX_BATCH_SLOWDOWN * took_s
         begin_step(f"replaying {replayed.describe(batch)}", timeout_s)
-        replayed.apply(slot, batch, outcomes)
+        replayed.apply(slot, batch)
 
 
 def warn_unverified(name: str, replayed: Replay) -> None:

@@ -15,14 +15,13 @@ import contextlib
 import os
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Any, ClassVar, cast
 
 import msgspec
 
-from rayrdma.actors.objects.code.importer import BundleImporter, Modules
-from rayrdma.actors.objects.common.subprocess_call import call_in_subprocess
+from rayrdma.actors.objects.code.importer import Modules
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.objects.node.segments import Segments
@@ -44,16 +43,16 @@ from rayrdma.model.regions import MALFORMED_DATA_ERRORS, Record, Region, Value
 from rayrdma.model.signatures import Identity, Signer, Verifier
 from rayrdma.model.waits import Change, Watch
 from rayrdma.replication.consensus.entries import LOG, Command
-from rayrdma.replication.consensus.interface import NO_STATE, Call, CodeUnavailable, StateMachine
+from rayrdma.replication.consensus.interface import NO_STATE, CodeUnavailable, StateMachine
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.log_clock import LogClock
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response, Server
-from rayrdma.replication.consensus.state import NOT_KEPT
+from rayrdma.replication.executor.executor import Executor, Host
+from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.pools.sessions import create_sessions
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.divergence import explain_divergence, retrace
 from rayrdma.replication.state_machine.interruption import find_interruption
+from rayrdma.replication.state_machine.verifier import Difference
 from rayrdma.transports.local_socket import LocalSocket
 from rayrdma.transports.shm import ShmConnection, ShmFan
 
@@ -89,11 +88,13 @@ LONG_POLL_TIMEOUT_MS = 1_500.0
 """How long the server holds a request that waits for a change before it makes the client send the request again. This
 is shorter than the client's timeout, so that the client does not take the replica for dead.
 """
+KEY_BYTES = 16
+"""The size of the secret from which the random numbers of the commands that this replica leads derive."""
 _decode_request = msgspec.msgpack.Decoder(ClientRequest).decode
 
 
 class Diverged(RayrdmaError):
-    """This replica's state differs from the leader's, which means that a method of the actor is not deterministic."""
+    """This replica has not reproduced an acknowledged call, and restarts so that one that has can lead."""
 
 
 class Interrupted(RayrdmaError):
@@ -135,7 +136,8 @@ class ReplicaProtocol(Protocol):
         life: the incarnation number.
         clock: supplies the timestamps of log entries.
         socket: the Unix socket on which clients send requests.
-        notes: where this process records which pooled actor is running; None if the actor is not a pool.
+        notes: where this process records which call it is running.
+        on_diverged_leader: called before this replica, as the leader, fails a call because it has diverged.
     """
 
     name = "replicated object"
@@ -147,7 +149,8 @@ class ReplicaProtocol(Protocol):
     life: ClassVar[int]
     clock: ClassVar[LogClock]
     socket: ClassVar[LocalSocket]
-    notes: ClassVar[SharedMarkers | None]
+    notes: ClassVar[SharedMarkers]
+    on_diverged_leader: ClassVar[Callable[[Difference], None]]
 
     @classmethod
     def regions(cls, n: int) -> list[Region]:
@@ -156,18 +159,21 @@ class ReplicaProtocol(Protocol):
     async def propose(self, value: Value) -> None:
         process = self.process
         self.machine = build_machine(self.spec, self.modules, on_main_thread, self.notes)
+        host = Host(
+            os.urandom(KEY_BYTES), time.monotonic_ns, self.notes, self.spec.verify, state_capacity_bytes, self._diverged
+        )
         self.replica = Replica(
             process,
             cast(StateMachine, self.machine),
             self.segments.shape,
             self.segments.active_set,
             self.clock,
-            self.on_divergence,
+            self._fail_upgrade,
             lambda memories: None,
             life=self.life,
             room=state_capacity_bytes,
             from_snapshot=self.machine.version == NO_STATE,
-            new_sessions=create_sessions,
+            new_sessions=partial(create_sessions, host=host),
         )
         storage = self.spec.storage
         self.replica.state.sessions.time = self.spec.first_time_ns if storage is None else storage.began
@@ -186,46 +192,20 @@ class ReplicaProtocol(Protocol):
         pid = self.socket.pid(client)
         return pid == 0 or (pid is not None and is_process_running(pid))
 
-    def on_divergence(self, slot: int, before: bytes, calls: Sequence[Call]) -> None:
-        """Handle a state that differs from the leader's. Except in a pool, raise an error that ends this incarnation.
+    def _diverged(self, difference: Difference) -> None:
+        if self.replica.leader is not None:
+            type(self).on_diverged_leader(difference)
 
-        Args:
-            slot: the slot at which the difference was detected.
-            before: an earlier snapshot of the state; `NOT_KEPT` if the state is too large to keep a copy; empty if an
-                upgrade in this slot failed here or produced a different state.
-            calls: the calls that were applied since ``before``. They are replayed to find the method at fault.
-        Raises:
-            Diverged: a method is not deterministic. The message names it if possible.
-            CodeUnavailable: this process cannot run the upgraded class.
-        """
-        # In a pool, the other pooled actors still need this replica, so only the actor at fault is moved out.
-        if isinstance(self.machine, Pool):
-            return self.machine.markers.mark_suspect(
-                self.machine.last_changed, "its replicas differ, so a method is not deterministic"
-            )
-        if before == NOT_KEPT:
-            raise Diverged(
-                "a method is not deterministic, but the state is too large to keep the copy that would identify it"
-            )
-        if not before:
-            reason = self.machine.upgrade_error or "the upgrade produced a different state here than on the leader"
-            raise CodeUnavailable(f"process {os.getpid()} cannot run a replica of the new version: {reason}")
-        subprocess_trace = call_in_subprocess(partial(replay_call_digests, self.spec, before, list(calls)))
-        raise Diverged(
-            explain_divergence(
-                self.machine, before, calls, None if isinstance(subprocess_trace, str) else subprocess_trace
-            )
-        )
+    def _fail_upgrade(self, slot: int) -> None:
+        """Raise CodeUnavailable, which ends this incarnation, because an upgrade differs from the leader's."""
+        error = self.machine.upgrade_error if isinstance(self.machine, ActorMachine) else ""
+        reason = error or "the upgrade produced a different state here than on the leader"
+        raise CodeUnavailable(f"process {os.getpid()} cannot run a replica of the new version: {reason}")
 
 
 def on_main_thread() -> bool:
     """Return whether the caller is on the main thread, the only one that Python's signal handlers interrupt."""
     return threading.current_thread() is threading.main_thread()
-
-
-def replay_call_digests(spec: ActorSpec, before: bytes, calls: Sequence[Call]) -> Sequence[int]:
-    """Replay ``calls`` on the snapshot ``before`` in this process, and return a digest of each call's effect."""
-    return retrace(cast(ActorMachine, build_machine(spec, BundleImporter())), before, calls)
 
 
 class Incarnation:
@@ -241,6 +221,7 @@ class Incarnation:
             incarnation has seen a heartbeat of the previous leader.
         create_wal_writer: creates the writer that holds responses back until they are stored; None if the actor is not
             stored.
+        on_diverged_leader: called before this replica, as the leader, fails a call because it has diverged.
     Attributes:
         running: whether the incarnation may be used. After a failure, its state may contain a partly applied call.
         error: the error that ended the incarnation, or None if it has not failed.
@@ -256,8 +237,9 @@ class Incarnation:
         replica_id: ReplicaId,
         on_leader_change: Callable[[int, bool], None],
         create_wal_writer: Callable[[LocalSocket], WalWriter] | None = None,
+        on_diverged_leader: Callable[[Difference], None] = lambda difference: None,
     ) -> None:
-        self.running = True
+        self.running, self._on_diverged_leader = True, on_diverged_leader
         self.error: Exception | None = None
         with contextlib.ExitStack() as self._resources:
             self._resources.callback(os.close, replica_id.lock)
@@ -324,10 +306,11 @@ class Incarnation:
             is_executing=lambda process: is_executing(log_dir.path, log_dir.membership.pid(process)),
             can_idle=bool(spec.replicas),
         )
-        signer, notes = Signer(id), SharedMarkers(log_dir.path) if spec.is_pool else None
+        signer, notes = Signer(id), SharedMarkers(log_dir.path)
         self.clock = log_clock(log_dir.path, spec.origin)
         attributes = {"spec": spec, "modules": modules, "segments": segments, "socket": socket}
         attributes |= {"life": replica_id.life, "notes": notes, "clock": self.clock}
+        attributes["on_diverged_leader"] = self._on_diverged_leader
         self.process: ReplicaProcess = ReplicaProcess(
             id,
             n,
@@ -396,6 +379,11 @@ class Incarnation:
         return self._protocol.machine
 
     @property
+    def executor(self) -> Executor:
+        """The client sessions, which execute and verify the commands."""
+        return cast(Executor, self._protocol.replica.state.sessions)
+
+    @property
     def is_caught_up(self) -> bool:
         """Whether the log is unchanged since this replica last caught up with it. Always False for a multi-node log."""
         # Every acknowledged command was written to a majority of the memories. So if nothing has been written since,
@@ -460,7 +448,9 @@ class Incarnation:
         return self.current_response(request)
 
     def current_response(self, request: Command | ReadCall) -> bytes | None:
-        """Return the response from this replica's current state, or None for a command that it has not applied."""
+        """Return the response from this replica's current state, or None if it cannot give one."""
+        if not self.replica.state.is_readable:
+            return None
         return (
             self.replica.state.sessions.cached_result(request)
             if isinstance(request, Command)

@@ -12,6 +12,7 @@ from queue import Empty, SimpleQueue
 from typing import Any
 
 from rayrdma.actors.objects.client.blocking import FOLLOWER_READ_TIMEOUT_S
+from rayrdma.actors.objects.replica.incarnation import Diverged
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.tasks import Task
@@ -73,13 +74,14 @@ class LocalCalls:
                 supervisor.on_progress(incarnation)
             except BaseException as error:
                 incarnation.fail(error)
-                if supervisor.check_share_lost():
+                if isinstance(error, Diverged) or supervisor.check_share_lost():
                     return AskAgain()
                 raise
         if incarnation.process.ready:  # run the tasks that this request has woken, such as another caller's wait
             supervisor.step()
+        is_inline = supervisor.log_dir.segments.single_node and not incarnation.executor.unverified
         try:  # local memories respond at once; responses of remote ones arrive on the supervisor's thread
-            response = responses.get(timeout=0 if supervisor.log_dir.segments.single_node else REMOTE_COMMIT_TIMEOUT_S)
+            response = responses.get(timeout=0 if is_inline else REMOTE_COMMIT_TIMEOUT_S)
         except Empty:
             return AskAgain()
         if incarnation.wal_writer is None:
@@ -99,12 +101,11 @@ class LocalCalls:
         """
         supervisor = self._supervisor
         # A stored actor or a pool always uses the leader. Only the leader knows which batches are stored. In a pool, a
-        # call may crash the process that many actors share, so only the leader may run one that has not passed a dry
-        # run.
+        # call may crash the process that many actors share, so only the leader may run one that is not committed.
         if supervisor.outdated or supervisor.spec.storage is not None or supervisor.spec.is_pool:
             return None
         with supervisor.lock:
-            if (incarnation := supervisor.running_incarnation()) is None:
+            if (incarnation := supervisor.running_incarnation()) is None or not incarnation.replica.state.is_readable:
                 return None
             try:
                 if isinstance(request, Command) and (response := incarnation.current_response(request)) is not None:

@@ -1,6 +1,7 @@
 """Gives the outbox dispatcher read access to a replica's pending messages and timers.
 
-Only `OutboxView.due` takes the replica's lock. The other methods read the live state without it.
+`OutboxView.due` and `OutboxView.is_cancelled` take the replica's lock. The other methods read the live state without
+it. That state may be uncommitted, which is harmless: the dispatcher gets the messages themselves only through the log.
 """
 
 from __future__ import annotations
@@ -58,6 +59,14 @@ class OutboxView:
     def outbox(self, sender: str) -> Outbox | None:
         """Return the outbox of a sender, or None if it has none. This does not take the replica's lock."""
         return self._supervisor.incarnation.machine.outboxes.get(sender)
+
+    def is_cancelled(self, sender: str, receiver: Receiver, number: int) -> bool:
+        """Return whether a committed call has cancelled the message that is being delivered to a receiver."""
+        if (outbox := self.outbox(sender)) is None or not outbox.is_cancelled(receiver, number):
+            return False
+        with self._supervisor.lock:
+            outbox, state = self.outbox(sender), self._supervisor.incarnation.replica.state
+            return state.uncommitted is None and outbox is not None and outbox.is_cancelled(receiver, number)
 
     def has_member(self, actor_id: str) -> bool:
         """Return whether the replica belongs to a pool that contains the given actor."""

@@ -91,10 +91,11 @@ class LocalReplica:
         return self._supervisor.incarnation.replica.state.sessions.size
 
     def snapshot(self) -> bytes | None:
-        """Return this replica's serialized state, or None while the replica restarts."""
+        """Return this replica's serialized state, or None while the replica restarts or has diverged."""
         with self._supervisor.lock:
-            incarnation = self._supervisor.running_incarnation()
-            return None if incarnation is None else incarnation.machine.snapshot()
+            if (incarnation := self._supervisor.running_incarnation()) is None or incarnation.executor.has_diverged:
+                return None
+        return self._supervisor.copy_committed(lambda state: state.sessions.machine.snapshot())
 
     def checkpoint(self) -> None:
         """Store a snapshot now, if the actor has a storage path and this replica is the leader."""

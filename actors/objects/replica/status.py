@@ -29,6 +29,7 @@ from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.outbox import MAX_RECENT_FAILURES, Outbox
 from rayrdma.replication.state_machine.outbox_records import Receiver
+from rayrdma.replication.state_machine.outcomes import call_name
 
 REPLICATION_SOURCE = Path(inspect.getfile(ActorMachine)).parents[1]
 """The source directory of `rayrdma.replication`."""
@@ -135,6 +136,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
         messages: the actor's pending and failed messages.
         objects: the status of the pooled actors if the replica belongs to a pool, and None otherwise.
         restarting: whether the replica is restarting, and will participate again afterwards.
+        nondeterministic: why each method that replicas cannot replay is so, by the method's name.
     """
 
     process: int
@@ -150,6 +152,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
     messages: MailStatus = msgspec.field(default_factory=MailStatus)
     objects: PoolStatus | None = None
     restarting: bool = False
+    nondeterministic: dict[str, str] = {}
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -223,6 +226,11 @@ class Status(msgspec.Struct, frozen=True):
         return self._newest_replica.messages if self._newest_replica else MailStatus()
 
     @property
+    def nondeterministic(self) -> dict[str, str]:
+        """The methods that were found to be nondeterministic or to have outside effects, each with the evidence."""
+        return self._newest_replica.nondeterministic if self._newest_replica else {}
+
+    @property
     def objects(self) -> PoolStatus | None:
         """The status of the pooled actors if this is the status of a pool, and None otherwise."""
         return self._newest_replica.objects if self._newest_replica else None
@@ -249,6 +257,7 @@ class Status(msgspec.Struct, frozen=True):
 
     def _member_status(self, member: MemberStatus) -> Status:
         """Return the status of one pooled actor, by combining this pool's status with the member's own figures."""
+        prefix = call_name(member.kind, "")
         replicas = {
             name: replica
             and replace(
@@ -257,6 +266,9 @@ class Status(msgspec.Struct, frozen=True):
                 limit=min(member.limit, replica.limit),
                 messages=member.messages,
                 objects=None,
+                nondeterministic={
+                    name: why for name, why in replica.nondeterministic.items() if name.startswith(prefix)
+                },
             )
             for name, replica in self.replicas.items()
         }
@@ -365,6 +377,10 @@ class StatusMetrics:
         self._pooled_actors = Gauge("rayrdma_objects", "Actors of one class in a pool.", ("object", "kind"))
         self._moved = Gauge("rayrdma_moved_objects", "Actors that were moved out of a pool.", ("object",))
         self._failing = Gauge("rayrdma_failing_jobs", "Background jobs of an actor that are failing.", ("object",))
+        self._nondeterministic = Gauge(
+            "rayrdma_nondeterministic_methods", "1 for each method that replicas cannot replay.", ("object", "method")
+        )
+        self._reported_methods: dict[str, int] = {}
         self._counts_by_class: dict[str, int] = {}
         self._last_leader_change_at = 0.0
 
@@ -384,6 +400,10 @@ class StatusMetrics:
                 self._pooled_actors.set(count, {"object": status.name, "kind": kind})
             self._moved.set(len(objects.moved), {"object": status.name})
             self._counts_by_class = objects.kinds
+        methods = dict.fromkeys(status.nondeterministic, 1)
+        for method, value in (dict.fromkeys(self._reported_methods, 0) | methods).items():
+            self._nondeterministic.set(value, {"object": status.name, "method": method})
+        self._reported_methods = methods
         if status.storage:
             self._unstored.set(status.unstored, {"object": status.name})
         for time, _ in status.leaders:

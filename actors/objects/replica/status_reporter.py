@@ -11,6 +11,7 @@ import time
 
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.replica.status import (
+    ALL_MEMBERS,
     NOT_PARTICIPATING,
     DeliveryErrorLookup,
     Failure,
@@ -23,6 +24,7 @@ from rayrdma.actors.objects.replica.status import (
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
 from rayrdma.actors.objects.spec.limits import state_capacity_bytes
 from rayrdma.replication.consensus.sessions import Sessions
+from rayrdma.replication.executor.follower import Follower
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 
@@ -80,6 +82,7 @@ class StatusReporter:
             tuple(supervisor.leader_changes),
             slow_method
             or ("" if incarnation.wal_writer is None else incarnation.wal_writer.last_error)
+            or _describe_divergence(incarnation.executor, members)
             or supervisor.last_error,
             state.sessions.size,
             min(state.shape.limit, state_capacity_bytes(state.sessions.size)),
@@ -87,6 +90,7 @@ class StatusReporter:
             # Read without the lock, which a slow method may be holding.
             outbox_status(machine.outboxes, self._delivery_error),
             pool_status(machine, members, self._delivery_error) if isinstance(machine, Pool) else None,
+            nondeterministic=incarnation.executor.findings.copy(),
         )
 
     def member_failures(self) -> list[Failure]:
@@ -108,3 +112,10 @@ class StatusReporter:
             with background_failures.attempt(supervisor.spec.origin, "state measurement"):
                 sessions.measure()  # fails if the state cannot be pickled
             self._next_measurement = time.monotonic() + MEASUREMENT_PAUSE_FACTOR * (time.monotonic() - now)
+
+
+def _describe_divergence(follower: Follower, members: str) -> str:
+    """Return the first call of the actor, or of the selected members of a pool, that a replica has not reproduced."""
+    differences = follower.verifier.differences.copy()
+    found = (each.text for actor, each in differences.items() if members in ("", ALL_MEMBERS, actor))
+    return f"this replica has diverged: {text}" if (text := next(found, "")) else ""

@@ -17,11 +17,14 @@ state. The heartbeat thread does not need it, so a slow method does not delay he
 
 from __future__ import annotations
 
+import contextlib
 import threading
 import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from queue import Empty, SimpleQueue
+from typing import TypeVar
 
 from rayrdma.actors.objects.code.importer import USER_PROCESS_MODULES, Modules
 from rayrdma.actors.objects.common import background_failures
@@ -30,9 +33,11 @@ from rayrdma.actors.objects.common.spin import BusyWait
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.objects.persistence.ownership import encode_stored_snapshot
+from rayrdma.actors.objects.replica.follower_reports import FollowerReports
 from rayrdma.actors.objects.replica.incarnation import (
     MAX_FOLLOWER_POLL_S,
     MIN_FOLLOWER_POLL_S,
+    Diverged,
     Incarnation,
     Interrupted,
 )
@@ -40,8 +45,12 @@ from rayrdma.actors.objects.replica.wal_writer import WalWriter
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import CodeUnavailable
+from rayrdma.replication.consensus.state import ExecutionLost, ReplicaState
+from rayrdma.replication.executor.follower import Report
+from rayrdma.replication.state_machine.verifier import Difference
 from rayrdma.transports.local_socket import LocalSocket
 
+T = TypeVar("T")
 MAX_SERVE_BURST_S = 0.02
 """How long a leader may serve back-to-back requests before it runs its timers again."""
 REQUEST_SPIN_S = 0.0001
@@ -52,6 +61,9 @@ RESTART_DELAY_S = 1.0
 """The pause after an incarnation has failed or could not start."""
 MAX_LEADER_CHANGES = 5
 """How many leader changes a replica remembers for its status."""
+MAX_REMEMBERED_YIELDS = 64
+COMMIT_WAIT_S = 5.0
+"""How long a snapshot waits until the batch that the leader has executed is committed."""
 STABLE_AFTER_S = 5.0
 """The failure of an incarnation stays in the status until the next incarnation has run for this long."""
 RUN_JOB, RESTART_JOB = "replica", "replica start"
@@ -74,6 +86,7 @@ class ReplicaSupervisor:
         stopped: set once the replica has stopped permanently.
         has_lost_share: whether this node no longer hosts a part of the log, which stops the replica.
         outdated: whether the replica stopped because the actor was upgraded to code that this process cannot import.
+        reports: sends this replica's reports to the leader.
         last_error: the message of the error that ended the last failed incarnation; empty if none has failed.
         leader_changes: the wall-clock time and the new leader's process id of the most recent leader changes.
     """
@@ -95,6 +108,8 @@ class ReplicaSupervisor:
         self.outdated = self.has_lost_share = False
         self.last_error = ""
         self.leader_changes: deque[tuple[float, int]] = deque(maxlen=MAX_LEADER_CHANGES)
+        self._yielded_slots: deque[int] = deque(maxlen=MAX_REMEMBERED_YIELDS)
+        self.reports = FollowerReports(self.spec.origin, self._current_report, lambda: self.log_dir, self.stopped)
         self.incarnation = self._create_incarnation()
         self.thread = threading.Thread(target=self._run, name="replica", daemon=True)
 
@@ -152,6 +167,8 @@ class ReplicaSupervisor:
                     incarnation.clock.tick()
                     incarnation.process.step()
                     self.on_progress(incarnation)
+                    if incarnation.replica.leader is None:
+                        self.reports.wake_if_due(incarnation.executor)
             except BaseException as error:
                 incarnation.fail(error)
 
@@ -162,9 +179,18 @@ class ReplicaSupervisor:
             create_wal_writer = (
                 None if storage is None else partial(self._create_wal_writer, log_dir, replica_id.process, storage)
             )
+            on_leader_change = self._record_leader_change
             return Incarnation(
-                log_dir, self.spec, self._modules, replica_id, self._record_leader_change, create_wal_writer
+                log_dir, self.spec, self._modules, replica_id, on_leader_change, create_wal_writer, self._yield_once
             )
+
+    def _yield_once(self, difference: Difference) -> None:
+        """Restart this leader once for a call that it has not reproduced, so that a replica that has can repair it."""
+        if difference.slot not in self._yielded_slots:
+            self._yielded_slots.append(difference.slot)
+            self.reports.send_once(self.incarnation.executor.report(0))
+            self.incarnation.fail(error := Diverged(f"{difference.text}, so this replica lets another one lead"))
+            raise error
 
     def _create_wal_writer(
         self, log_dir: LogDirectory, process: int, storage: Storage, outbox: LocalSocket
@@ -181,11 +207,46 @@ class ReplicaSupervisor:
 
     def _snapshot_for_storage(self) -> tuple[int, bytes] | None:
         """Return the last applied slot and the serialized state after it, or None if the incarnation has ended."""
+        return self.copy_committed(
+            lambda state: (state.applied, encode_stored_snapshot(self.spec, state.sessions.snapshot()))
+        )
+
+    def copy_committed(self, copy: Callable[[ReplicaState], T]) -> T | None:
+        """Return ``copy(state)`` for a state without uncommitted calls, or None if the incarnation has ended.
+
+        Raises:
+            EnvironmentProblem: the calls that this replica has executed are not committed in time.
+        """
+        copies: SimpleQueue[tuple[T] | Exception] = SimpleQueue()
+        deadline = time.monotonic() + COMMIT_WAIT_S
+
+        def take_copy() -> None:
+            try:
+                copies.put((copy(state),) if time.monotonic() < deadline else TimeoutError())
+            except Exception as error:
+                copies.put(error)
+
         with self.lock:
-            if not self.incarnation.running:  # its state may contain a partly applied call
+            if not (incarnation := self.incarnation).running:  # its state may contain a partly applied call
                 return None
-            state = self.incarnation.replica.state
-            return state.applied, encode_stored_snapshot(self.spec, state.sessions.snapshot())
+            if (state := incarnation.replica.state).uncommitted is None:
+                return copy(state)
+            state.when_committed(take_copy)
+        while incarnation.running:
+            with contextlib.suppress(Empty):
+                if isinstance(found := copies.get(timeout=MIN_FOLLOWER_POLL_S), Exception):
+                    raise found
+                return found[0]
+            with self.lock:  # a copy that has begun holds the lock until it is complete
+                if copies.empty() and time.monotonic() > deadline:
+                    raise EnvironmentProblem("the state cannot be copied now, because the log commits no calls")
+        return None
+
+    def _current_report(self, after_slot: int) -> Report | None:
+        with self.lock:
+            incarnation = self.incarnation
+            is_follower = incarnation.running and incarnation.replica.leader is None
+            return incarnation.executor.report(after_slot) if is_follower else None
 
     def _record_leader_change(self, leader: int, had_leader: bool) -> None:
         if had_leader:  # the first leader that a new incarnation sees is not a change
@@ -253,6 +314,8 @@ class ReplicaSupervisor:
 
     def _report(self, error: Exception) -> None:
         """Report the error that ended an incarnation, and pause so that a persistent one does not cause a busy loop."""
+        if isinstance(error, ExecutionLost):  # an ordinary part of a change of leader
+            return
         self.last_error = str(error)
         # Neither case is a background failure: an interrupted caller gets its own exception, and a missing directory
         # is handled by the manager.

@@ -25,20 +25,19 @@ import time
 import uuid
 from collections import deque
 from collections.abc import Callable
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.persistence.records import heartbeat_steps
 from rayrdma.actors.objects.replica.checkpoints import Checkpoints
 from rayrdma.actors.objects.spec.actor_spec import Storage
-from rayrdma.model.regions import Record
+from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.entries import Batch, Command, CommandPart, Request
 from rayrdma.replication.consensus.leader import Leader
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.serving import Redirect, Response
-from rayrdma.replication.lifecycle.replay import OutcomeRecorder
-from rayrdma.replication.pools.pool_machine import START_MOVE, Pool
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.lifecycle.replay import StoredBatch
+from rayrdma.replication.pools.pool_machine import START_MOVE
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.storage.files import open_storage_files, run_storage_steps
 from rayrdma.storage.journal import Moved
@@ -144,10 +143,6 @@ class WalWriter:
     def attach(self, replica: Replica) -> None:
         """Queue every batch that the replica applies from now on. Call this method before the replica runs."""
         self._replica, state = replica, replica.state
-        machine = cast(ActorMachine | Pool, state.sessions.machine)
-        self._outcomes = OutcomeRecorder(
-            state.sessions, machine, lambda: replica.leader is not None, state.clock.elapsed
-        )
         self._previous_batch_at = time.monotonic()
         state.on_applied = self._enqueue_batch
 
@@ -158,7 +153,7 @@ class WalWriter:
         if now >= self._previous_batch_at + 1:
             took_s = int(min(now - self._previous_batch_at, (self._replica.state.now() - batch.time) / 1e9))
         self._previous_batch_at = now
-        data = self._outcomes.stored_batch(encoded, took_s)
+        data = ENCODE(StoredBatch(encoded, (), took_s))
         self._checkpoints.record_applied(slot, len(data), now)
         with self._lock:
             self._applied_slot = slot

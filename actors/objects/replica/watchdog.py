@@ -45,7 +45,6 @@ from rayrdma.actors.objects.replica.markers import (
 )
 from rayrdma.actors.process.omega import is_process_running
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.pools.member_table import EXECUTE_TIMEOUT_S
 from rayrdma.replication.pools.members import ExecutionMarkers
 
 SINGLE_NODE_CHECK_INTERVAL_S = 0.1
@@ -107,10 +106,8 @@ class SharedMarkers(ExecutionMarkers):
     ) -> None:
         self._marker_count = number = self._marker_count + 1
         checksum, name, is_retry = crc32(arguments), method.encode(), False
-        if seconds:
-            is_committed = is_committed or (seconds == EXECUTE_TIMEOUT_S and bool(arguments))
-            if not self._watches_gc:
-                self._watch_gc()
+        if seconds and not self._watches_gc:
+            self._watch_gc()
         if self._calls_with_one_strike:
             call = (origin, marker_text(name), seconds, checksum), is_committed
             self._running_call = call if call in self._calls_with_one_strike else None

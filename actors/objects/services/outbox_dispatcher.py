@@ -382,14 +382,10 @@ class OutboxDispatcher:
             return [failure_receipt(message, send) for message in command.messages]
         if receiver.plain:
             (message,) = command.messages
-            return [deliver_to_ray(message, partial(self._is_cancelled, route, message.number))]
+            return [deliver_to_ray(message, partial(self._outboxes.is_cancelled, *route, message.number))]
         # A message to itself would block an actor at its own `state_bytes` forever. A lack of memory may pass.
         may_wait = receiver != ITSELF or self._outboxes.sender_spec(sender).shape.limit >= shape_for(NO_LIMIT).limit
         return _deliver_to_actor(send, command, may_wait)
-
-    def _is_cancelled(self, route: Route, number: int) -> bool:
-        outbox = self._outboxes.outbox(route[0])
-        return outbox is not None and outbox.is_cancelled(route[1], number)
 
     def _storable_receipt(self, message: Message, receipt: Receipt) -> Receipt:
         """Return the receipt, or a failure receipt if its result cannot be stored in the sender's state."""

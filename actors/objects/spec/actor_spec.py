@@ -17,7 +17,7 @@ from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Region
 from rayrdma.replication.consensus.entries import LogShape
-from rayrdma.replication.consensus.interface import CLASS_VERSION, UPGRADE
+from rayrdma.replication.consensus.interface import ACCEPT_STATE, CLASS_VERSION, UPGRADE
 from rayrdma.replication.pools.pool_machine import POOL_READS, MemberFacts
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.storage.paths import display_path, sibling_actor_path
@@ -201,7 +201,7 @@ class ActorSpec:
             AttributeError: the actor has no such method.
         """
         if method not in self.reads:
-            if method in (UPGRADE, CLASS_VERSION) or method.startswith(OUTBOX_PREFIX):
+            if method in (UPGRADE, ACCEPT_STATE, CLASS_VERSION) or method.startswith(OUTBOX_PREFIX):
                 return method == CLASS_VERSION
             if self.is_primitive and not method.startswith("_"):
                 return False  # an older release may have stored the primitive before it had this method

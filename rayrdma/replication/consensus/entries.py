@@ -119,10 +119,67 @@ class Expire(Record, frozen=True):
     after: int
 
 
-Request = Open | Command | CommandPart | Configure | Upgraded | Expire
+class Finding(Record, frozen=True):
+    """A method that replicas cannot replay faithfully.
+
+    Attributes:
+        method: the method's name, such as ``Ledger.add``. If the method at fault is unknown, the names of all suspects.
+        reason: the evidence, as a verb phrase such as ``opens a file``.
+    """
+
+    method: str
+    reason: str
 
 
-class Batch(Record, frozen=True):
+class Audit(Record, frozen=True):
+    """A leader's own request to log the digest of an actor's state, or the state itself, in the request's `Outcome`.
+
+    Attributes:
+        actor_id: the id of a pooled actor; empty for a stand-alone actor.
+        with_state: whether to log the state itself, which repairs a replica that has diverged.
+        findings: the methods that made a replica diverge.
+    """
+
+    actor_id: str
+    with_state: bool = False
+    findings: tuple[Finding, ...] = ()
+
+
+Request = Open | Command | CommandPart | Configure | Upgraded | Expire | Audit
+
+
+class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
+    """What a command did when the leader executed it. Followers and restores compare their replay with it.
+
+    A small result is logged itself, not its checksum, because equal values may be pickled to different bytes.
+
+    Attributes:
+        result: the packed result. Without ``new_state``, it is empty if the command raised or the result is large.
+        error: the class name of the exception that the command raised. For a command that delivers messages, the
+            comma-separated class names of the exceptions that the messages raised.
+        state: the digest of the state after the command; 0 if none was computed.
+        format: the `FORMAT` of the release that computed the digests. Digests of different formats are not comparable.
+        sent: a digest of the messages that the actor has sent so far; None in outcomes that do not record them.
+        checksum: the CRC-32 of a result that is too large to log.
+        clock_ns: the log time that the command's clock reached by sleeping or being read; 0 if it was not used.
+        actors: the ids of the pooled actors that a transaction changed; empty for any other command.
+        new_state: the serialized state after the command, which replicas install instead of executing the command.
+        findings: the methods that this command has shown to be unfit for replay.
+    """
+
+    result: bytes = b""
+    error: str = ""
+    state: int = 0
+    format: int = 0
+    sent: int | None = None
+    checksum: int = 0
+    clock_ns: int = 0
+    actors: tuple[str, ...] = ()
+    new_state: bytes = b""
+    findings: tuple[Finding, ...] = ()
+
+
+class Batch(Record, frozen=True, omit_defaults=True):
     """The value that one slot decides: a list of requests and their log timestamp.
 
     Attributes:
@@ -132,12 +189,17 @@ class Batch(Record, frozen=True):
             this slot has no comparison.
         outage_ns: how much of the time since the previous slot the actor could not serve calls. None means that the
             batch was logged in storage format 3, which lacks this field.
+        key: the secret from which the commands' random numbers derive; see `Moment`.
+        outcomes: an entry for each command that was executed and for each `Audit`, in order; None if there is nothing
+            to verify. Empty if the leader did not execute the batch before it proposed it.
     """
 
     time: int
     digest: int
     requests: tuple[Request, ...]
     outage_ns: int | None = None
+    key: bytes = b""
+    outcomes: tuple[Outcome | None, ...] = ()
 
 
 class Entry(Record, frozen=True, gc=True, weakref=True):
@@ -186,15 +248,15 @@ class LogShape(Record, frozen=True):
 
     Attributes:
         ring: the number of slots that a memory retains. The log's invariants call it S.
-        entry_bytes: the maximum size of a slot.
-        batch_bytes: the maximum size of a slot that batches several requests. 0 means ``entry_bytes``.
+        entry_bytes: the maximum size of a slot's requests.
+        batch_bytes: the maximum size of several requests in one slot. 0 means ``entry_bytes``, and that slots have no
+            space for outcomes.
         chunks: the maximum number of chunks in a snapshot.
         chunk_bytes: the maximum size of a snapshot chunk.
-        digest_every: the number of slots between comparisons of the replicas' states.
+        digest_every: the number of slots between two `Batch.digest` comparisons.
         sessions: the maximum number of open sessions. Opening one more expires the least recently used session.
         state_bytes: the maximum size of the state. A command that would exceed it is refused.
-        large_bytes: the size from which a state counts as large. Only one follower snapshots a large state, and no
-            replica keeps a copy of it for diagnosing divergence.
+        large_bytes: the size from which a state counts as large. Only one follower snapshots a large state.
     """
 
     ring: int = 1024
@@ -243,7 +305,7 @@ class LogShape(Record, frozen=True):
             of=int | Entry,
             permission=exclusive_writer(FIRST_LEADER, n),
             legal_change=exclusive_write_to_caller,
-            register_bytes=self.entry_bytes,
+            register_bytes=UNLIMITED_BYTES if self.batch_bytes else self.entry_bytes,
             short_bytes=self.batch_bytes,
         )
         notes: Any = int | SnapshotHeader

@@ -10,14 +10,16 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Record
 from rayrdma.replication.consensus.outages import Outages, downtime_ns
 
-# The next three strings are method names in stored logs, so they must never change.
+# The next four strings are method names in stored logs, so they must never change.
 UPGRADE = "upgrade the class"
 """The built-in command that switches a state machine to the class version in its argument."""
 REFUSE = "refuse an upgrade"
-"""The built-in command that a leader logs in place of any call that fails its dry run.
+"""The built-in command that a leader logs in place of a call that it has rejected or rolled back.
 
 It changes nothing. Its argument is the packed exception, which it returns to the caller.
 """
+ACCEPT_STATE = "accept the state"
+"""The built-in command that makes the leader's state the actor's, although it does not reflect an acknowledged call."""
 CLASS_VERSION = "version of the class"
 """The built-in read that returns the argument of the last `UPGRADE`, or empty bytes if there has been none."""
 NO_STATE = b"none"
@@ -38,6 +40,7 @@ class Moment(Record, frozen=True):
             moments of that format lack the field.
         key: the secret from which the command's `random`, `uuid` and `secrets` values derive. If it is empty, the
             command was logged by a release that left those modules and the clocks alone, and it is replayed that way.
+        clock_ns: the log time that earlier commands reached by sleeping. The command's clock starts no earlier.
     """
 
     time_ns: int
@@ -45,6 +48,7 @@ class Moment(Record, frozen=True):
     outages: Outages = ()
     legacy: bool = True
     key: bytes = b""
+    clock_ns: int = 0
 
     def service_ns(self, since_ns: int) -> int:
         """Return how much log time has passed since ``since_ns``, not counting outages."""
@@ -93,20 +97,6 @@ class StateMachine(Protocol):
 
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Execute a command or a read, and return its packed result. An exception is returned as a result too."""
-
-    def try_call(self, call: Call, max_bytes: int) -> int | bytes:
-        """Return by how many bytes a command would grow the state, or a refusal.
-
-        The command is refused if it grows the state to more than ``max_bytes``, or leaves one that cannot be copied.
-        """
-
-    def try_read(self, method: str, arguments: bytes) -> bytes:
-        """Return a refusal if a read would change the state, and otherwise empty bytes."""
-        return b""
-
-    def try_arguments(self, method: str, arguments: bytes) -> bytes:
-        """Return a refusal if this process cannot unpickle the arguments of a call, and otherwise empty bytes."""
-        return b""
 
     def try_upgrade(self, arguments: bytes, moment: Moment) -> int | bytes:
         """Return the digest that the state would have after an `UPGRADE` with these arguments, or a refusal."""

@@ -13,12 +13,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
+from functools import partial
+from typing import Any
 
 from rayrdma.model.operations import OPERATION_DELAYS
 from rayrdma.model.outcomes import ACK, NAK, Outcome
 from rayrdma.model.permissions import exclusive_writer
 from rayrdma.model.quorums import majority
-from rayrdma.model.regions import ENCODE
 from rayrdma.model.tasks import Completion, Event, Signal
 from rayrdma.replication.consensus.entries import (
     LOG,
@@ -32,7 +33,7 @@ from rayrdma.replication.consensus.entries import (
 )
 from rayrdma.replication.consensus.reads import PendingReads
 from rayrdma.replication.consensus.requests import RequestQueue, ResultCallback
-from rayrdma.replication.consensus.sessions import RequestRefused
+from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused
 from rayrdma.replication.consensus.state import ReplicaState
 
 FIRST_TERM_NUMBER = 1
@@ -137,6 +138,9 @@ class Leader:
         self._current_memories: dict[int, MemoryProgress] = {}  # the memories that are `CURRENT`, by memory id
         self._space_check_slot = 0  # before this slot, the ring has ample free space and need not be checked
         self._acked: set[int] = set()  # the memories that have acknowledged slot commit + 1
+        self._empty_slots_due = 0  # see `begin_slot`
+        self._commits_inline = False  # whether every memory acknowledged the last write within the call that sent it
+        self._was_rejected = False  # whether `may_execute` has found the majority lost, and no memory was joined since
         self._ring_nearly_full = full
         self._on_moved = moved
         self._became_idle = process.signal()  # signalled when nothing is left to propose
@@ -168,6 +172,9 @@ class Leader:
             if progress.state is MemoryState.JOINING and not await self.join(progress):
                 return self.step_down()
             progress.state = MemoryState.CATCHING_UP
+            if self._was_rejected:  # the memory has been taken back
+                self._was_rejected = False
+                self.propose()
             while await self.write_next(progress):
                 if self.ended:
                     return None
@@ -302,6 +309,7 @@ class Leader:
         that this process still has the write permission. Memories that are behind are written by their own tasks.
         """
         writes = self.process.write_all(self._current_memories, LOG, register, value)
+        self._commits_inline = not writes
         if writes:
             self.hand_off_writes(writes, slot)
         by_majority = len(self._current_memories) >= self.majority
@@ -357,7 +365,9 @@ class Leader:
             if slot == self.last and self._proposed is not None:
                 answers = state.apply(slot, self._proposed, self._log[slot], depth)
                 callbacks, self.requests.proposed = self.requests.proposed, []
-                # The lengths are always equal, and strict=True would double the cost of this hot loop.
+                if state.sessions.unverified:
+                    callbacks = [partial(_answer_when_visible, state, callback) for callback in callbacks]
+                # A batch of an earlier term has no callbacks.
                 for callback, answer in zip(callbacks, answers):  # noqa: B905
                     callback(answer)
             else:
@@ -371,15 +381,38 @@ class Leader:
     def propose(self) -> None:
         """Propose the queued requests. Only one slot is in flight, and requests that arrive meanwhile are batched."""
         while self.last == self.commit and self.prepared.done and not self.ended:
-            if not self.requests.waiting:
+            executed = self.state.uncommitted
+            if not (self.requests.waiting or self._empty_slots_due or executed):
                 return self._became_idle.happens()
             if self.last >= self._space_check_slot and not self.has_free_slot():
                 return self.state.clock.begin_wait()
-            state_has_capacity = self.state.can_grow_by(self.requests.next_batch_bytes)
-            batch = self.state.stamp(
-                self.last + 1, self.requests.take_batch() if state_has_capacity else self.requests.take_batch(1)
-            )
-            self.begin_slot(batch, ENCODE(batch))
+            if not self.may_execute():
+                return None
+            if executed is not None:  # from an earlier term of this replica; proposing it saves undoing it
+                self.begin_slot(executed.batch, executed.data)
+            elif self._empty_slots_due:
+                self._empty_slots_due -= 1
+                self.begin_slot(*self.state.stamp(self.last + 1, ()))
+            else:
+                self.begin_slot(*self.state.stamp(self.last + 1, self.requests.take_batch()))
+
+    def may_execute(self) -> bool:
+        """Return False if this process has evidently been deposed, so that it executes nothing that it must undo.
+
+        If the memories respond at once, it costs little to confirm the write permission first.
+        """
+        if not self.state.sessions.executes_first:
+            return True
+        if self.state.applied != self.last:  # this replica has applied a slot from a newer leader
+            self.step_down()
+            return False
+        if self._commits_inline and len(self._current_memories) >= self.majority:
+            writes = self.process.write_all(self._current_memories, LOG, self.process.id, self.number)
+            if writes:
+                self.hand_off_writes(writes, 0)
+                rejections = sum(write.done and write.value is NAK for write in writes)
+                self._commits_inline, self._was_rejected = False, rejections > len(self.progresses) - self.majority
+        return not self._was_rejected
 
     def try_propose_now(self, request: Request, answer: ResultCallback) -> bool:
         """Propose one request without queueing it. The caller must ensure that the queue is empty.
@@ -389,19 +422,22 @@ class Leader:
         """
         if self.last != self.commit or self.last >= self._space_check_slot or self.ended or not self.prepared.done:
             return False
-        if not self.state.can_grow_by(self.requests.batch_capacity_bytes):
+        if self._empty_slots_due or self.state.uncommitted or not self.requests.fits_batch(request):
             return False
-        batch = self.state.stamp(self.last + 1, (request,))
-        data = ENCODE(batch)
-        if len(data) > self.requests.batch_capacity_bytes:
-            self.state.clock.withdraw(batch.outage_ns or 0)
+        if not self.may_execute():
             return False
         self.requests.proposed = [answer]
-        self.begin_slot(batch, data)
+        self.begin_slot(*self.state.stamp(self.last + 1, (request,)))
         return True
 
     def begin_slot(self, batch: Batch, data: bytes) -> None:
-        """Start writing ``batch`` to the next slot. ``data`` is the encoded batch."""
+        """Start writing ``batch`` to the next slot. ``data`` is the encoded batch.
+
+        A batch that carries a large state is followed by empty ones, so that the ring never holds much more than
+        ``entry_bytes`` per slot.
+        """
+        if len(data) > 2 * self.state.shape.entry_bytes:
+            self._empty_slots_due = min(self.ring, len(data) // self.state.shape.entry_bytes - 1)
         slot = self.last = self.last + 1
         self._proposed = batch
         self._log[slot] = data
@@ -432,7 +468,7 @@ class Leader:
                 if self.needs_snapshot and not self.state.add_to_snapshot():
                     await self.process.sleep(size / COPY_BYTES_PER_MS)
             if self.needs_snapshot and self.state.snapshots.slot < self.commit:
-                self.state.take_snapshot(leads=True)
+                self.state.take_snapshot()
 
     def up_to_date_memories(self, slot: int) -> list[int]:
         """Return the memories that hold the whole log up to ``slot``; an empty list if that is not the commit index."""
@@ -469,3 +505,7 @@ class Leader:
                         progress.memory, NOTES, NOTES_PER_PROCESS * process.id + PUBLISHED_COMMIT_OFFSET, commit
                     )
                     published[progress.memory] = commit, write
+
+
+def _answer_when_visible(state: ReplicaState, callback: ResultCallback, answer: Any) -> None:
+    state.when_visible(lambda is_visible: callback(answer if is_visible else AskAgain()))

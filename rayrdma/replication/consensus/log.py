@@ -46,22 +46,21 @@ from rayrdma.replication.consensus.entries import (
     NOTES,
     NOTES_PER_PROCESS,
     PUBLISHED_COMMIT_OFFSET,
-    Command,
-    Configure,
-    Expire,
     LogShape,
     MemorySet,
-    Open,
     read_batch,
 )
 from rayrdma.replication.consensus.interface import StateMachine
 from rayrdma.replication.consensus.leader import COPY_BYTES_PER_MS, FIRST_TERM_NUMBER, Leader
 from rayrdma.replication.consensus.log_clock import LogClock
 from rayrdma.replication.consensus.reads import read_slot_from_majority
-from rayrdma.replication.consensus.requests import RequestQueue, ResultCallback
+from rayrdma.replication.consensus.requests import RequestQueue, ResultCallback, Submission, discard_result
 from rayrdma.replication.consensus.sessions import AskAgain, Sessions
 from rayrdma.replication.consensus.snapshots import Snapshots
-from rayrdma.replication.consensus.state import NOT_KEPT, DivergenceCallback, ReplicaState, SessionsFactory
+from rayrdma.replication.consensus.state import DivergenceCallback, ReplicaState, SessionsFactory
+
+AUDIT_INTERVAL_MS = 100.0
+"""How often an active leader checks whether a state needs a digest, or a result has waited too long for a follower."""
 
 
 class Replica:
@@ -109,7 +108,7 @@ class Replica:
             first = MemorySet(-1, ())
         clock = clock if isinstance(clock, LogClock) else LogClock(clock, clock)
         self.state = ReplicaState(process, machine, self.snapshots, shape, clock, diverged, first, room, new_sessions)
-        self.requests = RequestQueue(shape, self.state.sessions.estimate_growth)
+        self.requests = RequestQueue(shape, self.state.sessions.needs_own_slot)
         self.highest_term_seen = life * COUNTS_PER_INCARNATION
         self.announced_memories = memories
         self._announce = tell
@@ -158,6 +157,8 @@ class Replica:
             with self.process.nursery() as term:
                 term.start(leader.run())
                 term.start(self.establish_memories(leader))
+                if self.state.sessions.executes_first:
+                    term.start(self.propose_audits())
                 await term.first(1)
             self._end_term(leader)
             while self.state.applied < leader.required_slot:
@@ -168,17 +169,27 @@ class Replica:
         await leader.prepared
         memories = leader.memories
         if self.announced_memories.base < memories.base:
-            self.state.take_snapshot(leads=True)
+            self.state.take_snapshot()
             while self.snapshots.covered(memories.memories) < memories.base:
                 await self.snapshots.changed.next()
             self.learn_memories(memories)
             self._announce(memories)
         await self.process.event()  # block forever, because returning would end the term
 
+    async def propose_audits(self) -> None:
+        """Propose the audits that become due while this replica leads. Never returns."""
+        while True:
+            await self.process.sleep(AUDIT_INTERVAL_MS)
+            if (audits := self.state.sessions.due_audits()) is None:
+                await self.state.advanced.next()
+            for audit in audits or ():
+                self.submit(audit, discard_result)
+
     def _end_term(self, leader: Leader) -> None:
         self.leader = None
         self.highest_term_seen = leader.highest_term_seen
         self._resume_polling.happens()
+        self.state.end_term()
         self.requests.reject_all(AskAgain())  # the outcome of pending requests is unknown, so clients must retry
 
     def next_term_number(self) -> int:
@@ -186,7 +197,7 @@ class Replica:
         n = self.process.n
         return (self.highest_term_seen // n + 1) * n + self.process.id + 1
 
-    def submit(self, request: Open | Command | Configure | Expire, answer: ResultCallback, more: bool = False) -> None:
+    def submit(self, request: Submission, answer: ResultCallback, more: bool = False) -> None:
         """Submit a request, and call ``answer`` once: with the result when it is applied, or with a rejection.
 
         The callback must not raise. If it receives `AskAgain`, the caller must back off briefly before retrying.
@@ -276,7 +287,7 @@ class Replica:
             self._leave_memories()
         if slot >= self.snapshots.slot + self.shape.ring // 2:
             if self.state.sessions.size < self.shape.large_bytes:
-                self.state.take_snapshot(leads=False)
+                self.state.take_snapshot()
             else:
                 self._snapshot_due.happens()
 
@@ -287,12 +298,10 @@ class Replica:
         """
         while True:
             await self._snapshot_due.next()
-            if self.state.sessions.calls is not None:
-                self.state.set_divergence_baseline(NOT_KEPT)
             if self.lacks_snapshot and self.snapshots.taker not in (self.process.id, self.process.leader()):
                 await self.process.sleep((4 + self.process.id % 4) / 8 * self.state.sessions.size / COPY_BYTES_PER_MS)
             if self.lacks_snapshot and self.leader is None:
-                self.state.take_snapshot(leads=False)
+                self.state.take_snapshot()
 
     @property
     def lacks_snapshot(self) -> bool:

@@ -100,11 +100,6 @@ class LogClock:
         self._waiting_since, self._outage, self._is_steady, self._is_leader = self._sampled_at, 0, True, True
         return stamp
 
-    def withdraw(self, outage_ns: int) -> None:
-        """Record that the batch of the last `stamp` was not proposed, so the next one must report its outage."""
-        self._waiting_since = None
-        self._outage += outage_ns
-
     def committed(self) -> None:
         """Record that the batch of the last `stamp` has been applied."""
         self._waiting_since, self._service = None, 0

@@ -8,6 +8,7 @@ from typing import Any
 
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import (
+    Audit,
     Command,
     CommandPart,
     Configure,
@@ -19,36 +20,41 @@ from rayrdma.replication.consensus.entries import (
 )
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, split_command
 
+Submission = Open | Command | Configure | Expire | Audit
+"""The requests that can be queued. The leader derives the other kinds from them."""
 ResultCallback = Callable[[Any], None]
 """A request's callback. It is called once, with the result from `Sessions.apply`, `RequestRefused` or `AskAgain`."""
 
 MAX_QUEUED_REQUESTS = 100_000
 """The maximum length of the queue. It applies backpressure to clients that send faster than the log decides."""
+TYPICAL_OUTCOME_BYTES = 12
+"""The space that a batch reserves for a request's outcome. A batch with larger outcomes is only slower to write."""
 
 
 class RequestQueue:
     """The requests that one replica has accepted but not yet applied.
 
     Args:
-        growth: takes a method name and its arguments, and returns the most bytes that the call can add to the state.
+        needs_own_slot: returns whether a request must not share a batch.
     Attributes:
         waiting: the requests that have not been proposed yet, each with its size in bytes.
         proposed: the callbacks of the requests in the batch that is in flight, in the batch's order.
         batch_capacity_bytes: the capacity in bytes of a batch with several requests.
     """
 
-    def __init__(self, shape: LogShape, growth: Callable[[str, bytes], int]) -> None:
+    def __init__(self, shape: LogShape, needs_own_slot: Callable[[Request], bool]) -> None:
         self.waiting: deque[tuple[Request, int]] = deque()
         self.proposed: list[ResultCallback] = []
         self.batch_capacity_bytes = (shape.batch_bytes or shape.entry_bytes) - Entry.OVERHEAD_BYTES
         # The size limit for a request that has a slot to itself.
         self._max_request_bytes = shape.entry_bytes - Entry.OVERHEAD_BYTES
         self._shape = shape
-        self._growth = growth
+        self._needs_own_slot = needs_own_slot
+        self._outcome_bytes = TYPICAL_OUTCOME_BYTES if shape.batch_bytes else 0
         # The callback of each queued request, by the request's `_identity`, which a retry shares.
         self._callbacks: dict[Any, ResultCallback] = {}
 
-    def add(self, request: Open | Command | Configure | Expire, answer: ResultCallback) -> None:
+    def add(self, request: Submission, answer: ResultCallback) -> None:
         """Queue a request. If the queue is full or the request is too large, call ``answer`` at once instead.
 
         A retry of a queued request is not queued again: its callback replaces the earlier one. Otherwise retries would
@@ -81,32 +87,33 @@ class RequestQueue:
             limit, remedy = self._max_request_bytes, "one slot; increase entry_bytes"
         return f"a request of {size} bytes is too large for this log, whose limit of {limit} bytes is {remedy}"
 
-    def take_batch(self, most: int = MAX_QUEUED_REQUESTS) -> tuple[Request, ...]:
-        """Dequeue and return the next batch: as many requests as fit into a slot, but no more than ``most``.
+    def fits_batch(self, request: Request) -> bool:
+        """Return whether a request is a command that certainly fits into a batch, without encoding it."""
+        return (
+            type(request) is Command
+            and len(request.arguments) + 4 * len(request.method) + CommandPart.OVERHEAD_BYTES
+            <= self.batch_capacity_bytes
+        )
 
-        A command that is large, or whose effect on the state's size is unknown, gets a batch to itself.
-        """
+    def take_batch(self) -> tuple[Request, ...]:
+        """Dequeue and return the next batch: as many requests as fit into a slot."""
         waiting, free_bytes = self.waiting, self.batch_capacity_bytes
         taken: list[Request] = []
         callbacks = self.proposed = []
-        while waiting and len(taken) < most:
+        while waiting:
             request, size = waiting[0]
-            if type(request) is Command:
-                size = max(size, self._growth(request.method, request.arguments))
+            size += self._outcome_bytes
+            if self._needs_own_slot(request):
+                size = self.batch_capacity_bytes + 1
             if taken and size > free_bytes:
                 break
             waiting.popleft()
             taken.append(request)
             # Only the last part of a command produces its result.
             more = type(request) is CommandPart and request.index < request.parts - 1
-            callbacks.append(_discard_result if more else self._callbacks.pop(_identity(request)))
+            callbacks.append(discard_result if more else self._callbacks.pop(_identity(request)))
             free_bytes -= size
         return tuple(taken)
-
-    @property
-    def next_batch_bytes(self) -> int:
-        """An upper bound on the size of the next batch. The queue must not be empty."""
-        return max(self.batch_capacity_bytes, self.waiting[0][1])
 
     def reject_all(self, answer: Any) -> None:
         """Pass ``answer`` to the callback of every queued or proposed request, and empty the queue."""
@@ -123,5 +130,5 @@ def _identity(request: Request) -> Any:
     return request.nonce if type(request) is Open else request
 
 
-def _discard_result(answer: Any) -> None:
+def discard_result(answer: Any) -> None:
     """Discard a result that no client is waiting for."""

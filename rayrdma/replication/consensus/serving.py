@@ -14,6 +14,7 @@ from rayrdma.model.regions import Record
 from rayrdma.replication.consensus.entries import Command, Configure, MemorySet, Open
 from rayrdma.replication.consensus.expiry import CHECK_TTL, check_ttl
 from rayrdma.replication.consensus.log import Replica
+from rayrdma.replication.consensus.requests import discard_result
 from rayrdma.replication.consensus.sessions import AskAgain, Forgotten, Opened, RequestRefused, UnknownSession
 from rayrdma.replication.consensus.waits import BlockingReads, WaitCall
 from rayrdma.replication.serde.values import dump, load
@@ -22,8 +23,10 @@ READ_AGAIN = "read again"
 """The trace note that a replica records if the log moved to other memories during a read, which had to be repeated."""
 LOG_TIME = "log time"
 """A built-in read that returns the current log time in nanoseconds."""
-CLOCK_READS = LOG_TIME, CHECK_TTL
-"""Reads that depend on the leader's clock. They do not reach the state machine."""
+FOLLOWER_REPORT = "report of a follower"
+"""A built-in read with which a follower reports that it has reproduced the log, or that it has diverged."""
+LEADER_READS = LOG_TIME, CHECK_TTL, FOLLOWER_REPORT
+"""Reads that only a leader serves. They do not reach the state machine."""
 READS_PER_TASK_CLEANUP = 256
 """The number of reads after which the server drops its references to finished read tasks."""
 
@@ -93,7 +96,7 @@ class Server:
         self._process = process
         self._replica = replica
         self._wait_timeout_ms = longest
-        self._waits = BlockingReads(process, replica, self._respond, listens)
+        self._waits = BlockingReads(process, replica, self._reveal, listens)
         self._reads = 0
         # Whether commands are being held back, to be proposed in one batch with the requests that follow them.
         self._is_batching = False
@@ -138,6 +141,15 @@ class Server:
         elif number:
             self._process.send(client, Response(number, answer))
 
+    def _reveal(self, client: int, number: int, answer: Any) -> None:
+        """Respond with something that was read from the state, once that state may be revealed."""
+        state = self._replica.state
+        if isinstance(answer, AskAgain) or state.is_readable:
+            return self._respond(client, number, answer)
+        if self._replica.leader is None:
+            return self._respond(client, number, AskAgain())
+        state.when_visible(lambda is_visible: self._respond(client, number, answer if is_visible else AskAgain()))
+
     async def _serve_read(self, client: int, number: int, call: ReadCall | WaitCall) -> None:
         process, replica = self._process, self._replica
         memories = replica.state.sessions.memories
@@ -151,13 +163,20 @@ class Server:
             process.note(READ_AGAIN, number)
         if isinstance(call, WaitCall):
             return self._waits.add(client, number, call)
-        if call.method in CLOCK_READS:
-            return await self._read_clock(client, number, call)
-        process.send(client, Response(number, replica.state.sessions.read(call.method, call.arguments)))
+        if call.method in LEADER_READS:
+            return await self._serve_leader_read(client, number, call)
+        self._reveal(client, number, replica.state.sessions.read(call.method, call.arguments))
 
-    async def _read_clock(self, client: int, number: int, read: ReadCall) -> None:
-        process, replica = self._process, self._replica
+    async def _serve_leader_read(self, client: int, number: int, read: ReadCall) -> None:
+        process, replica, result = self._process, self._replica, 0.0
         if replica.leader is None:
             return process.send(client, Redirect(number, process.leader()))
-        result = replica.state.now() if read.method == LOG_TIME else await check_ttl(replica, *load(read.arguments)[0])
+        if read.method == FOLLOWER_REPORT:
+            for audit in replica.state.sessions.receive_report(read.arguments):
+                replica.submit(audit, discard_result)
+            replica.state.release_visible()
+        elif read.method == LOG_TIME:
+            result = replica.state.now()
+        else:
+            result = await check_ttl(replica, *load(read.arguments)[0])
         process.send(client, Response(number, dump(result, "the answer")))

@@ -3,24 +3,22 @@
 Sessions change only when a slot is applied, so they are identical on all replicas, and they are part of every snapshot.
 A client must retry a command with the same session id and sequence number, at any replica, until it gets a result.
 
-This module also decides which calls get a *dry run*: the leader executes the call on a copy of the state before
-proposing it, for example to see whether the state would outgrow its limit. If the dry run fails, the leader proposes a
-*refusal* instead: a `REFUSE` command that only returns the error to the caller.
+`Sessions` itself applies a batch after it is decided. Replicated actors use `rayrdma.replication.executor` instead, a
+subclass with which the leader executes a batch before it proposes it.
 """
 
 from __future__ import annotations
 
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from typing import Any
 
 import msgspec
 from msgspec.structs import astuple
 
-from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import Pieces, Record, Value
 from rayrdma.replication.consensus.entries import (
+    Audit,
     Batch,
     Command,
     CommandPart,
@@ -36,24 +34,16 @@ from rayrdma.replication.consensus.interface import (
     READ_MOMENT,
     REFUSE,
     UPGRADE,
-    Call,
     Moment,
     StateMachine,
 )
 from rayrdma.replication.consensus.outages import Outages, with_outage
-from rayrdma.replication.serde.calls import INTEGER_SCAN_BYTES, NO_ARGUMENTS, largest_number, search_large_integer
 
 POSITIONS_PER_SLOT = 1 << 20
 """An upper bound on the requests in a batch, so that ``slot * POSITIONS_PER_SLOT + position`` identifies a request."""
 
-COSTLY_DRY_RUN_BYTES = 1 << 20
-"""The state size in bytes from which a dry run, which copies the state, is too slow to be a routine precaution."""
-
-UNKNOWN_GROWTH_BYTES = 1 << 64
-"""The growth in bytes that is assumed for a call if no similar call has had a dry run. It exceeds every real limit."""
-
-SNAPSHOT_ARRAY_HEADER = b"\x96"
-"""The MessagePack header of an array with six elements, one for each field of `SessionsSnapshot`."""
+SNAPSHOT_ARRAY_HEADER = b"\x97"
+"""The MessagePack header of an array with seven elements, one for each field of `SessionsSnapshot`."""
 
 MIN_RESULT_RETENTION_INTERVALS = 4
 """For how many eviction intervals a result is retained, even if the result cache is over capacity.
@@ -131,21 +121,7 @@ class SessionsSnapshot(msgspec.Struct, array_like=True):
     time: int
     outages: Outages = ()
     expired: bool = False
-
-
-class GrowthEstimate:
-    """A leader's estimate, from dry runs, of how much a method's calls grow the state beyond their arguments' size.
-
-    Attributes:
-        bytes_per_call: the growth per call in bytes, as measured by the latest dry run.
-        total_bytes: the estimated growth in bytes from all executed calls.
-        number: the largest integer argument that needs no further dry run. A larger one might be a size to allocate.
-    """
-
-    __slots__ = ("bytes_per_call", "number", "total_bytes")
-
-    def __init__(self) -> None:
-        self.bytes_per_call = self.total_bytes = self.number = 0
+    extra: bytes = b""
 
 
 class Sessions:
@@ -164,11 +140,13 @@ class Sessions:
         current_moment: returns the `Moment` that a command would have now. A pool's maintenance reads use it to check
             ttls.
         size: the estimated size of the state machine in bytes: its last measured size plus the estimated growth since.
-        calls: a list that records each executed call for diagnosing divergence, or None to record nothing.
-        vetted_methods: the growth of each method that has passed a dry run while this replica was the leader. Further
-            calls skip the dry run unless their arguments contain larger numbers or the state is near its limit.
-        on_executed: called with the method, arguments and result of each command, right after it was executed.
+        clock_ns: the log time that commands have reached by sleeping or by reading the clock.
+        unverified: the applied slots whose results must wait for a follower's agreement, with the actors that they
+            changed.
     """
+
+    executes_first = False
+    """Whether `prepare` executes a batch. If it does, batches carry outcomes instead of periodic digests."""
 
     def __init__(self, machine: StateMachine, most: int, memories: MemorySet, room: int, tidy: int) -> None:
         self.machine = machine
@@ -178,11 +156,8 @@ class Sessions:
         self.expired = False
         self.current_moment: Callable[[], Moment] = lambda: Moment(self.time, 0, self.outages)
         self.size = 0
-        self.calls: list[Call] | None = None
-        self.vetted_methods: dict[str, GrowthEstimate] = {}
-        self.on_executed: Callable[[str, bytes, bytes], None] | None = None
-        self._growths: dict[str, GrowthEstimate] = {}
-        self._read_counts: dict[str, int] = {}  # the number of calls of each read-only method
+        self.clock_ns = 0
+        self.unverified: dict[int, Sequence[str]] = {}
         self._max_sessions = most
         self._result_cache_bytes = room
         self._eviction_interval_slots = tidy
@@ -195,18 +170,17 @@ class Sessions:
         self.time = time = batch.time
         if batch.outage_ns:
             self.outages = self.outages_at(time, batch.outage_ns)
-        outages, legacy = self.outages, batch.outage_ns is None
+        outages, legacy, key = self.outages, batch.outage_ns is None, batch.key
         answers: list[Any] = []
         place = slot * POSITIONS_PER_SLOT
         for request in batch.requests:
             if type(request) is Command:
                 self.size += len(request.arguments)
-                if (growth := self._growths.get(request.method)) is not None:
-                    self.size += growth.bytes_per_call
-                    growth.total_bytes += growth.bytes_per_call
-                answers.append(self._apply_command(request, slot, Moment(time, place, outages, legacy)))
+                moment = Moment(time, place, outages, legacy, key, self.clock_ns)
+                answers.append(self._apply_command(request, slot, moment))
             elif type(request) is CommandPart:
-                answers.append(self._apply_part(request, slot, Moment(time, place, outages, legacy)))
+                moment = Moment(time, place, outages, legacy, key, self.clock_ns)
+                answers.append(self._apply_part(request, slot, moment))
             elif type(request) is Open:
                 answers.append(Opened(self._open_session(request.nonce, slot, place)))
             elif type(request) is Configure:
@@ -216,6 +190,8 @@ class Sessions:
             elif type(request) is Expire:
                 self.expired |= place == (request.after + 1) * POSITIONS_PER_SLOT
                 answers.append(self.expired)
+            elif type(request) is Audit:
+                answers.append(self.audit(request, slot))
             place += 1
         return answers
 
@@ -224,19 +200,7 @@ class Sessions:
         return with_outage(self.outages, time - outage_ns, time) if outage_ns else self.outages
 
     def read(self, method: str, arguments: bytes) -> bytes:
-        """Execute a read and return its result. Occasional dry runs check that the method really changes nothing.
-
-        A method may change the state only sometimes, so the check is repeated whenever the method's call count has
-        doubled. If the state has 64 KiB or more, only the first call is checked. If it has `COSTLY_DRY_RUN_BYTES` or
-        more, no call is.
-        """
-        calls = self._read_counts[method] = self._read_counts.get(method, 0) + 1
-        tries = calls & (calls - 1) == 0 and self.size < (
-            COSTLY_DRY_RUN_BYTES if calls == 1 else COSTLY_DRY_RUN_BYTES >> 4
-        )
-        if tries and (refusal := self.machine.try_read(method, arguments)):
-            self._read_counts[method] = 0
-            return self.machine.call(REFUSE, refusal, READ_MOMENT)
+        """Execute a read and return its result."""
         return self.machine.call(method, arguments, READ_MOMENT)
 
     def cached_result(self, command: Command) -> bytes | None:
@@ -267,11 +231,7 @@ class Sessions:
         if number == session.last + 1:
             if self.expired:  # the client retries until it finds that the actor has been deleted
                 return AskAgain()
-            if self.calls is not None:
-                self.calls.append((request.method, request.arguments, moment))
-            result = self.machine.call(request.method, request.arguments, moment)
-            if self.on_executed is not None:
-                self.on_executed(request.method, request.arguments, result)
+            result = self.execute(request.method, request.arguments, moment)
             session.last = number
             if session.parts:  # drop them even if a refusal or another command took their sequence number
                 session.parts = []
@@ -299,23 +259,41 @@ class Sessions:
             method, arguments = _decode_call(b"".join(session.parts))
         return self._apply_command(Command(part.session, part.number, part.done_below, method, arguments), slot, moment)
 
-    def estimate_growth(self, method: str, arguments: bytes) -> int:
-        """Return the estimated bytes that a call adds to the state.
+    # Hooks for subclasses
 
-        Return `UNKNOWN_GROWTH_BYTES` if no similar call has had a dry run.
-        """
-        known = self.vetted_methods.get(method)
-        if known is None or largest_number(arguments) > known.number:
-            return UNKNOWN_GROWTH_BYTES
-        return len(arguments) + known.bytes_per_call
+    def execute(self, method: str, arguments: bytes, moment: Moment) -> bytes:
+        """Execute a command that is the next one in its session, and return its packed result."""
+        return self.machine.call(method, arguments, moment)
+
+    def audit(self, request: Audit, slot: int) -> bytes:
+        """Apply an `Audit`."""
+        return b""
+
+    def due_audits(self) -> Sequence[Audit] | None:
+        """Return the audits that a leader should propose now, or None if none can become due without a command."""
+        return None
+
+    def receive_report(self, arguments: bytes) -> Sequence[Audit]:
+        """Handle a follower's report on the slots that it has verified. Return the audits that the report calls for."""
+        return ()
+
+    def on_commit(self, slot: int) -> None:
+        """Record that a batch that `prepare` executed has been decided."""
 
     def begin_term(self) -> None:
-        """Prepare for this replica to become the leader. This hook does nothing unless a subclass overrides it."""
+        """Prepare for this replica to become the leader."""
 
     @property
-    def comparable(self) -> bool:
-        """Whether a leader may compute a `digest` now. Subclasses may restrict this."""
-        return True
+    def has_diverged(self) -> bool:
+        """Whether this replica is known not to have reproduced a command."""
+        return False
+
+    def extra_state(self) -> bytes:
+        """Return what a subclass adds to a snapshot."""
+        return b""
+
+    def restore_extra_state(self, data: bytes) -> None:
+        """Load what `extra_state` returned. Older snapshots supply empty bytes."""
 
     def reads_anywhere(self, method: str) -> bool:
         """Return whether followers may serve reads of this method. Subclasses may restrict a method to the leader."""
@@ -329,107 +307,28 @@ class Sessions:
         """
         return bool
 
-    def prepare_proposal(
-        self, slot: int, time: int, requests: Sequence[Request], most: int, more: int, outage_ns: int = 0
-    ) -> tuple[Request, ...]:
-        """Return the requests that the leader should propose for its next slot. Refusals replace failing calls.
+    def needs_own_slot(self, request: Request) -> bool:
+        """Return whether a request cannot share a batch, because `prepare` must not execute it before it is decided."""
+        return type(request) is Command and request.method == UPGRADE
 
-        The arguments of every call are checked (`check_arguments`). A request that is alone in its batch may also get a
-        dry run (`dry_run_request`).
+    def prepare(self, slot: int, batch: Batch, limit: int) -> tuple[Batch, list[Any] | None]:
+        """Return the batch that the leader should propose, and its results if this call has already executed it.
 
-        Args:
-            most: the state's size limit in bytes.
-            more: a safety margin in bytes. A call that may bring the state this close to its limit gets a dry run.
-        """
-        if len(requests) == 1:
-            return self.dry_run_request(slot, time, self.check_arguments(requests[0]), most, more, outage_ns)
-        return tuple(map(self.check_arguments, requests))
-
-    def check_arguments(self, request: Request) -> Request:
-        """Return the request, or a `REFUSE` command in its place if the leader cannot unpickle its arguments.
-
-        The log thus records which calls were executed, regardless of which packages a node has installed later.
-        """
-        if type(request) is Command:
-            refusal = self.machine.try_arguments(request.method, request.arguments)
-        elif type(request) is CommandPart and (call := self.call_to_execute(request)) is not None:
-            refusal = self.machine.try_arguments(*call)
-        else:
-            return request
-        return Command(request.session, request.number, request.done_below, REFUSE, refusal) if refusal else request
-
-    def dry_run_request(
-        self, slot: int, time: int, request: Request, most: int, more: int, outage_ns: int = 0
-    ) -> tuple[Request, ...]:
-        """Return the requests to propose for a request that has a slot to itself, after a dry run if one is needed.
-
-        An upgrade always gets a dry run, and is followed by the digest of the resulting state. Another call gets one if
-        its `estimate_growth` is unknown, or if that growth plus a margin could take the state beyond its limit. If the
-        dry run fails, a `REFUSE` command replaces the request, and the state does not change.
+        An upgrade gets a dry run, and is followed by the digest of the resulting state. If the dry run fails, a
+        `REFUSE` command replaces it.
 
         Args:
-            most: the state's size limit in bytes.
-            more: the margin in bytes.
+            limit: the state's size limit in bytes.
         """
-        if type(request) is Command and (known := self.vetted_methods.get(request.method)) is not None:
-            arguments = request.arguments
-            small = (
-                search_large_integer(arguments, 0, INTEGER_SCAN_BYTES) is None
-                or largest_number(arguments) <= known.number
-            )
-            if small and self.size + len(arguments) + known.bytes_per_call + more <= most:
-                return (request,)  # the common case: a known method, and far from the size limit
-        if not isinstance(request, Command | CommandPart) or (call := self.call_to_execute(request)) is None:
-            return (request,)
-        if self.expired:
-            return (request,)
-        method, arguments = call
-        moment = Moment(time, slot * POSITIONS_PER_SLOT, self.outages_at(time, outage_ns), False)
-        if method == UPGRADE:
-            self.vetted_methods.clear()
-            outcome = self.machine.try_upgrade(arguments, moment)
-            if isinstance(outcome, int):
-                return request, Upgraded(outcome)
-        else:
-            outcome = self._dry_run_call(method, arguments, moment, most, more)
-            if not outcome:
-                return (request,)
-        return (Command(request.session, request.number, request.done_below, REFUSE, outcome),)
-
-    def _dry_run_call(self, method: str, arguments: bytes, moment: Moment, most: int, more: int) -> bytes:
-        """Dry-run a call if necessary, and update `vetted_methods`.
-
-        Return a refusal, or empty bytes if the call is accepted.
-        """
-        growth, large = self._growths.setdefault(method, GrowthEstimate()), self.size >= COSTLY_DRY_RUN_BYTES
-        known = (
-            4 * growth.bytes_per_call <= self.size
-            if large
-            else self.estimate_growth(method, arguments) < UNKNOWN_GROWTH_BYTES
-        )
-        number = largest_number(arguments)
-        more += len(arguments) + growth.bytes_per_call + (number if number > growth.number else 0)
-        if not known or not self._can_grow_by(more, most):
-            outcome = self.machine.try_call((method, arguments, moment), most)
-            if isinstance(outcome, bytes):
-                return outcome
-            growth.bytes_per_call = max(min(outcome, 1), outcome - len(arguments) + len(NO_ARGUMENTS))
-        growth.number = max(growth.number, 2 * number)
-        if 4 * growth.bytes_per_call <= (self.size if large else growth.total_bytes):
-            self.vetted_methods[method] = growth
-        else:  # the growth is large relative to the state and may double it with each call, so keep checking
-            self.vetted_methods.pop(method, None)
-        return b""
-
-    def _can_grow_by(self, more: int, most: int) -> bool:
-        """Return whether ``more`` additional bytes keep the state within the limit of ``most`` bytes.
-
-        If the estimated size is too large for that, measure the state first.
-        """
-        if self.size + more > most:
-            with suppress(UsageError):  # if the state cannot be serialized, the dry run reports that
-                self.measure()
-        return self.size + more <= most
+        if len(batch.requests) != 1 or not isinstance(request := batch.requests[0], Command | CommandPart):
+            return batch, None
+        if self.expired or (call := self.call_to_execute(request)) is None or call[0] != UPGRADE:
+            return batch, None
+        outages = self.outages_at(batch.time, batch.outage_ns or 0)
+        moment = Moment(batch.time, slot * POSITIONS_PER_SLOT, outages, False, batch.key, self.clock_ns)
+        outcome = self.machine.try_upgrade(call[1], moment)
+        requests = (request, Upgraded(outcome)) if isinstance(outcome, int) else (replaced(request, REFUSE, outcome),)
+        return msgspec.structs.replace(batch, requests=requests), None
 
     def _open_session(self, nonce: Value, slot: int, place: int) -> int:
         """Return the id of the session with this nonce, opening a new session if there is none.
@@ -484,7 +383,7 @@ class Sessions:
             name: msgspec.structs.replace(session, answers={}) if name in evicted else session
             for name, session in self._open.items()
         }
-        rest = _encode(self.time) + _encode(self.outages) + _encode(self.expired)
+        rest = _encode(self.time) + _encode(self.outages) + _encode(self.expired) + _encode(self.extra_state())
         return SNAPSHOT_ARRAY_HEADER, _encode(self.memories), _encode(sessions), *machine.encoded, rest
 
     def measure(self) -> Pieces:
@@ -495,14 +394,20 @@ class Sessions:
 
     def restore(self, data: bytes) -> None:
         """Replace the sessions and the state machine's state with those in a snapshot."""
-        self.memories, self._open, machine, self.time, self.outages, self.expired = astuple(_decode(data))
+        self.memories, self._open, machine, self.time, self.outages, self.expired, extra = astuple(_decode(data))
         self.machine.restore(machine if len(machine) > HUGE_SNAPSHOT_BYTES else bytes(machine))  # a view saves a copy
         self.size = len(machine)
+        self.restore_extra_state(extra)
 
 
 def extract_machine_snapshot(snapshot: bytes) -> bytes:
     """Return the state machine's own snapshot from within a snapshot of `Sessions`."""
     return bytes(_decode(snapshot).machine)
+
+
+def replaced(request: Command | CommandPart, method: str, arguments: bytes) -> Command:
+    """Return a command that takes a request's place in its session."""
+    return Command(request.session, request.number, request.done_below, method, arguments)
 
 
 def split_command(command: Command, size: int) -> Iterator[CommandPart]:

@@ -1,44 +1,45 @@
-"""A replica's applied state: the state machine and its sessions, as of the last applied slot."""
+"""A replica's applied state: the state machine and its sessions, as of the last applied slot.
+
+A leader may be one batch ahead of that, because it executes a batch before it proposes it. Nothing uncommitted may be
+visible (rule E2 in `rayrdma.replication.executor.executor`), so whatever reveals the state must go through
+`ReplicaState.when_visible`, `ReplicaState.when_committed` or `ReplicaState.is_readable`.
+"""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
-from typing import Any, Protocol
+from collections.abc import Callable
+from typing import Any, NamedTuple, Protocol
 
-from rayrdma.model.errors import UsageError
+from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.model.process import Process
+from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Batch, LogShape, MemorySet, Request, Upgraded, read_batch
-from rayrdma.replication.consensus.interface import Call, Moment, StateMachine
+from rayrdma.replication.consensus.interface import Moment, StateMachine
 from rayrdma.replication.consensus.log_clock import LogClock
-from rayrdma.replication.consensus.sessions import Sessions, extract_machine_snapshot
+from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.consensus.snapshots import Snapshot, Snapshots
-
-DIGEST_INTERVAL_FACTOR = 100
-"""The time between two state digests, as a multiple of the time that one takes. It bounds their cost to about 1%."""
 
 RESULT_CACHE_BYTES = 1 << 17
 """The capacity in bytes of the cache of results for clients that retry. Recent results are kept even beyond it."""
 
-NOT_KEPT = b"not kept"
-"""The placeholder for the diagnostic copy of a state that is too large to keep a copy of."""
-
 LIMIT_REFRESH_INTERVAL_NS = 1_000_000_000
-"""The nanoseconds between a leader's checks of free memory, from which it derives the state's size limit.
+"""The nanoseconds between a leader's checks of free memory, from which it derives the state's size limit."""
 
-If the state is small, each check also forgets which methods have passed a dry run, so that they get another.
-"""
+DivergenceCallback = Callable[[int], None]
+"""The callback for a state that does not match a `Batch.digest` or an `Upgraded`. It receives the slot."""
 
-CHEAP_DRY_RUN_BYTES = 1 << 16
-"""The state size in bytes below which dry runs are cheap enough to repeat every `LIMIT_REFRESH_INTERVAL_NS`."""
 
-DivergenceCallback = Callable[[int, bytes, Sequence[Call]], None]
-"""The callback for a replica whose state differs from the leader's, which means that a method is not deterministic.
+class ExecutionLost(RayrdmaError):
+    """This replica executed a batch as the leader, but the log decided another one. It must rebuild its state."""
 
-The arguments are the slot before which the states differed, an earlier snapshot of the state machine, and the calls
-executed since that snapshot. The snapshot is `NOT_KEPT` if the state is large. It is empty if the slot itself is an
-upgrade that failed on this replica or produced a different state than on the leader.
-"""
+
+class Uncommitted(NamedTuple):
+    """A batch that this replica has executed for the slot after `ReplicaState.applied`, and that is not decided yet."""
+
+    batch: Batch
+    data: bytes
+    answers: list[Any]
 
 
 class SessionsFactory(Protocol):
@@ -56,6 +57,7 @@ class ReplicaState:
     Attributes:
         applied: the last applied slot.
         advanced: signalled whenever ``applied`` increases.
+        uncommitted: the batch that the state reflects in addition to the applied slots, or None.
         sessions: the session table, which also holds the state machine and the current set of memories.
         limit: the current maximum size of the state machine, in bytes.
         snapshot_error: the error message of the last attempt to take a snapshot, or an empty string if it did not fail.
@@ -95,27 +97,58 @@ class ReplicaState:
         self._memory_limit = room
         self._batches: deque[bytes] = deque(maxlen=shape.ring)  # the latest applied batches, for incremental snapshots
         self.limit = shape.limit
-        self._margin_bytes = shape.batch_bytes or shape.entry_bytes
         self._next_limit_refresh_ns = 0  # the log time of the next check of free memory
-        self._next_digest_ns = 0
         self._stamped: Batch | None = None
-        self.set_divergence_baseline(self.sessions.snapshot())
+        self.uncommitted: Uncommitted | None = None
+        self._after_commit: list[Callable[[], None]] = []
+        # The responses that wait until a slot is visible, each with that slot.
+        self._held: deque[tuple[int, Callable[[bool], None]]] = deque()
 
-    def stamp(self, slot: int, requests: tuple[Request, ...]) -> Batch:
-        """Return the batch for a leader's next slot: the checked requests, a timestamp and sometimes a state digest."""
-        (time, outage_ns), digest = self.clock.stamp(self.sessions.time), 0
+    def stamp(self, slot: int, requests: tuple[Request, ...]) -> tuple[Batch, bytes]:
+        """Return the batch for a leader's next slot, and its encoding. The sessions may execute it at once."""
+        sessions = self.sessions
+        time, outage_ns = self.clock.stamp(sessions.time)
         if time >= self._next_limit_refresh_ns:
-            self.limit = min(self.shape.limit, self._memory_limit(self.sessions.size))
+            self.limit = min(self.shape.limit, self._memory_limit(sessions.size))
             self._next_limit_refresh_ns = time + LIMIT_REFRESH_INTERVAL_NS
-            if self.sessions.size < CHEAP_DRY_RUN_BYTES:
-                self.sessions.vetted_methods.clear()
-        if slot % self.shape.digest_every == 0 and time >= self._next_digest_ns and self.sessions.comparable:
-            began = self.clock.elapsed()
-            digest = self._digest()
-            self._next_digest_ns = time + DIGEST_INTERVAL_FACTOR * (self.clock.elapsed() - began)
-        requests = self.sessions.prepare_proposal(slot, time, requests, self.limit, self._margin_bytes, outage_ns)
-        self._stamped = batch = Batch(time, digest, requests, outage_ns)
-        return batch
+        digest = 0 if sessions.executes_first or slot % self.shape.digest_every else self._digest()
+        batch, answers = sessions.prepare(slot, Batch(time, digest, requests, outage_ns), self.limit)
+        self._stamped, data = batch, ENCODE(batch)
+        if answers is not None:
+            self.uncommitted = Uncommitted(batch, data, answers)
+        return batch, data
+
+    @property
+    def is_readable(self) -> bool:
+        """Whether this replica may reveal its state at once: all of it is committed, and none of it is in doubt."""
+        return self.uncommitted is None and not self.sessions.unverified and not self.sessions.has_diverged
+
+    def when_committed(self, callback: Callable[[], None]) -> None:
+        """Call ``callback`` as soon as the state reflects exactly the applied slots, which may be at once."""
+        if self.uncommitted is None:
+            return callback()
+        self._after_commit.append(callback)
+
+    def when_visible(self, callback: Callable[[bool], None]) -> None:
+        """Call ``callback(True)`` once everything that the leader has executed so far may be revealed to clients.
+
+        If the term ends first, call ``callback(False)``.
+        """
+        if self.uncommitted is None and not self.sessions.unverified:
+            return callback(True)
+        self._held.append((self.applied + (self.uncommitted is not None), callback))
+
+    def release_visible(self) -> None:
+        """Run the callbacks of `when_visible` whose slots are committed and, if that is required, verified."""
+        while self._held and self._held[0][0] < next(iter(self.sessions.unverified), self.applied + 1):
+            if self._held[0][0] > self.applied:
+                break
+            self._held.popleft()[1](True)
+
+    def end_term(self) -> None:
+        """Fail the callbacks of `when_visible`, because this replica is no longer the leader."""
+        while self._held:
+            self._held.popleft()[1](False)
 
     def now(self) -> int:
         """Return the log time that a batch would get now, in nanoseconds."""
@@ -125,10 +158,6 @@ class ReplicaState:
         """Return the time and the outages that a command would see if this replica proposed it now."""
         time, outage_ns = self.clock.read(self.sessions.time)
         return Moment(time, 0, self.sessions.outages_at(time, outage_ns), legacy=False)
-
-    def can_grow_by(self, size: int) -> bool:
-        """Return whether the state's estimated size can grow by ``size`` bytes without exceeding the limit."""
-        return self.sessions.size + size <= self.limit
 
     def _digest(self) -> int:
         try:
@@ -142,41 +171,53 @@ class ReplicaState:
         Args:
             data: the encoded batch.
             depth: the number of delays between the slot's proposal and its decision, for the trace.
+        Raises:
+            ExecutionLost: this replica has already executed a different batch for the slot.
         """
+        executed = self.uncommitted
+        if executed is not None and executed.data != data:
+            raise ExecutionLost("the replica restarted to undo calls that it had executed, but not committed")
         # Trace the decision, unless this process did so before it restarted.
         if self.process.observed and slot > self.process.slot:
             self.process.decide(batch, slot, depth)
-        if batch.digest and self._divergence_baseline is not None and batch.digest != self._digest():
-            before = (
-                self._divergence_baseline
-                if self._divergence_baseline == NOT_KEPT
-                else extract_machine_snapshot(self._divergence_baseline)
-            )
-            self._diverged(slot, before, self.sessions.calls or ())
+        if batch.digest and batch is not self._stamped and batch.digest != self._digest():
+            self._diverged(slot)
         self.applied = slot
         self._batches.append(data)
         self.advanced.happens()
-        answers = self.sessions.apply(slot, batch)
+        if executed is None:
+            answers = self.sessions.apply(slot, batch)
+        else:
+            answers, self.uncommitted = executed.answers, None
+            if self.sessions.unverified:
+                self.sessions.on_commit(slot)
         if batch is self._stamped:
             self.clock.committed()
         else:
             self.clock.observe_leader_time(batch.time)
         if len(batch.requests) == 2 and type(upgraded := batch.requests[1]) is Upgraded:
             if self.sessions.machine.digest() != upgraded.state:
-                self._diverged(slot, b"", ())
+                self._diverged(slot)
             self._batches.clear()  # force a full snapshot, so that a new replica need not run the old class version
-            self.take_snapshot(leads=self._divergence_baseline is None)
+            self.take_snapshot()
         if self.on_applied is not None:
             self.on_applied(slot, batch, data)
+        if self._held or self._after_commit:
+            self._run_waiting_callbacks()
         return answers
 
+    def _run_waiting_callbacks(self) -> None:
+        callbacks, self._after_commit = self._after_commit, []
+        for callback in callbacks:
+            callback()
+        self.release_visible()
+
     def begin_term(self) -> None:
-        """Prepare for this replica to become the leader. A leader keeps no copy for diagnosing divergence."""
-        self.set_divergence_baseline(None)
+        """Prepare for this replica to become the leader."""
         self.sessions.begin_term()
         self.clock.begin_term(self.sessions.time)
 
-    def take_snapshot(self, leads: bool) -> None:
+    def take_snapshot(self) -> None:
         """Take a snapshot of the current state, incrementally if possible.
 
         On failure, store the error in `snapshot_error`.
@@ -184,13 +225,12 @@ class ReplicaState:
         self.snapshot_error = ""
         if self.add_to_snapshot():
             return
+        if self.uncommitted is not None:
+            if self.take_snapshot not in self._after_commit:
+                self.when_committed(self.take_snapshot)
+            return
         try:
             pieces = self.sessions.pieces()
-            if self.sessions.size >= self.shape.large_bytes:
-                self.set_divergence_baseline(None if leads else NOT_KEPT)
-            else:
-                pieces = (b"".join(pieces),)
-                self.set_divergence_baseline(None if leads else pieces[0])
             self.snapshots.take(self.applied, pieces)
         except UsageError as error:  # the state is too large, or contains a value that cannot be serialized
             self.snapshot_error = str(error)
@@ -205,7 +245,8 @@ class ReplicaState:
     def install(self, snapshot: Snapshot) -> None:
         """Replace the state with a snapshot's, and replay the snapshot's batches."""
         self.sessions.restore(snapshot.state)
-        self.set_divergence_baseline(snapshot.state)
+        self.uncommitted = None
+        self.end_term()
         for slot, data in enumerate(snapshot.batches, snapshot.base + 1):
             self.sessions.apply(slot, batch := read_batch(data))
             if self.on_applied is not None:
@@ -214,12 +255,4 @@ class ReplicaState:
         self.applied = snapshot.slot
         self._batches.clear()
         self.advanced.happens()
-
-    def set_divergence_baseline(self, state: bytes | None) -> None:
-        """Keep a copy of the state and start recording calls, so that a later divergence can be diagnosed.
-
-        A leader passes None to keep nothing, because its state is the reference. A large state is not kept either,
-        because the copy would double its memory use.
-        """
-        self._divergence_baseline = state if state is None or len(state) < self.shape.large_bytes else NOT_KEPT
-        self.sessions.calls = None if self._divergence_baseline in (None, NOT_KEPT) else []
+        self._run_waiting_callbacks()

@@ -11,6 +11,8 @@ from functools import partial
 from itertools import count
 from typing import Any, ClassVar
 
+from msgspec.structs import replace
+
 from rayrdma.model.process import Process
 from rayrdma.model.protocol import Failures, Protocol
 from rayrdma.model.quorums import majority
@@ -19,10 +21,11 @@ from rayrdma.model.tasks import Event, Shortfall
 from rayrdma.replication.client.failover import Failover
 from rayrdma.replication.client.pipeline import Call, Pipeline
 from rayrdma.replication.client.session import AbandonedCommands, Session
-from rayrdma.replication.consensus.entries import LogShape, MemorySet
+from rayrdma.replication.consensus.entries import Batch, Command, CommandPart, LogShape, MemorySet, Request
 from rayrdma.replication.consensus.interface import REFUSE, UPGRADE, Moment, StateMachine
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response, Server
+from rayrdma.replication.consensus.sessions import Sessions, replaced
 from rayrdma.replication.consensus.waits import WaitCall, digest_of
 
 REQUEST_NOTE, RESULT_NOTE, REFUSED, EXECUTED, DIVERGED = "asked", "told", "refused", "executed", "diverged"
@@ -72,10 +75,6 @@ class RegisterMachine(StateMachine):
             self._stored = arguments[::-1] if self._backwards else arguments
         return old
 
-    def try_call(self, call: tuple[str, bytes, Moment], max_bytes: int) -> int | bytes:
-        method, arguments, _ = call
-        return FULL if method == SWAP and len(arguments) > max(len(self._stored), max_bytes) else 0
-
     def try_upgrade(self, arguments: bytes, moment: Moment) -> int | bytes:
         if arguments.endswith(FAILING_UPGRADE_SUFFIX):
             return FAILING_UPGRADE_SUFFIX
@@ -93,6 +92,19 @@ class RegisterMachine(StateMachine):
 
 def _digest(backwards: bool, kept: bytes) -> int:
     return zlib.crc32(kept, backwards)
+
+
+class RegisterSessions(Sessions):
+    """Sessions whose leader refuses a swap if its value would exceed the state's size limit."""
+
+    def prepare(self, slot: int, batch: Batch, limit: int) -> tuple[Batch, list[Any] | None]:
+        requests = tuple(self._refuse_if_large(request, limit) for request in batch.requests)
+        return super().prepare(slot, replace(batch, requests=requests), limit)
+
+    def _refuse_if_large(self, request: Request, limit: int) -> Request:
+        if isinstance(request, Command | CommandPart) and (call := self.call_to_execute(request)) is not None:
+            return replaced(request, REFUSE, FULL) if call[0] == SWAP and len(call[1]) > limit else request
+        return request
 
 
 class ReplicatedLog(Protocol):
@@ -137,9 +149,10 @@ class ReplicatedLog(Protocol):
             self.shape,
             self.initial_memories,
             clock=lambda: 0,
-            diverged=lambda slot, before, calls: self.process.note(DIVERGED, slot),
+            diverged=lambda slot: self.process.note(DIVERGED, slot),
             tell=self.announce_memories,
             life=self.life,
+            new_sessions=RegisterSessions,
         )
         with self.process.nursery() as nursery:
             nursery.start(self.settle())

@@ -37,7 +37,7 @@ class MemberRecord(msgspec.Struct, array_like=True, gc=False):
         namespace, atomic, state_bytes: the actor's `rayrdma.replicated` options of these names.
         ttl: the seconds after its last call at which the actor expires; 0 if it never does.
         key: the key of the actor's `PooledClass` in the pool.
-        watched: whether calling the actor may run user code, so that its calls need a dry run and the watchdog.
+        watched: whether calling the actor may run user code, so that its calls need checks and the watchdog.
         state: the actor's instance, pickled by `pack_state`.
         social: whether the actor may hold a handle to another member. Only then can its commands reach other members.
         mail: a snapshot of the actor's outbox.

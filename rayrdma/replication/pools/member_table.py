@@ -7,9 +7,10 @@ of the pool. The pool's claims and rules are in `pool_machine`.
 
 from __future__ import annotations
 
-from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import zip_longest
 
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
@@ -24,18 +25,19 @@ from rayrdma.replication.pools.members import (
     MemberGroup,
     has_pooled_handle,
 )
-from rayrdma.replication.serde.calls import may_import, pack_exception
+from rayrdma.replication.serde.calls import error_in, may_import, pack_exception
 from rayrdma.replication.serde.values import dump, load
 from rayrdma.replication.state_machine.actor_machine import lease_seconds_held
 from rayrdma.replication.state_machine.methods import NoLongerReadOnly
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
-from rayrdma.replication.state_machine.outcomes import ReplayComparison, ReplayDiffers, call_name, read_outcomes
+from rayrdma.replication.state_machine.outcomes import ReplayDiffers, call_name, read_outcomes
+from rayrdma.replication.state_machine.verifier import Verifier
 
-DRY_RUN_TIMEOUT_S = 0.4
-"""How long a dry run or a read may take before the watchdog kills the process."""
+CALL_DEADLINE_S = 2.0
+"""How long the leader may take for a call or a read, by default, before the watchdog kills the process."""
 EXECUTE_TIMEOUT_S = 5.0
-"""How long executing a committed command, or pickling a state, may take before the watchdog kills the process."""
+"""How long replaying a committed command, or pickling a state, may take before the watchdog kills the process."""
 LOAD_MEMBER_TIMEOUT_S = 60.0
 """How long loading a member's class or state may take before the watchdog kills the process."""
 UNLOAD_AFTER_IDLE_NS = 60_000_000_000
@@ -44,6 +46,15 @@ MAX_LOADED_MEMBERS = 25_000
 """The limit on loaded members. Beyond it they are unloaded in turn, or Python's garbage collector would stall calls."""
 COMMANDS_PER_MAINTENANCE = 16
 """The number of commands between two maintenance checks, each of which may pickle or unload one member."""
+MAX_MEMBER_BYTES = 4 << 20
+"""The size above which a member is moved out of its pool, because pickling it would stall the other members."""
+SLOW_CALL_NS = 100_000_000
+"""The duration above which a call counts towards `MAX_CONSECUTIVE_SLOW_CALLS`."""
+MAX_CONSECUTIVE_SLOW_CALLS = 3
+"""A member without its own ``call_deadline`` is moved out of its pool after this many consecutive slow calls."""
+MISSING_IN_POOL_MARKER = "lacking_in_pool"
+"""The attribute that marks an error as caused by a module that the pool's processes lack, but other processes may have.
+"""
 MAX_TRACKED_CHANGES = 1_024
 """The limit on changed members that are tracked individually. Beyond it, every member counts as changed."""
 
@@ -73,11 +84,10 @@ class MemberTable(MemberGroup):
         classes: the class versions that members use, by key.
         outboxes: the outboxes that have pending or failed messages, by actor id.
         outbox_changes: a counter that grows whenever the outbox dispatcher's work changes.
-        shadow_copies: the leader's shadow copies of loaded members, by actor id. It uses them for dry runs.
+        on_removed: called with the id of each member that is removed.
         may_pickle: whether user code may run to pickle a state. It is False during a restore, which such code could
             crash.
         refused_reads: the number of reads that were refused because they changed the state in a dry run.
-        last_changed: the id of the member that was changed most recently.
         touched: the ids of the members that changed since this set was last reset; None if any member may have changed.
     """
 
@@ -86,24 +96,25 @@ class MemberTable(MemberGroup):
     ) -> None:
         super().__init__(load, signalled, notes)
         self.clock, self.may_pickle = clock, True
-        self.shadow_copies: dict[str, Member] = {}
+        self.on_removed: Callable[[str], None] = lambda origin: None
+        self._nested_ns = 0  # the nanoseconds that the running method has spent in calls to other members
+        self._marked: tuple[MemberRecord, str, bytes] | None = None  # the call that the execution marker names
         self.outbox_changes = self.refused_reads = self._command_count = 0
-        self.replace_members([], {}, "")
+        self.replace_members([], {})
 
-    def replace_members(self, records: Sequence[MemberRecord], classes: dict[str, PooledClass], last: str) -> None:
+    def replace_members(self, records: Sequence[MemberRecord], classes: dict[str, PooledClass]) -> None:
         """Replace all members with those in ``records``, without loading them or running any of their code."""
-        self.records, self.classes, self.last_changed = {record.origin: record for record in records}, classes, last
+        self.records, self.classes = {record.origin: record for record in records}, classes
         self._ids_by_name = {record.name: record.origin for record in records}
         self._class_refcounts = Counter(record.key for record in records)
         self.loaded, self.size = {}, sum(record.size for record in records)
-        self.shadow_copies.clear()
         self.touched: set[str] | None = None
         self.outboxes: dict[str, Outbox] = {}
         self._seen_outbox_changes: dict[str, int] = {}  # the last seen change counter of each member's outbox
         # Why a member's replay in this process differs from its stored outcomes, by actor id.
         self._replay_differences: dict[str, str] = {}
         # The ids of the loaded members, in the order of their next maintenance check.
-        self._maintenance_queue: deque[str] = deque()
+        self._maintenance_queue: OrderedDict[str, None] = OrderedDict()
         for record in records:
             if record.mail and not record.leaves:
                 self._index_outbox(record.origin, Outbox(record.mail))
@@ -139,22 +150,94 @@ class MemberTable(MemberGroup):
         del self._ids_by_name[record.name]
         self._release_class(record.key)
         self.size -= record.size
+        self._unload(origin)
+        self.on_removed(origin)
+
+    def _unload(self, origin: str) -> None:
         self._touch(origin)
-        for table in (
-            self.loaded,
-            self.shadow_copies,
-            self.outboxes,
-            self._seen_outbox_changes,
-            self._replay_differences,
-        ):
+        for table in self.loaded, self.outboxes, self._seen_outbox_changes, self._replay_differences:
             table.pop(origin, None)
+
+    def replace_record(self, record: MemberRecord) -> None:
+        """Replace a member's record with an earlier one or with the leader's, and discard its loaded instance.
+
+        Raises:
+            CodeUnavailable: this replica lacks the member or its class, because it has diverged.
+        """
+        origin = record.origin
+        if (old := self.records.get(origin)) is None or old.key != record.key:
+            raise CodeUnavailable(f"this replica of the pool has diverged in the class or existence of {record.name!r}")
+        self._unload(origin)
+        self.records[origin], self.size = record, self.size + record.size - old.size
+        if record.mail and not record.leaves:
+            self._index_outbox(origin, Outbox(record.mail))
+            self.outbox_changes += 1
+
+    def deadline(self, record: MemberRecord, method: str = "") -> float:
+        """Return the seconds that a call to a member may take in this process before the watchdog kills it."""
+        seconds = LOAD_MEMBER_TIMEOUT_S if method == UPGRADE else record.call_deadline or CALL_DEADLINE_S
+        return max(EXECUTE_TIMEOUT_S, 2 * seconds) if self.execution.is_replay else seconds
+
+    def mark_call(self, record: MemberRecord, method: str, arguments: bytes) -> None:
+        """Record for the watchdog that a call to a member starts. The caller must end it with `end_call`."""
+        self._marked = record, method, arguments
+        seconds = self.deadline(record, method)
+        self.markers.start_call(record.origin, method, seconds, arguments, is_committed=self.execution.is_replay)
+
+    def end_call(self) -> None:
+        """Record for the watchdog that the call has ended."""
+        self._marked = None
+        self.markers.end_call()
+
+    def suspicion(self, record: MemberRecord) -> str:
+        """Return why a member must be moved out, or an empty string if it may stay.
+
+        A fatal call is no reason if the member takes part in transactions, which only work in the pool. The leader
+        refuses that call instead.
+        """
+        if record.has_transacted and record.origin in self.markers.suspects:
+            self.markers.pardon(record.origin)
+        return self.markers.suspects.get(record.origin, "")
+
+    def _count_duration(self, member: Member, method: str, took_ns: int) -> None:
+        """Record how long a member's own code took for a command, and mark it as a suspect if it is often slow."""
+        if took_ns <= SLOW_CALL_NS or method == UPGRADE or member.record.call_deadline or self.execution.is_replay:
+            member.slow_calls = 0
+            return
+        member.slow_calls += 1
+        if member.slow_calls >= MAX_CONSECUTIVE_SLOW_CALLS:
+            reason = f"{method.removeprefix(OUTBOX_PREFIX)} takes {took_ns / 1e9:.2f} s"
+            self.markers.mark_suspect(member.record.origin, reason)
+
+    def _run(self, member: Member, method: str, arguments: bytes, moment: Moment) -> bytes:
+        others, self._nested_ns, started = self._nested_ns, 0, self.clock()
+        try:
+            return super()._run(member, method, arguments, moment)
+        finally:
+            took = self.clock() - started
+            if moment is not READ_MOMENT:
+                self._count_duration(member, method, took - self._nested_ns)
+            self._nested_ns = others + took
+
+    def run_marked_transaction(self, calls: Iterable[tuple[str, str, str, bytes]], moment: Moment) -> list[bytes]:
+        """Execute `run_transaction`, with each of its calls under the watchdog."""
+
+        def marked() -> Iterator[tuple[str, str, str, bytes]]:
+            for call in calls:
+                if (record := self.records.get(call[1])) is not None:
+                    self.mark_call(record, *call[2:])
+                yield call
+
+        try:
+            return self.run_transaction(marked(), moment)
+        finally:
+            self.end_call()
 
     def freeze(self, record: MemberRecord, why: str) -> None:
         """Stop a member from taking calls, and save all of its state in its record, so that it can be moved out."""
         if (member := self.loaded.pop(record.origin, None)) is not None:
             self.pack(member)
         record.leaves = why
-        self.shadow_copies.pop(record.origin, None)
         self.outboxes.pop(record.origin, None)
         self._touch(record.origin)
 
@@ -176,17 +259,21 @@ class MemberTable(MemberGroup):
         if not self.markers.may_execute(record.origin) and self._defer(record, method, arguments, moment):
             message = f"the call was executed, but this replica cannot run {record.name!r} to return its result"
             return pack_exception(EnvironmentProblem(message))
-        key, started = record.key, self.clock()
+        key = record.key
         try:
             member = self.loaded.get(record.origin) or self._load_member(record)
-            self.markers.start_call(record.origin, method, EXECUTE_TIMEOUT_S, arguments)
+            self.mark_call(record, method, arguments)
             member.use_modules()
             # Check the whole batch of messages first, or a load error could leave it half executed.
             if method.startswith(OUTBOX_PREFIX) and member.try_arguments(method, arguments):
                 raise CodeUnavailable(f"this process cannot load the arguments of a message for {record.name!r}")
+            self._nested_ns, started = 0, self.clock()
             result = member.call(method, arguments, moment)
+            took = self.clock() - started
+            self._count_duration(member, method, took - self._nested_ns)
             # If the call took over 1 ms, have the state pickled early, so that a rollback need not replay the call.
-            if self.clock() > started + 1_000_000:
+            if took > 1_000_000:
+                member.may_have_grown = True
                 member.unsaved_bytes += REPICKLE_AFTER_BYTES
             self._account_for_command(member, arguments, moment)
         except CodeUnavailable as error:
@@ -194,8 +281,8 @@ class MemberTable(MemberGroup):
                 raise
             return pack_exception(EnvironmentProblem(f"the call was executed, but its result is lost: {error}"))
         finally:
-            self.markers.end_call()
-        if method == UPGRADE:
+            self.end_call()
+        if method == UPGRADE and (self.execution.is_replay or not error_in(result)):
             self._finish_upgrade(member, key, load(arguments)[0][0])
         return result
 
@@ -213,7 +300,7 @@ class MemberTable(MemberGroup):
             member.save_without_pickling()
             del self.loaded[record.origin]
         record.deferred += ((method, arguments, moment),)
-        record.used, record.changes, self.last_changed = moment.time_ns, record.changes + 1, record.origin
+        record.used, record.changes = moment.time_ns, record.changes + 1
         return True
 
     def _finish_upgrade(self, member: Member, before: str, version: bytes) -> None:
@@ -233,7 +320,7 @@ class MemberTable(MemberGroup):
 
     def record_command(self, member: Member, time: int) -> None:
         record, outbox = member.record, member.outbox
-        record.used, record.changes, self.last_changed = time, record.changes + 1, record.origin
+        record.used, record.changes = time, record.changes + 1
         if self.touched is not None:
             self._touch(record.origin)
         if outbox.change_count:
@@ -261,7 +348,7 @@ class MemberTable(MemberGroup):
             dry_run: whether to check first, on a copy, that the method does not change the state.
         """
         record = self.records.get(origin)
-        if record is None or record.leaves or origin in self.markers.suspects:
+        if record is None or record.leaves or (self.markers.suspects and self.suspicion(record)):
             return pack_exception(NotHere())
         pooled = self.classes[record.key]
         if called == CLASS_VERSION:
@@ -274,7 +361,7 @@ class MemberTable(MemberGroup):
             return pack_exception(NoLongerReadOnly(called))
         try:
             member = self.loaded.get(origin) or self._load_member(record)
-            self.markers.start_call(origin, called, DRY_RUN_TIMEOUT_S, arguments)
+            self.mark_call(record, called, arguments)
             member.use_modules()
             if dry_run and not pooled.ready_made and (refusal := member.try_read(called, arguments)):
                 self.refused_reads += 1
@@ -287,17 +374,26 @@ class MemberTable(MemberGroup):
         except CodeUnavailable:
             return pack_exception(NotHere())
         finally:
-            self.markers.end_call()
+            self.end_call()
 
     def load_member(self, origin: str) -> Member | None:
         record = self.records.get(origin)
-        return None if record is None or record.leaves else self.loaded.get(origin) or self._load_member(record, False)
+        if record is None or record.leaves:
+            return None
+        if (member := self.loaded.get(origin)) is not None:
+            return member
+        try:
+            return self._load_member(record)
+        finally:  # loading has replaced the execution marker
+            self.markers.end_call()
+            if self._marked is not None:
+                self.mark_call(*self._marked)
 
-    def _load_member(self, record: MemberRecord, noted: bool = True) -> Member:
+    def _load_member(self, record: MemberRecord) -> Member:
         origin, pooled = record.origin, self.classes[record.key]
         if origin in self._replay_differences:
             raise ReplayDiffers(record.name, self._replay_differences[origin])
-        if record.watched and noted:
+        if record.watched:
             self.markers.start_call(origin, "the loading of its state", LOAD_MEMBER_TIMEOUT_S)
         # When verifying deferred commands, start from the record's outbox, so that a failed replay changes nothing.
         outbox = None if record.outcomes else self.outboxes.get(origin)
@@ -317,7 +413,7 @@ class MemberTable(MemberGroup):
         self.outbox_changes += deferred
         self.loaded[origin] = member
         self._index_outbox(origin, member.outbox)
-        self._maintenance_queue.append(origin)
+        self._maintenance_queue[origin] = None
         return member
 
     def accept_replay(self, record: MemberRecord) -> None:
@@ -325,36 +421,44 @@ class MemberTable(MemberGroup):
         record.outcomes = b""
         self._replay_differences.pop(record.origin, None)
 
-    def pack(self, member: Member) -> None:
+    def pack(self, member: Member, must_pickle: bool = False) -> None:
         """Bring a member's record up to date.
 
         If the state cannot or must not be pickled, save the calls since its last pickle instead.
+
+        Raises:
+            UsageError: the state cannot be pickled, and ``must_pickle`` is set.
         """
-        origin = member.record.origin
-        if member.record.watched and (origin in self.markers.suspects or not self.may_pickle):
+        origin, is_watched = member.record.origin, member.record.watched
+        if is_watched and not must_pickle and (origin in self.markers.suspects or not self.may_pickle):
             return member.save_without_pickling()
-        if member.record.watched:
+        if is_watched:
             self.markers.start_call(origin, "the pickling of its state", EXECUTE_TIMEOUT_S)
-        with suppress(UsageError):
+        try:
             member.update_record()
-        if member.record.watched:
-            self.markers.end_call()
+        except UsageError:
+            if must_pickle:
+                raise
+        finally:
+            if is_watched:
+                self.markers.end_call()
+            if self._marked is not None:
+                self.mark_call(*self._marked)
 
     def _maintain_next_member(self, time: int) -> None:
         """Maintain the next loaded member in turn: pickle it if calls have piled up, and unload it if it is idle."""
         if not self._maintenance_queue:
             return
-        if (member := self.loaded.get(origin := self._maintenance_queue.popleft())) is None:
+        if (member := self.loaded.get(origin := self._maintenance_queue.popitem(last=False)[0])) is None:
             return
         idle = time > member.record.used + UNLOAD_AFTER_IDLE_NS or len(self.loaded) > MAX_LOADED_MEMBERS
         if member.unsaved_bytes > (0 if idle else member.record.size):
             self.pack(member)
         if idle:
             del self.loaded[origin]
-            self.shadow_copies.pop(origin, None)
             self._seen_outbox_changes.pop(origin, None)
         else:
-            self._maintenance_queue.append(origin)
+            self._maintenance_queue[origin] = None
 
     def is_expired(self, record: MemberRecord, moment: Moment) -> bool:
         """Return whether a member's ttl has expired. Pending messages, held leases and deferred calls keep it alive."""
@@ -378,12 +482,13 @@ def run_deferred(member: Member) -> None:
     Raises:
         ReplayDiffers: an outcome differs. The record is unchanged, so another process can try the commands again.
     """
-    record, comparison = member.record, ReplayComparison()
+    record, verifier = member.record, Verifier()
     for (method, arguments, moment), stored in zip_longest(record.deferred, read_outcomes(record.outcomes)):
         with member.execution.replaying():
             result = member.call(method, arguments, moment)
         if stored is not None:
-            comparison.add(call_name(record.kind, method), method, stored, result, member.digest)
-    if comparison.difference:
-        raise ReplayDiffers(record.name, comparison.difference)
+            label, replayed = partial(call_name, record.kind, method), (result, member.outbox.digest(), member.digest)
+            verifier.check(label, method, (method,), stored, replayed, ("",))
+    for difference in verifier.differences.values():
+        raise ReplayDiffers(record.name, difference.text)
     record.deferred, record.outcomes = (), b""

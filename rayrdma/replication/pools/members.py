@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
 from msgspec.structs import replace
 
@@ -128,9 +128,14 @@ class Member(ActorMachine):
         calls_since_pickle: the calls that were executed after the record's state was pickled.
         unsaved_bytes: the total size in bytes of the commands since the record was last updated.
         running: whether one of the member's methods is executing.
+        slow_calls: the number of consecutive slow calls that this replica has executed as the leader.
+        may_have_grown: whether the last call may have made the state much larger, so that the next one needs a check.
+        has_called_others: whether a method has called another member since this flag was last cleared.
     Raises:
         CodeUnavailable: this process cannot load the member's class or state.
     """
+
+    slow_calls, may_have_grown, has_called_others = 0, False, False
 
     def __init__(self, group: MemberGroup, record: MemberRecord, pooled: PooledClass, outbox: Outbox) -> None:
         super().__init__(None, group.is_interruptible)
@@ -193,17 +198,11 @@ class Member(ActorMachine):
 
     def pickled(self) -> bytes:
         """Return the current state, pickled. If it cannot be copied, raise a UsageError that names the attribute."""
-        self._drop_values_cached_by_reads()
+        self.drop_values_cached_by_reads()
         if not self.record.watched:
             return pack_state(self.value)
-        cls = self.use_modules()
-        state = pack_state(self.value)
-        try:
-            load_state(state, cls)  # check that it loads, or no replica could ever restore the record
-        except Exception as error:
-            check_copyable(self.value)
-            raise UsageError(f"{cls.__name__} cannot be copied to other replicas: {error}") from error
-        return state
+        self.use_modules()
+        return pack_loadable_state(self.value)
 
     def store_state(self, state: bytes) -> None:
         """Store a pickle of the current state in the record, and discard the calls that it now includes."""
@@ -260,6 +259,7 @@ class Member(ActorMachine):
 
     def call_pool_member(self, name: str, origin: str, method: str, arguments: bytes) -> bytes:
         """Call another member from a method of this one. Unless the call is a read, both join one transaction."""
+        self.has_called_others = True
         if self.moment is not READ_MOMENT:
             # Replicas may defer the commands of a member that is not marked ``social`` (N3), so such a member must not
             # reach others. During a replay, raise too: calls that reached other members are never replayed, so this one
@@ -273,7 +273,7 @@ class Member(ActorMachine):
             self.use_modules()
 
     def _upgrade(self, version: bytes) -> None:
-        value = self._convert_state(version)
+        value = self._convert_state(version, trial=not self.execution.is_replay)
         self._load_version(version)
         if reason := missing_field_error(value):
             self._load_version(b"")
@@ -285,6 +285,16 @@ class Member(ActorMachine):
         self.group.transaction[self.record.origin] = self
 
 
+class TransactionGuard(Protocol):
+    """The checks of a pool's leader. An error that one of them raises aborts the transaction."""
+
+    def before_nested_call(self, origin: str, method: str, is_read: bool) -> None:
+        """Check a member that the running command or read is about to reach."""
+
+    def before_commit(self, member: Member, state: bytes) -> None:
+        """Check a participant's new pickled state."""
+
+
 class MemberGroup(ABC):
     """A set of members that can take part in the same transaction.
 
@@ -294,6 +304,8 @@ class MemberGroup(ABC):
         execution: what the running call has done so far, and whether it is a replay.
         loaded: the members that are loaded in memory, by actor id.
         transaction: the members that the current transaction has reached, by actor id; empty outside a transaction.
+        participants: the ids of the members that transactions have changed since this attribute was last reset.
+        guard: checks transactions; None if nothing does.
         size: the total size of all members' records, in bytes.
         recently_read: the ids of members with a ttl that another member's read has reached on this replica. Reads are
             not logged, so a command has yet to renew their ttl.
@@ -304,6 +316,8 @@ class MemberGroup(ABC):
         self.execution = Execution()
         self.loaded: dict[str, Member] = {}
         self.transaction: dict[str, Member] = {}
+        self.participants: dict[str, None] = {}
+        self.guard: TransactionGuard | None = None
         self.size = 0
         self.recently_read: set[str] = set()
         # An error that forces the current transaction to roll back, even if a method catches it.
@@ -322,6 +336,12 @@ class MemberGroup(ABC):
 
     def run(self, name: str, origin: str, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Call a member's method within the current transaction or read, and return its packed result."""
+        try:
+            if self.guard is not None:
+                self.guard.before_nested_call(origin, method, moment is READ_MOMENT)
+        except Exception as error:
+            self._abort_error = error if self.transaction else None
+            raise
         try:
             # Replicas may know different suspects, so a command must ignore them or the replicas would diverge. A read
             # changes nothing, so it may safely avoid a suspect.
@@ -383,15 +403,20 @@ class MemberGroup(ABC):
             if self._abort_error is not None:
                 raise self._abort_error
             states = [member.pickled() for member in self.transaction.values()]
+            if self.guard is not None:
+                for member, state in zip(self.transaction.values(), states, strict=True):
+                    self.guard.before_commit(member, state)
         except Exception:
             self.roll_back()
             raise
         participants, self.transaction = self.transaction, {}
+        self.participants |= dict.fromkeys(participants)
         # Any participant may have passed a handle to any other, so if one can reach other members, all can.
         social = any(member.record.social for member in participants.values())
         for member, state in zip(participants.values(), states, strict=True):
             member.store_state(state)
             member.record.social = social
+            member.record.has_transacted |= len(participants) > 1
             member.outbox.post(member.outgoing, moment.time_ns)
             member.outgoing = []
             member.unsaved_bytes += CALL_OVERHEAD_BYTES
@@ -462,6 +487,17 @@ def pack_state(value: Any, is_strict: bool = False) -> bytes:
     kind = type(value)
     picklers = PICKLERS if is_importable(kind) else (partial(_Pickler, kind), partial(_CloudPickler, kind))
     return b"".join(dump_state(value, picklers, is_strict))
+
+
+def pack_loadable_state(value: Any) -> bytes:
+    """Pickle an instance as `pack_state` does, and check that it loads, or no replica could ever restore it."""
+    state = pack_state(value)
+    try:
+        load_state(state, type(value))
+    except Exception as error:
+        check_copyable(value)
+        raise UsageError(f"{type(value).__name__} cannot be copied to other replicas: {error}") from error
+    return state
 
 
 def pack_initial_state(value: Any) -> bytes:

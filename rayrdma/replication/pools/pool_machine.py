@@ -11,9 +11,9 @@ Claims:
     P3  No member's behaviour or missing dependency prevents the others from being called, stored or restored.
 
 Rules:
-    N1  The leader dry-runs every call that runs user code, so a call that hangs or kills its process never enters the
-        log. Before the dry run, it leaves a marker outside its process that names the member. If the next leader finds
-        that marker, it proposes `START_MOVE` instead of the call: see `dry_run`.
+    N1  The leader executes every call before it proposes it, so a call that hangs or kills its process never enters the
+        log. Before it runs user code, it leaves a marker outside its process that names the member. If the next leader
+        finds that marker, it proposes `START_MOVE` or a refusal instead of the call: see `executor.pooled`.
     N2  `START_MOVE` is a member's last command in the pool. The stand-alone actor starts from the state at that point.
         Sessions stay in the pool: a client that retries a command learns from the pool's log whether it was executed,
         and sends it to the stand-alone actor only if it was not.
@@ -144,7 +144,7 @@ class Pool(MemberTable):
             CREATE_MEMBER: self._create,
             STOP_MEMBER: self._stop,
             EXPIRE_MEMBER: self._expire,
-            TRANSACTION: lambda moment, calls: self.run_transaction(calls, moment),
+            TRANSACTION: lambda moment, calls: self.run_marked_transaction(calls, moment),
             LOCATE_MEMBER: self._locate,
             START_MOVE: self._start_move,
             FINISH_MOVE: self._finish_move,
@@ -350,26 +350,12 @@ class Pool(MemberTable):
                 first = min(first, end + downtime_ns(moment.outages, record.used))
         return first
 
-    def digest(self) -> int:
-        """Return a hash of the member count and of the last changed member. Hashing all members would stall calls.
-
-        Raises:
-            UsageError: that member cannot be loaded or copied.
-        """
-        try:
-            member = self.load_member(self.last_changed) if self.last_changed not in self.markers.suspects else None
-            return len(self.records) ^ (0 if member is None else member.digest())
-        except CodeUnavailable as error:
-            raise UsageError(str(error)) from None
-
     def snapshot(self) -> bytes:
         """Return the state of the pool and all its members, serialized."""
         for member in self.loaded.values():
             if member.unsaved_bytes:
                 self.pack(member)
-        return ENCODE(
-            ([*self.records.values()], self.classes, self.moved, self._tickets, self.last_changed, self._closed)
-        )
+        return ENCODE(([*self.records.values()], self.classes, self.moved, self._tickets, "", self._closed))
 
     def pieces(self) -> Sequence[bytes]:
         """Return the snapshot as a single piece."""
@@ -377,8 +363,8 @@ class Pool(MemberTable):
 
     def restore(self, data: bytes) -> None:
         """Replace the pool's state with a snapshot's. No member's code runs, because members are loaded lazily."""
-        records, classes, self.moved, self._tickets, last, self._closed = _decode(data)
-        self.replace_members(records, classes, last)
+        records, classes, self.moved, self._tickets, _, self._closed = _decode(data)
+        self.replace_members(records, classes)
         self._no_expiry_before_ns = 0.0
 
 

@@ -14,7 +14,7 @@ long as each method depends only on the instance and its arguments. Time and ran
             return True
 
 A call's *moment* is its log timestamp and random seed. Reads are not logged, and have the special moment `READ_MOMENT`.
-A *refusal* is a packed exception that the leader logs in place of a call whose dry run has failed. The *outbox* holds
+A *refusal* is a packed exception that the leader logs in place of a call that has failed a check. The *outbox* holds
 the messages that methods have sent with ``rayrdma.send``, until a *dispatcher* delivers them.
 """
 
@@ -36,7 +36,6 @@ from rayrdma.replication.consensus.interface import (
     READ_MOMENT,
     REFUSE,
     UPGRADE,
-    Call,
     CodeUnavailable,
     Moment,
 )
@@ -52,7 +51,7 @@ from rayrdma.replication.serde.calls import (
 from rayrdma.replication.serde.digest import cached_property_names, digest
 from rayrdma.replication.serde.values import check_copyable, dump, load, load_snapshot
 from rayrdma.replication.state_machine.context import enter_context, forbidden_call_error, leave_context
-from rayrdma.replication.state_machine.dry_run import dry_run_command, dry_run_read, pack_refusal
+from rayrdma.replication.state_machine.dry_run import dry_run_read, pack_refusal
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.interruption import find_interruption
 from rayrdma.replication.state_machine.methods import check_read_only, find_method
@@ -111,7 +110,7 @@ class ActorMachine:
     ) -> None:
         if value is not None:
             check_copyable(value)
-        self._is_interruptible, self._version_loader = signalled, load or load_no_version
+        self.is_interruptible, self._version_loader = signalled, load or load_no_version
         self.upgrade_error, self.arguments_checked = "", False
         self._set_state(value, version)
         self.outbox, self.pending_at_start, self.execution = Outbox(), 0, Execution()
@@ -132,6 +131,15 @@ class ActorMachine:
         self.seeded_at: Moment | None = None
         self.generator: Random | None = None
 
+    def replace_state(self, value: Any, outbox: Outbox) -> None:
+        """Replace the instance and the outbox, and keep the class version."""
+        outbox.change_count += self.outbox.change_count + 1  # so that the dispatcher notices
+        self._set_state(value, self.version)
+        self.outbox = outbox
+
+    def forget_calls(self) -> None:
+        """Make sure that no rollback replays the calls so far, because the last one cannot be replayed."""
+
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Execute a command or read with packed arguments. Return its result or exception, packed for `unpack`."""
         if method.startswith(OUTBOX_PREFIX):
@@ -140,12 +148,12 @@ class ActorMachine:
         if self._prepared_upgrade is not None and method != UPGRADE and moment is not READ_MOMENT:
             self._prepared_upgrade = None
         if self._cached_property_names and moment is not READ_MOMENT:
-            self._drop_values_cached_by_reads()
+            self.drop_values_cached_by_reads()
         token = enter_context(self)
         try:
             return self.execute(method, arguments)
         except BaseException as error:
-            if isinstance(error, CodeUnavailable) or (self._is_interruptible() and find_interruption(error)):
+            if isinstance(error, CodeUnavailable) or (self.is_interruptible() and find_interruption(error)):
                 raise
             return pack_exception(error)
         finally:
@@ -161,7 +169,7 @@ class ActorMachine:
         """Run the ``with`` block as if it were a method of this actor that was called at ``moment``."""
         self.moment, self.pending_at_start, token = moment, self.outbox.pending_count, enter_context(self)
         if moment is not READ_MOMENT:
-            self._drop_values_cached_by_reads()
+            self.drop_values_cached_by_reads()
         try:
             yield
         finally:
@@ -202,7 +210,7 @@ class ActorMachine:
             # Each starts at the time that the previous one's clock has reached.
             first = (1 << 72) + moment.seed * MAX_MESSAGES_PER_DELIVERY
             moments = (
-                replace(moment, seed=first + index, time_ns=max(moment.time_ns, self.execution.clock_ns))
+                replace(moment, seed=first + index, clock_ns=max(moment.clock_ns, self.execution.clock_ns))
                 for index in range(MAX_MESSAGES_PER_DELIVERY)
             )
             is_own = not command.sender
@@ -226,7 +234,7 @@ class ActorMachine:
                     self._load_arguments(message.answer, self.arguments_checked),
                 )
         except Exception as error:
-            if isinstance(error, CodeUnavailable) or (self._is_interruptible() and find_interruption(error)):
+            if isinstance(error, CodeUnavailable) or (self.is_interruptible() and find_interruption(error)):
                 raise
             result = pack_exception(error)
         else:
@@ -239,7 +247,7 @@ class ActorMachine:
             self._cached_property_names and self._cached_property_names & getattr(self.value, "__dict__", {}).keys()
         )
 
-    def _drop_values_cached_by_reads(self) -> None:
+    def drop_values_cached_by_reads(self) -> None:
         """Drop the ``cached_property`` values that reads have set since the last command.
 
         A read runs on one replica only, so a command that used such a value could diverge from the other replicas.
@@ -294,18 +302,14 @@ class ActorMachine:
         found = self._methods[method] = find_method(cls, method).__get__(self.value, cls)
         return found  # type: ignore[no-any-return]
 
-    def try_call(self, call: Call, max_bytes: int) -> int | bytes:
-        """Execute a command on a copy of the actor. Return by how many bytes the state grew, or a refusal."""
-        return dry_run_command(self, call, max_bytes)
-
     def try_read(self, method: str, arguments: bytes) -> bytes:
         """Execute a read on a copy of the actor. Return a refusal if it changed the state, and else empty bytes."""
         return dry_run_read(self, method, arguments)
 
     def try_upgrade(self, arguments: bytes, moment: Moment) -> int | bytes:
         """Dry-run an `UPGRADE` command. Return the digest of the converted state, or a refusal if conversion fails."""
-        self.moment = moment
-        self._drop_values_cached_by_reads()
+        self.moment, self.execution.sources = moment, None
+        self.drop_values_cached_by_reads()
         token = enter_context(self)
         try:
             (version,), _ = load(arguments)
@@ -359,12 +363,12 @@ class ActorMachine:
 
     def pieces(self) -> Sequence[bytes]:
         """Return the snapshot as consecutive pieces, without copying large ``bytes`` objects in the state."""
-        self._drop_values_cached_by_reads()
+        self.drop_values_cached_by_reads()
         return snapshot_pieces(self.version, self.value, self.outbox.snapshot())
 
     def pickled_state(self) -> bytes:
         """Return the pickled state alone, without the class version and the outbox."""
-        self._drop_values_cached_by_reads()
+        self.drop_values_cached_by_reads()
         return pickle_state(self.value)
 
     def restore(self, data: bytes) -> None:

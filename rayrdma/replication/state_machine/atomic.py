@@ -27,6 +27,9 @@ class AtomicMachine(ActorMachine):
         # the outbox, and the positions of its successful message cancellations, so that a replay behaves the same.
         self._commands_since_checkpoint: list[tuple[str, bytes, Moment, int, tuple[int, ...]]] = []
 
+    def forget_calls(self) -> None:
+        self._checkpoint = b""
+
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Take a checkpoint if one is due. Then execute the call, and return its packed result or exception."""
         # Commands with the same `Moment` (log timestamp and seed) share one random sequence. A checkpoint must not

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from functools import lru_cache
+from types import CodeType
 from typing import Any
 
 from rayrdma.model.errors import RayrdmaError
@@ -42,6 +43,29 @@ def find_method(cls: type, method: str) -> Any:
             f"{', '.join(available) or 'none'} (a method must be public, and neither async nor a generator)"
         )
     return inspect.getattr_static(cls, method)
+
+
+@lru_cache(maxsize=4096)
+def by_state_methods(cls: type) -> frozenset[str]:
+    """Return the names of a class's methods that have ``@rayrdma.by_state``, or whose code names one that has."""
+    members = dict(inspect.getmembers_static(cls))
+    marked = {name for name, each in members.items() if _is_marked(each) or _is_marked(getattr(each, "__func__", None))}
+    functions = {name: inspect.unwrap(each) for name, each in members.items() if marked and inspect.isfunction(each)}
+    while callers := {
+        name
+        for name, each in functions.items()
+        if name not in marked and inspect.isfunction(each) and not marked.isdisjoint(_names_in(each.__code__))
+    }:
+        marked |= callers
+    return frozenset(marked)
+
+
+def _is_marked(member: Any) -> bool:
+    return inspect.getattr_static(member, BY_STATE_MARKER, False) is True
+
+
+def _names_in(code: CodeType) -> set[str]:
+    return {*code.co_names}.union(*(_names_in(inner) for inner in code.co_consts if isinstance(inner, CodeType)))
 
 
 def check_read_only(value: Any, method: str) -> None:

@@ -1,7 +1,6 @@
-"""Records the outcome of a command when it is first executed, and compares a replay with that outcome.
+"""Records the outcome of a command when it is first executed, and compares a replay's result with that outcome.
 
-A stored command is replayed by another process, perhaps with other library versions. Its `Outcome` is stored with it,
-so that a restore detects a replay that behaves differently.
+A command is replayed by other processes, after a restore perhaps with other library versions.
 """
 
 from __future__ import annotations
@@ -11,44 +10,27 @@ import shlex
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
+from zlib import crc32
 
 import msgspec
 
 from rayrdma.legacy import MOVED_NAMES
+from rayrdma.replication.consensus.entries import Finding, Outcome
 from rayrdma.replication.consensus.interface import UPGRADE, CodeUnavailable
 from rayrdma.replication.serde.calls import error_class_name, error_in
 from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.values import load
+from rayrdma.replication.serde.values import PICKLE_PREFIX, load
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Receipt
 from rayrdma.version import FORMAT
 
 MAX_RESULT_BYTES = 256
-"""The size limit of a stored result. If a result is larger, the outcome only records that the call returned."""
+"""The size limit of a stored result. If a result is larger, the outcome only has its checksum."""
 MAX_ERROR_CHARS = 200
 _CURRENT_NAMES = {old.partition(":")[2]: new.partition(":")[2] for old, new in MOVED_NAMES.items()}
 """The current name of each of rayrdma's classes that an earlier release stored under another name."""
 
 StateDigester = Callable[[], int]
 """A function that returns the digest of an actor's current state."""
-
-
-class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
-    """The outcome of one command.
-
-    The result itself is stored, not a checksum, because equal values may be pickled to different bytes.
-
-    Attributes:
-        result: the packed result; empty if the command raised or the result is too large.
-        error: the class name of the exception that the command raised. For a command that delivers messages, the
-            comma-separated class names of the exceptions that the messages raised.
-        state: the digest of the actor's state after the command; 0 if none was computed.
-        format: the `FORMAT` of the release that computed the digest. Digests of different formats are not comparable.
-    """
-
-    result: bytes = b""
-    error: str = ""
-    state: int = 0
-    format: int = 0
 
 
 class ReplayDiffers(CodeUnavailable):
@@ -64,11 +46,27 @@ class ReplayDiffers(CodeUnavailable):
         super().__init__(f"{self.difference}; {replay_remedy(name)}")
 
 
-def outcome_of(method: str, result: bytes, state: int = 0) -> Outcome:
-    """Return the outcome of a command, given its packed result and the digest of the state after it."""
-    error = ", ".join(map(error_class_name, _errors(method, result)))
-    keeps = not error and len(result) <= MAX_RESULT_BYTES and not method.startswith(OUTBOX_PREFIX)
-    return Outcome(result if keeps else b"", error, state, FORMAT if state else 0)
+def outcome_of(
+    method: str,
+    result: bytes,
+    state: int = 0,
+    sent: int | None = None,
+    clock_ns: int = 0,
+    actors: tuple[str, ...] = (),
+    findings: tuple[Finding, ...] = (),
+) -> Outcome:
+    """Return the outcome of a command, given its packed result. The other arguments are fields of `Outcome`."""
+    is_delivery = method.startswith(OUTBOX_PREFIX)
+    error = _error_classes_in(method, result) if is_delivery or result[:1] == PICKLE_PREFIX else ""
+    if error or is_delivery:
+        return Outcome(b"", error, state, FORMAT, sent, 0, clock_ns, actors, b"", findings)
+    if len(result) > MAX_RESULT_BYTES:
+        return Outcome(b"", "", state, FORMAT, sent, crc32(result) or 1, clock_ns, actors, b"", findings)
+    return Outcome(result, "", state, FORMAT, sent, 0, clock_ns, actors, b"", findings)
+
+
+def _error_classes_in(method: str, result: bytes) -> str:
+    return ", ".join(map(error_class_name, _errors(method, result)))
 
 
 def _errors(method: str, result: bytes) -> list[str]:
@@ -86,48 +84,6 @@ def first_error(method: str, result: bytes) -> str:
     return " ".join("".join(_errors(method, result)[:1]).split())[:MAX_ERROR_CHARS]
 
 
-class ReplayComparison:
-    """Compares the replayed commands of one actor with their stored outcomes.
-
-    If a state digest matches, earlier differences have not affected the actor's state, and are dropped. If the state
-    matches but that same call's result differs, the method evidently returns something that varies, such as the time,
-    and its later results are not compared.
-
-    Attributes:
-        difference: a description of the first difference that has not been dropped; empty if there is none.
-    """
-
-    def __init__(self) -> None:
-        self.difference = ""
-        self._permanent = False
-        self._varying: set[str] = set()  # the methods whose results vary and are no longer compared
-
-    def add(
-        self, call: str, method: str, stored: Outcome, result: bytes, state: StateDigester, isolated: bool = True
-    ) -> None:
-        """Compare the next replayed command with its stored outcome, and update `difference`.
-
-        Args:
-            call: the command's display name, for the error message.
-            result: the packed result of the replay.
-            state: returns the digest of the state after the replay.
-            isolated: whether the command can only have changed this actor. If not, a difference is never dropped.
-        """
-        if method in self._varying:
-            stored = msgspec.structs.replace(stored, result=b"")
-        found = _compare_results(method, stored, result)
-        if stored.state and stored.format == FORMAT:
-            if state_digest(state) != stored.state:
-                found = found or "produces a different state than it did originally"
-            elif isolated and not self._permanent:
-                if found and not first_error(method, result):
-                    self._varying.add(method)
-                self.difference = found = ""
-        if found:
-            self.difference = self.difference or f"replaying {call} {found}"
-            self._permanent |= not isolated
-
-
 def state_digest(state: StateDigester) -> int:
     """Return the digest of a state, or 0 if the state cannot be pickled."""
     try:
@@ -136,9 +92,12 @@ def state_digest(state: StateDigester) -> int:
         return 0
 
 
-def _compare_results(method: str, stored: Outcome, result: bytes) -> str:
-    same_errors = _error_classes(stored) == _error_classes(outcome_of(method, result))
-    if same_errors and (not stored.result or _equal(stored.result, result)):
+def compare_results(method: str, stored: Outcome, result: bytes) -> str:
+    """Return how a replay's packed result differs from an outcome, or an empty string if it is not known to."""
+    same_errors = _current_names(stored.error) == _current_names(_error_classes_in(method, result))
+    # Large pickles with different checksums may still be equal values, but large strings or bytes cannot be.
+    is_other_text = stored.checksum and result[:1] != PICKLE_PREFIX and (crc32(result) or 1) != stored.checksum
+    if same_errors and not is_other_text and (not stored.result or _equal(stored.result, result)):
         return ""
     error = first_error(method, result)
     now = (
@@ -151,12 +110,12 @@ def _compare_results(method: str, stored: Outcome, result: bytes) -> str:
     then = (
         f"raised {stored.error}" if stored.error else f"returned {_format_result(stored.result)}" * bool(stored.result)
     )
-    return f"{now}, but it {then or 'succeeded'} originally"
+    return f"{now}, but it {then or ('returned another value' if same_errors else 'succeeded')} originally"
 
 
-def _error_classes(outcome: Outcome) -> list[str]:
+def _current_names(classes: str) -> list[str]:
     """Return the current names of an outcome's exception classes, so that renaming one does not fail a restore."""
-    return [_CURRENT_NAMES.get(name, name) for name in outcome.error.split(", ")]
+    return [_CURRENT_NAMES.get(name, name) for name in classes.split(", ")]
 
 
 def _equal(stored: bytes, replayed: bytes) -> bool:
@@ -189,6 +148,12 @@ def call_name(kind: str, method: str) -> str:
     if method.startswith(OUTBOX_PREFIX):
         return f"a message to {kind}.{method.removeprefix(OUTBOX_PREFIX)}".removesuffix(".")
     return f"the upgrade of {kind}" if method == UPGRADE else f"{kind}.{method}"
+
+
+def method_names(kind: str, method: str) -> tuple[str, ...]:
+    """Return the name of the method that a command or its messages call, or nothing for a built-in command."""
+    called = method.removeprefix(OUTBOX_PREFIX)
+    return (call_name(kind, called),) if called.isidentifier() else ()
 
 
 def replay_remedy(name: str) -> str:

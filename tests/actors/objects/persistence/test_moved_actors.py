@@ -7,7 +7,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.hosting.gateway import gateways_of
-from rayrdma.replication.pools.dry_run import MAX_MEMBER_BYTES
+from rayrdma.replication.pools.member_table import MAX_MEMBER_BYTES
 from tests.simulated import restart_cluster
 
 

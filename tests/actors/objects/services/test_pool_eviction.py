@@ -16,7 +16,7 @@ import rayrdma
 from rayrdma.actors.objects.refs.actor_ref import find_running_actor
 from rayrdma.actors.objects.replica.watchdog import PoolWatchdog, SharedMarkers
 from rayrdma.cli import main
-from rayrdma.replication.pools.dry_run import MAX_MEMBER_BYTES
+from rayrdma.replication.pools.member_table import MAX_MEMBER_BYTES
 from tests.actors.bank import Account
 from tests.actors.leftovers import wait_for
 from tests.simulated import restart_cluster

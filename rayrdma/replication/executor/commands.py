@@ -1,0 +1,79 @@
+"""What the executors know about a method, and how they replace a call that the leader must not log."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeAlias
+
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.interface import REFUSE
+from rayrdma.replication.serde.class_state import check_class_attributes_unchanged, copy_class_attributes
+from rayrdma.replication.serde.global_state import read_globals, warn_if_globals_changed
+from rayrdma.replication.state_machine.dry_run import pack_refusal
+from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
+from rayrdma.replication.state_machine.verifier import MethodNames
+
+MAX_AUTOMATIC_STATE_BYTES = 1 << 20
+"""The state size below which a method that cannot be replayed is replicated by state without being declared."""
+MAX_DECLARED_STATE_BYTES = 16 << 20
+"""The state size from which a method with ``@rayrdma.by_state`` is refused."""
+
+Actors: TypeAlias = tuple[str, ...]
+"""The ids of some actors of one log. A stand-alone actor has the empty id."""
+
+
+class MethodInfo:
+    """One method of one class, or the methods of one transaction.
+
+    Attributes:
+        method: the command's method name, without an actor id.
+        names: the display names of the methods. Empty for an outbox's bookkeeping and other built-in commands.
+        is_user_code: whether a user's class is involved, and not only primitives.
+        is_read: whether the method is read-only, and is logged only to keep its order.
+        calls: how many calls the leader has counted towards its next routine check.
+        checks: how many calls the leader has checked against a savepoint.
+    """
+
+    __slots__ = ("calls", "checks", "is_read", "is_user_code", "method", "names")
+
+    def __init__(self, method: str, names: MethodNames, is_user_code: bool, is_read: bool = False) -> None:
+        self.method, self.names, self.is_read, self.calls, self.checks = method, names, is_read, 0, 0
+        self.is_user_code = is_user_code and bool(names)
+
+
+class Replaced(Exception):
+    """The leader logs another command in place of a call. The call has not been executed, or has been rolled back."""
+
+    def __init__(self, method: str, arguments: bytes) -> None:
+        self.method, self.arguments = method, arguments
+
+
+def refusal(error: BaseException) -> Replaced:
+    """Return the replacement that gives ``error`` to the caller and changes nothing."""
+    return Replaced(REFUSE, pack_refusal(error))
+
+
+def fatal_call_refusal(name: str, reason: str) -> Replaced:
+    """Return the replacement for a call that has repeatedly killed or hung the leader."""
+    return refusal(UsageError(f"{name} was not executed, because it {reason}"))
+
+
+def not_executed(cls: type, method: str, error: UsageError) -> UsageError:
+    """Return the error for a call that was rolled back because of ``error``."""
+    return UsageError(f"{cls.__name__}.{method.removeprefix(OUTBOX_PREFIX)} was not executed, because {error}")
+
+
+def watch_class(cls: type) -> Callable[[], None]:
+    """Return a function that warns if a global has changed since, and raises UsageError if a class attribute has."""
+    attributes, global_values = copy_class_attributes(cls), read_globals(cls)
+
+    def check() -> None:
+        warn_if_globals_changed(cls, global_values)
+        check_class_attributes_unchanged(attributes)
+
+    return check
+
+
+def is_power_of_two(count: int) -> bool:
+    """Return whether a count is 1, 2, 4, 8 and so on. Costly checks are made only on such calls of a method."""
+    return count & (count - 1) == 0

@@ -1,0 +1,22 @@
+"""Chooses the executor for a state machine."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from rayrdma.replication.consensus.entries import MemorySet
+from rayrdma.replication.executor.executor import Executor, Host
+from rayrdma.replication.executor.pooled import PoolExecutor
+from rayrdma.replication.executor.stand_alone import StandAloneExecutor
+from rayrdma.replication.pools.pool_machine import Pool
+
+NO_HOST = Host()
+
+
+def create_sessions(
+    machine: Any, most: int, memories: MemorySet, room: int, tidy: int, host: Host = NO_HOST
+) -> Executor:
+    """Return new sessions for a pool or for an `ActorMachine`. The other parameters are those of `Sessions`."""
+    return (PoolExecutor if isinstance(machine, Pool) else StandAloneExecutor)(
+        machine, most, memories, room, tidy, host
+    )

@@ -1,0 +1,220 @@
+"""How a follower or a restore applies a batch that the leader has executed: rules E4 to E6 in `executor`."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Any
+from zlib import crc32
+
+import msgspec
+
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.regions import ENCODE, Record
+from rayrdma.replication.consensus.entries import Audit, Batch, Command, Finding, MemorySet, Outcome
+from rayrdma.replication.consensus.interface import Moment
+from rayrdma.replication.consensus.sessions import Sessions
+from rayrdma.replication.executor.commands import Actors, MethodInfo
+from rayrdma.replication.serde.calls import pack_exception
+from rayrdma.replication.state_machine.execution import Execution
+from rayrdma.replication.state_machine.outcomes import first_error
+from rayrdma.replication.state_machine.verifier import Difference, MethodNames, Verifier
+
+MAX_FINDINGS = 256
+MAX_DOUBTFUL_RESULTS = 1024
+LOST_RESULT = pack_exception(
+    EnvironmentProblem(
+        "the call was executed, but its result was lost with the leader, and its method is not repeatable"
+    )
+)
+"""What a follower caches if its own result differs from one that the leader did not log."""
+
+
+class Report(Record, frozen=True):
+    """A follower's report to the leader.
+
+    Attributes:
+        slot: if there are no differences, the follower has reproduced the log up to this slot.
+        differences: the actors for which the follower needs the leader's state, by actor id.
+    """
+
+    slot: int
+    differences: dict[str, Difference]
+
+
+class Follower(Sessions, ABC):
+    """Sessions that verify each command against its outcome. Subclasses supply the access to the actors.
+
+    Attributes:
+        verifier: what this replica has not reproduced.
+        findings: why each method that is unfit for replay is so, by the method's name.
+        unchecked_errors: by call name, the first error of each method that raised in a batch without outcomes.
+    """
+
+    def __init__(self, machine: Any, most: int, memories: MemorySet, room: int, tidy: int) -> None:
+        super().__init__(machine, most, memories, room, tidy)
+        self.verifier = Verifier()
+        self.findings: dict[str, str] = {}
+        self.unchecked_errors: dict[str, str] = {}
+        self._execution: Execution = machine.execution
+        self._execution.log_time_ns = lambda: max(self.current_moment().time_ns, self.clock_ns)
+        self._slot = 0
+        self._expected: Iterator[Outcome | None] | None = None
+        # The checksums of large results whose bytes differ from the leader's. Their values may still be equal.
+        self._doubtful: dict[int, None] = {}
+        self._awaited_slot = 0  # the last slot whose result the leader holds back until a follower has verified it
+        self._unchecked: set[str] = set()  # the actors with such slots that this replica could not execute
+
+    @abstractmethod
+    def describe(self, method: str, arguments: bytes) -> tuple[MethodInfo, Actors] | None:
+        """Return what a command calls and the actors that it addresses, or None if it addresses no actor."""
+
+    @abstractmethod
+    def call_label(self, info: MethodInfo, actors: Actors) -> str:
+        """Return the name of a command for a message."""
+
+    @abstractmethod
+    def import_state(self, data: bytes) -> Actors:
+        """Install an `Outcome.new_state`, and return the actors that it covers."""
+
+    @abstractmethod
+    def state_digest(self, actors: Actors, with_primitives: bool) -> int:
+        """Return a digest of the states of some actors."""
+
+    @abstractmethod
+    def sent_digest(self, actors: Actors) -> int:
+        """Return a digest of the messages that some actors have sent so far."""
+
+    @abstractmethod
+    def must_verify(self, actors: Actors) -> bool:
+        """Return whether any of these actors has ``verify=True``."""
+
+    def take_participants(self) -> Actors:
+        """Return the actors that the transactions of the last command have changed."""
+        return ()
+
+    def is_deferred(self, actor: str, outcome: Outcome | None = None, is_command: bool = False) -> bool:
+        """Return whether this process has deferred an actor's commands. If so, keep the last one's outcome with it."""
+        return False
+
+    def apply(self, slot: int, batch: Batch) -> list[Any]:
+        """Replay a batch that another process has executed or that needs no verification."""
+        self._slot, self._expected = slot, iter(batch.outcomes) if batch.outcomes or batch.key else None
+        self._execution.is_replay = True
+        try:
+            return super().apply(slot, batch)
+        finally:
+            self._execution.is_replay = False
+
+    def replay(self, method: str, arguments: bytes, moment: Moment) -> bytes:
+        """Execute a command that the leader has executed, or install its state. Return the result to cache."""
+        stored = None if self._expected is None else next(self._expected, None)
+        call, self._execution.clock_ns = self.describe(method, arguments), 0
+        if stored is not None:
+            self._adopt(stored)
+            if call is not None and self.must_verify(call[1] + stored.actors):
+                self._awaited_slot = self._slot
+            if stored.new_state:
+                return stored.result
+        result = self.machine.call(method, arguments, moment)
+        participants = self.take_participants()
+        if call is None:
+            return result
+        info, addressed = call
+        if self.is_deferred(addressed[0], stored, is_command=True):
+            self._unchecked.update(addressed if self.must_verify(addressed) else ())
+            return stored.result if stored is not None and stored.result else result
+        if stored is not None:
+            return self._verify(info, addressed, participants, stored, result)
+        if self._expected is None and (error := first_error(info.method, result)):
+            self.unchecked_errors.setdefault(self.call_label(info, addressed), error)
+        return result
+
+    def _verify(self, info: MethodInfo, addressed: Actors, changed: Actors, stored: Outcome, result: bytes) -> bytes:
+        """Compare a replay with its outcome, and return the result to cache for a client that retries."""
+        actors, verifier = stored.actors or addressed, self.verifier
+        sent = None if stored.sent is None else self.sent_digest(actors)
+        if result == stored.result and sent == stored.sent and not stored.state and changed == stored.actors:
+            verifier.record_call(actors if info.names else (), info.names)
+            return result
+        digest = partial(self.state_digest, actors, bool(stored.actors))
+        others = [actor for actor in changed if actor not in actors] if stored.format else ()
+        label = partial(self.call_label, info, addressed)
+        differs = verifier.check(
+            label, info.method, info.names, stored, (result, sent, digest), actors, self._slot, others
+        )
+        if stored.checksum and not differs and (checksum := crc32(result)) != stored.checksum:
+            self._doubtful[checksum] = None
+            if len(self._doubtful) > MAX_DOUBTFUL_RESULTS:
+                del self._doubtful[next(iter(self._doubtful))]
+            if any(actor in verifier.differences for actor in actors):
+                return LOST_RESULT
+        return (stored.result or LOST_RESULT) if differs else result
+
+    def audit(self, request: Audit, slot: int) -> bytes:
+        stored, actor = None if self._expected is None else next(self._expected, None), request.actor_id
+        if stored is not None:
+            self._adopt(stored)
+            if stored.state and not self.is_deferred(actor):
+                self.verifier.check_digest(actor, stored, partial(self.state_digest, (actor,), True), slot)
+        return b""
+
+    def _adopt(self, outcome: Outcome) -> None:
+        """Apply the parts of an outcome that do not depend on a replay."""
+        if outcome.clock_ns > self.clock_ns:
+            self.clock_ns = outcome.clock_ns
+        if outcome.findings:
+            self._add_findings(outcome.findings)
+        if outcome.new_state:
+            actors = self.import_state(outcome.new_state)
+            if any(actor in self.verifier.differences for actor in actors):
+                self._drop_doubtful_results()
+            self.verifier.reset(actors)
+            self._unchecked.difference_update(actors)
+
+    def _add_findings(self, findings: Sequence[Finding]) -> None:
+        self.findings |= {finding.method: finding.reason for finding in findings}
+        while len(self.findings) > MAX_FINDINGS:
+            del self.findings[next(iter(self.findings))]
+
+    def forget_findings(self, prefix: str) -> None:
+        """Forget the findings about the methods whose names have this prefix, because their class was upgraded."""
+        self.findings = {name: why for name, why in self.findings.items() if not name.startswith(prefix)}
+
+    def _drop_doubtful_results(self) -> None:
+        """Make sure that no client gets a result of the state that is being replaced."""
+        for session in self._open.values() if self._doubtful else ():
+            for number, result in session.answers.items():
+                if crc32(result) in self._doubtful:
+                    session.answers[number] = LOST_RESULT
+
+    def cached_result(self, command: Command) -> bytes | None:
+        """Return the cached result of a command, or None if the leader may have a different one."""
+        result = super().cached_result(command)
+        is_doubtful = result == LOST_RESULT or (
+            result is not None and self._doubtful and crc32(result) in self._doubtful
+        )
+        return None if is_doubtful else result
+
+    @property
+    def has_diverged(self) -> bool:
+        return bool(self.verifier.differences)
+
+    def report(self, after_slot: int) -> Report | None:
+        """Return what the leader must learn from this replica, which has already reported up to ``after_slot``."""
+        if self.verifier.differences or (self._awaited_slot > after_slot and not self._unchecked):
+            return Report(self._awaited_slot, dict(self.verifier.differences))
+        return None
+
+    def extra_state(self) -> bytes:
+        return ENCODE((self.clock_ns, self.findings, self.verifier.differences, [*self.verifier.varying]))
+
+    def restore_extra_state(self, data: bytes) -> None:
+        self.verifier, self.unverified, self._unchecked = Verifier(), {}, set()
+        self.clock_ns, self.findings, self.verifier.differences, varying = _decode(data) if data else (0, {}, {}, [])
+        self.verifier.varying = dict.fromkeys(varying)
+
+
+read_report: Callable[[bytes], Report] = msgspec.msgpack.Decoder(Report).decode
+_decode = msgspec.msgpack.Decoder(tuple[int, dict[str, str], dict[str, Difference], list[MethodNames]]).decode

@@ -1,0 +1,202 @@
+"""The checks that a pool's leader makes around a call: can the member be loaded, pickled, and kept within its limits?
+
+To *check* a call is to pickle its member before and after it. That takes time in proportion to the state, so only a
+sample of the calls is checked. A call that fails its check is rolled back to the first pickle.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.interface import REFUSE, UPGRADE, Call, CodeUnavailable, StateTooLarge
+from rayrdma.replication.executor.commands import (
+    MethodInfo,
+    Replaced,
+    is_power_of_two,
+    not_executed,
+    refusal,
+    watch_class,
+)
+from rayrdma.replication.executor.executor import Savepoint
+from rayrdma.replication.executor.trial import reproduces
+from rayrdma.replication.pools.member_record import MemberRecord, read_class, read_record
+from rayrdma.replication.pools.member_table import LOAD_MEMBER_TIMEOUT_S, MAX_MEMBER_BYTES, MISSING_IN_POOL_MARKER
+from rayrdma.replication.pools.members import Member, load_state
+from rayrdma.replication.pools.pool_machine import START_MOVE, TRANSACTION, Pool
+from rayrdma.replication.serde.calls import largest_number, may_import, pack, raised_in
+from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.outbox import Outbox
+from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
+
+TOO_LARGE_REASON = f"it has grown to more than {MAX_MEMBER_BYTES >> 20} MB"
+MIN_POOL_LIMIT_FOR_MOVES_BYTES = 256 << 20
+"""Large members are moved out only if the pool's size limit exceeds this.
+
+That limit follows the node's free memory, so a lower one means that there is none to spare for another actor.
+"""
+LARGE_GROWTH_BYTES = 1 << 14
+"""The threshold for checking a member more often.
+
+A call is checked if an integer argument, which might be a size to allocate, exceeds this. If the state has grown by
+this much more than the arguments explain, the next call is checked too.
+"""
+CHECK_TIME_DIVISOR = 50
+"""A leader spends about 1 / `CHECK_TIME_DIVISOR` of its time on routine checks."""
+
+
+class MemberChecks:
+    """The checks of one pool's leader."""
+
+    def __init__(self, pool: Pool) -> None:
+        self._pool = pool
+        self._next_check_ns = 0  # the log time before which a call is checked only for a specific reason
+        self._call_counts: dict[MethodInfo, int] = {}
+        # The records of the members that the running command has reached, from before it; None if it is not checked.
+        self._saved: dict[str, MemberRecord] | None = None
+
+    def may_move(self, limit: int) -> bool:
+        """Return whether a pool with this size limit moves large members out."""
+        return limit > MIN_POOL_LIMIT_FOR_MOVES_BYTES
+
+    def check_create(self, full: StateTooLarge | None, data: bytes, given: bytes) -> None:
+        """Raise `Replaced` if a new member does not fit into the pool, and `CodeUnavailable` if it cannot be loaded."""
+        pool, record = self._pool, read_record(data)
+        pooled = read_class(given) if given else pool.classes.get(record.key)
+        if full is not None and pool.find_by_name(record.name) is None:
+            raise refusal(full)
+        if record.origin in pool.markers.suspects:
+            raise CodeUnavailable(pool.markers.suspects[record.origin])
+        if pooled is not None and record.watched:
+            try:
+                pool.markers.start_call(record.origin, "the import of its class", LOAD_MEMBER_TIMEOUT_S)
+                try:
+                    pool.load(pooled.code, False)
+                except Exception as error:
+                    raise CodeUnavailable(f"the actor's class cannot be loaded in the pool: {error}") from error
+                pool.markers.start_call(record.origin, "the loading of its state", pool.deadline(record))
+                Member(pool, record, pooled, Outbox(record.mail))
+            finally:
+                pool.markers.end_call()
+
+    def load_for_call(self, record: MemberRecord, method: str, arguments: bytes) -> Member:
+        """Return a member, loaded. Raise `Replaced` if this process cannot load the arguments of a call to it."""
+        pool = self._pool
+        member = pool.loaded.get(record.origin) or pool.load_member(record.origin)
+        assert member is not None
+        if may_import(arguments) or method.startswith(OUTBOX_PREFIX):
+            pool.markers.start_call(record.origin, method, pool.deadline(record, method), arguments)
+            try:
+                member.use_modules()
+                if refused := member.try_arguments(method, arguments):
+                    raise missing_module_refusal(load(load(load(refused)[0][0]).error))
+            finally:
+                pool.markers.end_call()
+        return member
+
+    def savepoint(
+        self, info: MethodInfo, origin: str, command: Call, by_state: bool, full: StateTooLarge | None, limit: int
+    ) -> Savepoint | None:
+        """Return a savepoint if a call is to be checked.
+
+        Args:
+            full: the error for calls that grow the state, if the pool is at its size limit; otherwise None.
+            limit: the pool's size limit in bytes.
+        """
+        pool, (_, arguments, moment), self._saved = self._pool, command, None
+        record = pool.records[origin]
+        if not (record.watched or full or may_import(arguments)):
+            return None
+        # A transaction is checked when it commits. Outbox bookkeeping runs no user code, and a full member needs it to
+        # drain its outbox. An upgrade converts a copy.
+        if info.method in (TRANSACTION, OUTBOX_PREFIX, UPGRADE):
+            return None
+        member = pool.loaded.get(origin) or pool.load_member(origin)
+        assert member is not None
+        info.calls += 1
+        is_counted = is_power_of_two(info.calls)
+        if not (
+            is_counted
+            or by_state
+            or moment.time_ns > self._next_check_ns
+            or member.may_have_grown
+            or full
+            or record.since
+            or 2 * (record.size + member.unsaved_bytes + len(arguments)) > record.state_bytes
+            or largest_number(arguments) > LARGE_GROWTH_BYTES
+        ):
+            return None
+        began, saved = pool.clock(), dict[str, MemberRecord]()
+        self._saved = saved
+        self.save_participant(member)
+        # Copying the class attributes is slow, so they are compared only on a method's 1st, 2nd, 4th, 8th... call.
+        check_class = watch_class(member.use_modules()) if is_counted else None
+        spent_ns = pool.clock() - began
+
+        def check(result: bytes) -> None:
+            began, self._saved = pool.clock(), None
+            try:
+                self._check(info, member, saved[origin], check_class, result, full, limit)
+            except Replaced:
+                info.calls = 0
+                for each in saved.values():
+                    pool.replace_record(each)
+                raise
+            member.may_have_grown = record.size > saved[origin].size + len(arguments) + LARGE_GROWTH_BYTES
+            self._next_check_ns = moment.time_ns + CHECK_TIME_DIVISOR * (spent_ns + pool.clock() - began)
+
+        def trial() -> bool:
+            before = saved[origin]
+            if len(saved) > 1 or before.since or pool.participants or member.has_called_others:
+                return True  # a copy cannot call other members, so only followers can check this command
+            pool.markers.start_call(origin, info.method, pool.deadline(record), arguments)
+            try:
+                value = load_state(before.state, member.use_modules())
+                return reproduces(member, (info.method, arguments, moment), value, before.mail, record.atomic)
+            finally:
+                pool.markers.end_call()
+
+        member.has_called_others = False
+        return Savepoint(check, trial)
+
+    def save_participant(self, member: Member) -> None:
+        """Keep a member's state from before the running command, if that command is checked."""
+        if self._saved is not None and member.record.origin not in self._saved:
+            if member.unsaved_bytes or member.calls_since_pickle:
+                self._pool.pack(member)
+            self._saved[member.record.origin] = replace(member.record)
+
+    def _check(
+        self,
+        info: MethodInfo,
+        member: Member,
+        before: MemberRecord,
+        check_class: Callable[[], None] | None,
+        result: bytes,
+        full: StateTooLarge | None,
+        limit: int,
+    ) -> None:
+        pool, record = self._pool, member.record
+        try:
+            if check_class is not None:
+                check_class()
+            pool.pack(member, must_pickle=True)
+        except UsageError as error:
+            raise refusal(not_executed(type(member.value), info.method, error)) from None
+        if raised_in(result, MemoryError):  # the call might succeed on a follower with more memory
+            raise Replaced(REFUSE, pack((result,)))
+        if record.size > max(before.size, record.state_bytes):
+            raise refusal(StateTooLarge(record.size, record.state_bytes))
+        if full is not None and record.size > before.size:
+            raise refusal(full)
+        # A call with an outside effect is kept, rather than repeated after the move. The next call starts the move.
+        if record.size > MAX_MEMBER_BYTES and self.may_move(limit) and not pool.execution.effect:
+            raise Replaced(START_MOVE, pack((record.origin, TOO_LARGE_REASON)))
+
+
+def missing_module_refusal(error: Exception) -> Replaced:
+    """Return the refusal of a call that needs a module that the pool lacks. Its caller may move the member out."""
+    setattr(error, MISSING_IN_POOL_MARKER, True)
+    return refusal(error)

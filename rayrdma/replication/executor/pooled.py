@@ -1,0 +1,347 @@
+"""The executor of a pool: what its leader logs in place of a call, and which replicas serve its reads.
+
+`pool_machine` describes how calls address members, and `MemberRecord` the flags ``watched`` and ``social``. Instead of
+a call, the leader may log a *refusal*, which returns an error, or a *move*, which makes the member a stand-alone actor.
+``origin`` is a member's actor id.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
+from rayrdma.replication.consensus.interface import (
+    CLASS_VERSION,
+    REFUSE,
+    UPGRADE,
+    Call,
+    CodeUnavailable,
+    Moment,
+    StateTooLarge,
+)
+from rayrdma.replication.executor.commands import (
+    Actors,
+    MethodInfo,
+    Replaced,
+    fatal_call_refusal,
+    is_power_of_two,
+    refusal,
+)
+from rayrdma.replication.executor.executor import Executor, Host, Savepoint
+from rayrdma.replication.executor.member_checks import TOO_LARGE_REASON, MemberChecks, missing_module_refusal
+from rayrdma.replication.pools.member_record import MemberRecord
+from rayrdma.replication.pools.member_table import EXECUTE_TIMEOUT_S, MAX_MEMBER_BYTES
+from rayrdma.replication.pools.members import Member, not_in_pool_error
+from rayrdma.replication.pools.pool_machine import (
+    CREATE_MEMBER,
+    EXPIRE_MEMBER,
+    EXPORT_MEMBER,
+    GET_MAINTENANCE,
+    LOCATE_MEMBER,
+    POOL_READS,
+    START_MOVE,
+    TRANSACTION,
+    Pool,
+)
+from rayrdma.replication.serde.calls import error_in, may_import, pack, pack_exception
+from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.methods import by_state_methods
+from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
+from rayrdma.replication.state_machine.outcomes import ReplayDiffers, call_name, method_names, read_outcomes
+
+MAX_DRY_RUN_READ_STATE_BYTES = 1 << 16
+"""The size below which a member's reads get occasional dry runs, to check that they do not change its state."""
+MAX_KNOWN_METHODS = 4096
+
+
+class PoolExecutor(Executor):
+    """The sessions of a pool."""
+
+    audits_primitives = False
+
+    def __init__(self, pool: Pool, most: int, memories: MemorySet, room: int, tidy: int, host: Host) -> None:
+        super().__init__(pool, most, memories, room, tidy, host)
+        self._pool, self._checks = pool, MemberChecks(pool)
+        self._methods: dict[tuple[str, str], MethodInfo] = {}  # by class key and method
+        self._read_counts: dict[str, int] = {}
+        pool.on_removed, pool.guard = self._forget_member, self
+
+    def _forget_member(self, origin: str) -> None:
+        self.verifier.reset((origin,))
+        self._unchecked.discard(origin)
+        for table in self._unaudited, self._probation, self._repaired_at:
+            table.pop(origin, None)
+
+    def begin_term(self) -> None:
+        super().begin_term()
+        # The previous leader may have died in a call. Find the member at fault, so that its code is not run again
+        # (rule N1 in `pool_machine`).
+        self._pool.markers.refresh_suspects()
+
+    def _apply_command(self, request: Command, slot: int, moment: Moment) -> Any:
+        pool = self._pool
+        pool.caller = request.session
+        result = super()._apply_command(request, slot, moment)
+        self.size = pool.size
+        return result
+
+    # Access to the members
+
+    def describe(self, method: str, arguments: bytes) -> tuple[MethodInfo, Actors] | None:
+        called, addressed, origin = method.rpartition("@")
+        if addressed:
+            record = self._pool.records.get(origin)
+            return None if record is None or record.leaves else (self._method_info(record, called), (origin,))
+        if method != TRANSACTION:
+            return None
+        calls = [(record, name) for record, name, _ in self._transaction_calls(arguments)]
+        infos = [self._method_info(*call) for call in calls]
+        names = tuple(dict.fromkeys(name for info in infos for name in info.names))
+        actors = tuple(dict.fromkeys(record.origin for record, _ in calls))
+        return (MethodInfo(TRANSACTION, names, any(info.is_user_code for info in infos)), actors) if calls else None
+
+    def _transaction_calls(self, arguments: bytes) -> list[tuple[MemberRecord, str, bytes]]:
+        calls = (
+            (self._pool.records.get(origin), method, packed) for _, origin, method, packed in load(arguments)[0][0]
+        )
+        return [(record, method, packed) for record, method, packed in calls if record and not record.leaves]
+
+    def _method_info(self, record: MemberRecord, method: str) -> MethodInfo:
+        if (info := self._methods.get((record.key, method))) is None:
+            if len(self._methods) >= MAX_KNOWN_METHODS:
+                self._methods.clear()
+            pooled, names = self._pool.classes[record.key], method_names(record.kind, method)
+            info = MethodInfo(method, names, not pooled.ready_made, pooled.methods.get(method, False))
+            self._methods[record.key, method] = info
+        return info
+
+    def call_label(self, info: MethodInfo, actors: Actors) -> str:
+        records = [self._pool.records[origin] for origin in actors[:3] if origin in self._pool.records]
+        if info.method != TRANSACTION:
+            return f"{call_name(records[0].kind, info.method)} of {records[0].name!r}"
+        return f"the transaction with {', '.join(info.names[:3])} of {', '.join(repr(each.name) for each in records)}"
+
+    def _records(self, actors: Actors) -> list[MemberRecord]:
+        return [*filter(None, map(self._pool.records.get, actors))]
+
+    def must_verify(self, actors: Actors) -> bool:
+        for origin in actors:  # noqa: SIM110 (a generator would slow every call down)
+            if (record := self._pool.records.get(origin)) is not None and record.verify:
+                return True
+        return False
+
+    def is_user_actor(self, actor: str) -> bool | None:
+        record = self._pool.records.get(actor)
+        return None if record is None else not self._pool.classes[record.key].ready_made
+
+    def is_below(self, actors: Actors, max_bytes: int) -> bool:
+        return sum(record.size for record in self._records(actors)) < max_bytes
+
+    def take_participants(self) -> Actors:
+        if not (participants := self._pool.participants):
+            return ()
+        self._pool.participants = {}
+        return tuple(participants)
+
+    def is_deferred(self, actor: str, outcome: Outcome | None = None, is_command: bool = False) -> bool:
+        if (record := self._pool.records.get(actor)) is None or not record.deferred:
+            return not is_command and not self._pool.markers.may_execute(actor)
+        if is_command:  # the outcome is checked when the command is finally executed
+            known = read_outcomes(record.outcomes)
+            record.outcomes = ENCODE([*known, *[None] * (len(record.deferred) - len(known) - 1), outcome])
+        return True
+
+    def state_digest(self, actors: Actors, with_primitives: bool) -> int:
+        pool, total = self._pool, 0
+        for record in self._records(actors):
+            if record.leaves or (not self._execution.is_replay and record.origin in pool.markers.suspects):
+                return 0
+            if with_primitives or not pool.classes[record.key].ready_made:
+                member = pool.load_member(record.origin)
+                assert member is not None
+                pool.markers.start_call(record.origin, "the pickling of its state", EXECUTE_TIMEOUT_S)
+                try:
+                    digest = member.digest()
+                finally:
+                    pool.markers.end_call()
+                total = digest if len(actors) == 1 else (31 * total + digest) % (1 << 64)
+        return total
+
+    def sent_digest(self, actors: Actors) -> int:
+        total = 0
+        for origin in actors:
+            if (member := self._pool.loaded.get(origin)) is not None:
+                total = (31 * total + member.outbox.digest()) % (1 << 63)
+        return total
+
+    def export_state(self, actors: Actors) -> bytes:
+        for member in filter(None, map(self._pool.loaded.get, actors)):
+            self._pool.pack(member)
+        return ENCODE(self._records(actors))
+
+    def import_state(self, data: bytes) -> Actors:
+        records = _decode_records(data)
+        for record in records:
+            self._pool.replace_record(record)
+        return tuple(record.origin for record in records)
+
+    def replay(self, method: str, arguments: bytes, moment: Moment) -> bytes:
+        result = super().replay(method, arguments, moment)
+        if method.startswith(UPGRADE):
+            self._on_upgraded(method.rpartition("@")[2])
+        return result
+
+    def _on_upgraded(self, origin: str) -> None:
+        for record in self._records((origin,)):
+            self.forget_findings(call_name(record.kind, ""))
+
+    # First execution
+
+    def admit(self, call: tuple[MethodInfo, Actors] | None, command: Call) -> bool:
+        method, arguments, moment = command
+        pool = self._pool
+        try:
+            if call is None:
+                if method == LOCATE_MEMBER:
+                    for record in self._records(load(arguments)[0][:1]):
+                        if not record.leaves and record.origin not in self.verifier.differences:
+                            self._check_may_stay(record, moment)
+                elif method == CREATE_MEMBER:
+                    self._checks.check_create(self._full_error(arguments), *load(arguments)[0])
+                return False
+            if method == TRANSACTION:
+                return any([self._admit_call(*each, moment) for each in self._transaction_calls(arguments)])  # noqa: C419
+            record = pool.records[call[1][0]]
+            if record.size + len(arguments) > MAX_MEMBER_BYTES and self._checks.may_move(self._limit):
+                raise Replaced(START_MOVE, pack((record.origin, TOO_LARGE_REASON)))
+            return self._admit_call(record, call[0].method, arguments, moment)
+        # A replay would differ in a stand-alone actor too, so this error must not cause a move.
+        except ReplayDiffers as error:
+            raise refusal(EnvironmentProblem(str(error))) from None
+        except CodeUnavailable as error:
+            raise missing_module_refusal(ImportError(f"the call was not executed, because {error}")) from None
+
+    def _check_may_stay(self, record: MemberRecord, moment: Moment) -> None:
+        """Raise `Replaced` if a member has expired, or must be moved out."""
+        if record.ttl and self._pool.is_expired(record, moment):
+            raise Replaced(EXPIRE_MEMBER, pack((record.origin,)))
+        if self._pool.markers.suspects and (reason := self._pool.suspicion(record)):
+            raise Replaced(START_MOVE, pack((record.origin, reason)))
+
+    def _admit_call(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bool:
+        self._check_may_stay(record, moment)
+        if not (record.watched or may_import(arguments)):
+            return False
+        markers = self._pool.markers
+        if markers.has_strikes and (reason := markers.fatal_call(f"{method}@{record.origin}", arguments)):
+            raise fatal_call_refusal(f"{call_name(record.kind, method)} of {record.name!r}", reason)
+        return _is_declared(self._checks.load_for_call(record, method, arguments), method)
+
+    def _full_error(self, arguments: bytes) -> StateTooLarge | None:
+        size = self._pool.size + len(arguments)
+        return StateTooLarge(size, self._limit) if size > self._limit else None
+
+    def savepoint(self, info: MethodInfo, actors: Actors, command: Call, by_state: bool) -> Savepoint | None:
+        return self._checks.savepoint(info, actors[0], command, by_state, self._full_error(command[1]), self._limit)
+
+    def run(self, command: Call) -> bytes:
+        result = self._pool.call(*command)
+        if command[0].startswith(UPGRADE):
+            if error_in(result):  # nothing has changed, and the same upgrade might succeed on another replica
+                raise Replaced(REFUSE, pack((result,)))
+            self._on_upgraded(origin := command[0].rpartition("@")[2])
+            self._unaudited[origin] = 1
+        return result
+
+    def before_nested_call(self, origin: str, method: str, is_read: bool) -> None:
+        """Raise an error if the leader must not let the running command or read reach a member."""
+        pool = self._pool
+        if is_read and self.verifier.differences and (error := self.divergence_error((origin,))):
+            raise error
+        if self._outcomes is None or (record := pool.records.get(origin)) is None or record.leaves:
+            return
+        needed_state, self._needs_state = self._needs_state, True  # followers cannot foresee the errors below
+        if pool.markers.suspects and pool.suspicion(record):
+            raise not_in_pool_error(record.name)
+        if self.verifier.differences and (error := self.divergence_error((origin,))):
+            raise error
+        try:
+            member = pool.load_member(origin)
+        except CodeUnavailable as unavailable:
+            raise EnvironmentProblem(f"the transaction was not executed, because {unavailable}") from None
+        assert member is not None
+        self._checks.save_participant(member)
+        is_unfit = any(name in self.findings for name in self._method_info(record, method).names)
+        self._needs_state = needed_state or is_unfit or _is_declared(member, method)
+
+    def before_commit(self, member: Member, state: bytes) -> None:
+        """Raise an error that aborts the transaction if it has made a member too large."""
+        if self._outcomes is None:
+            return
+        record, size = member.record, len(state) + len(member.record.mail)
+        error = StateTooLarge(size, record.state_bytes) if size > record.state_bytes else self._full_error(b"")
+        if error is not None and size > record.size + member.unsaved_bytes:
+            self._needs_state = True
+            raise error
+        if size > MAX_MEMBER_BYTES and self._checks.may_move(self._limit):
+            self._pool.markers.mark_suspect(record.origin, TOO_LARGE_REASON)
+
+    # Reads
+
+    def read(self, method: str, arguments: bytes) -> bytes:
+        pool = self._pool
+        called, _, origin = method.rpartition("@")
+        if self.verifier.differences and called != CLASS_VERSION and (error := self._read_error(method, arguments)):
+            return pack_exception(error)
+        record = pool.records.get(origin)
+        if record is None and method == GET_MAINTENANCE:
+            return pool.pending_maintenance(self.current_moment())
+        if record is None or not record.watched:
+            return pool.read(method, arguments, False)
+        if (
+            pool.markers.has_strikes
+            and (reason := pool.markers.fatal_call(method, arguments))
+            and record.has_transacted
+        ):
+            return pack_exception(UsageError(f"{call_name(record.kind, called)} was not executed, because it {reason}"))
+        calls = self._read_counts[record.key + called] = self._read_counts.get(record.key + called, 0) + 1
+        refused_before = pool.refused_reads
+        result = pool.read(method, arguments, is_power_of_two(calls) and record.size < MAX_DRY_RUN_READ_STATE_BYTES)
+        # After a refusal, reset the call count so that the next call is checked too.
+        if pool.refused_reads > refused_before:
+            self._read_counts[record.key + called] = 0
+        return result
+
+    def _read_error(self, method: str, arguments: bytes) -> Exception | None:
+        origin = load(arguments)[0][0] if method == EXPORT_MEMBER else method.rpartition("@")[2]
+        return self.divergence_error((origin,))
+
+    def reads_anywhere(self, method: str) -> bool:
+        # Only the leader serves reads that run user code, so that a read that hangs cannot block every replica.
+        record = self._pool.records.get(method.rpartition("@")[2])
+        return method not in POOL_READS and (record is None or not record.watched)
+
+    def touched(self) -> Callable[[str], bool]:
+        touched, self._pool.touched = self._pool.touched, set()
+
+        def may_differ(method: str) -> bool:
+            origin = method.rpartition("@")[2]
+            if touched is None or origin in touched:
+                return True
+            record = self._pool.records.get(origin)
+            return record is not None and record.social  # its reads may depend on other members that have changed
+
+        return may_differ
+
+
+def _is_declared(member: Member, method: str) -> bool:
+    cls: type = type(member.value)
+    return method.removeprefix(OUTBOX_PREFIX) in by_state_methods(cls)
+
+
+_decode_records = msgspec.msgpack.Decoder(list[MemberRecord]).decode

@@ -1,0 +1,340 @@
+"""The executor of a stand-alone actor: which of its calls are checked, and how its state is saved and installed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+import msgspec
+
+from rayrdma.model.errors import UsageError
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.entries import Batch, Command, CommandPart, MemorySet, Outcome, Request, Upgraded
+from rayrdma.replication.consensus.interface import (
+    CLASS_VERSION,
+    HUGE_SNAPSHOT_BYTES,
+    READ_MOMENT,
+    REFUSE,
+    UPGRADE,
+    Call,
+    Moment,
+    StateTooLarge,
+)
+from rayrdma.replication.consensus.sessions import Sessions, replaced
+from rayrdma.replication.executor.commands import (
+    Actors,
+    MethodInfo,
+    Replaced,
+    fatal_call_refusal,
+    is_power_of_two,
+    not_executed,
+    refusal,
+    watch_class,
+)
+from rayrdma.replication.executor.executor import Executor, Host, Savepoint
+from rayrdma.replication.executor.trial import reproduces
+from rayrdma.replication.pools.members import ExecutionMarkers, load_state, pack_loadable_state, pack_state
+from rayrdma.replication.serde.calls import (
+    INTEGER_SCAN_BYTES,
+    NO_ARGUMENTS,
+    largest_number,
+    may_import,
+    pack,
+    pack_exception,
+    raised_in,
+    search_large_integer,
+)
+from rayrdma.replication.serde.state import is_smaller
+from rayrdma.replication.serde.values import dump, load
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.atomic import AtomicMachine
+from rayrdma.replication.state_machine.dry_run import pack_refusal
+from rayrdma.replication.state_machine.methods import READ_ONLY_MARKER, by_state_methods
+from rayrdma.replication.state_machine.outbox import Outbox
+from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, read_command
+from rayrdma.replication.state_machine.outcomes import call_name, method_names
+from rayrdma.version import FORMAT
+
+ITSELF: Actors = ("",)
+COSTLY_CHECK_BYTES = 1 << 20
+"""The state size in bytes from which a check, which pickles the state, is too slow to be a routine precaution."""
+CHEAP_CHECK_BYTES = 1 << 16
+"""The state size in bytes below which every method is checked again after `RECHECK_INTERVAL_NS`."""
+RECHECK_INTERVAL_NS = 1_000_000_000
+SIZE_MARGIN_BYTES = 1536
+"""A call that may bring the state this close to its limit is checked."""
+MAX_KNOWN_METHODS = 1024
+
+
+class Growth(MethodInfo):
+    """A method, with a leader's estimate of how much its calls grow the state beyond their arguments' size.
+
+    Attributes:
+        bytes_per_call: the growth per call in bytes, as measured by the latest check.
+        total_bytes: the estimated growth in bytes from all executed calls.
+        number: the largest integer argument that needs no further check. A larger one might be a size to allocate.
+        vetted_until_ns: until this log time, calls are checked only for a larger number, or near the size limit.
+        is_declared: whether the method has ``@rayrdma.by_state``, or calls a method that has.
+    """
+
+    __slots__ = ("bytes_per_call", "is_declared", "number", "total_bytes", "vetted_until_ns")
+
+    def __init__(self, cls: type, method: str) -> None:
+        is_read = hasattr(getattr(cls, method, None), READ_ONLY_MARKER)
+        super().__init__(method, method_names(cls.__name__, method), not cls.__module__.startswith("rayrdma."), is_read)
+        self.bytes_per_call = self.total_bytes = self.number = 0
+        self.vetted_until_ns: float = 0
+        self.is_declared = method.removeprefix(OUTBOX_PREFIX) in by_state_methods(cls)
+
+
+class SavedState(NamedTuple):
+    """An actor's instance, pickled without its class, and its serialized outbox."""
+
+    state: bytes
+    outbox: bytes
+
+    @property
+    def size(self) -> int:
+        """The total size in bytes."""
+        return len(self.state) + len(self.outbox)
+
+
+class StandAloneExecutor(Executor):
+    """The sessions of an actor that has a log to itself."""
+
+    machine: ActorMachine
+
+    def __init__(self, machine: ActorMachine, most: int, memories: MemorySet, room: int, tidy: int, host: Host) -> None:
+        super().__init__(machine, most, memories, room, tidy, host)
+        self._markers = host.markers or ExecutionMarkers()
+        self._methods: dict[str, tuple[Growth, Actors]] = {}
+        self._read_counts: dict[str, int] = {}
+        self._saved: SavedState | None = None  # the current state, if it was pickled for the log after the last command
+        self._at_least: tuple[int, int] = 0, 0  # a size that the state was found to reach, and until when to assume so
+
+    def describe(self, method: str, arguments: bytes) -> tuple[MethodInfo, Actors] | None:
+        if (call := self._methods.get(method)) is None:
+            if method == REFUSE:
+                return None
+            if len(self._methods) >= MAX_KNOWN_METHODS:  # a client may send any name
+                self._methods.clear()
+            call = self._methods[method] = Growth(type(self.machine.value), method), ITSELF
+        if growth := call[0].bytes_per_call:
+            self.size += growth
+            call[0].total_bytes += growth
+        return call
+
+    def call_label(self, info: MethodInfo, actors: Actors) -> str:
+        return call_name(type(self.machine.value).__name__, info.method)
+
+    def must_verify(self, actors: Actors) -> bool:
+        return self._host.verify
+
+    def is_user_actor(self, actor: str) -> bool | None:
+        return None if actor else not type(self.machine.value).__module__.startswith("rayrdma.")
+
+    def state_digest(self, actors: Actors, with_primitives: bool) -> int:
+        return self.machine.digest()
+
+    def sent_digest(self, actors: Actors) -> int:
+        return self.machine.outbox.digest()
+
+    def is_below(self, actors: Actors, max_bytes: int) -> bool:
+        if self.size < max_bytes:
+            return True
+        # The size is an estimate that grows with every call's arguments, so measure before giving up.
+        if max_bytes <= self._at_least[0] and self.time < self._at_least[1]:
+            return False
+        with suppress(Exception):  # the next snapshot reports a state that cannot be pickled
+            if is_smaller(self.machine.value, max_bytes):
+                return True
+        self._at_least = max_bytes, self.time + RECHECK_INTERVAL_NS
+        return False
+
+    def _save(self) -> SavedState:
+        """Pickle the current state. Raise UsageError, which names the attribute, if it cannot be copied."""
+        machine = self.machine
+        machine.drop_values_cached_by_reads()
+        pickle = pack_state if self.size >= HUGE_SNAPSHOT_BYTES else pack_loadable_state
+        saved = SavedState(pickle(machine.value), machine.outbox.snapshot())
+        self.size = saved.size
+        return saved
+
+    def _load(self, saved: SavedState) -> None:
+        self.machine.replace_state(load_state(saved.state, type(self.machine.value)), Outbox(saved.outbox))
+        self.size, self._saved = saved.size, None
+
+    def export_state(self, actors: Actors) -> bytes:
+        try:
+            saved = self._saved or self._save()
+        except UsageError:
+            return b""
+        self.machine.forget_calls()
+        return ENCODE(saved)
+
+    def import_state(self, data: bytes) -> Actors:
+        self._load(_decode_saved(data))
+        return ITSELF
+
+    def restore_extra_state(self, data: bytes) -> None:
+        super().restore_extra_state(data)
+        self._methods, self._saved = {}, None
+
+    def begin_term(self) -> None:
+        super().begin_term()
+        self._markers.refresh_suspects()
+
+    def needs_own_slot(self, request: Request) -> bool:
+        if type(request) is Command:
+            return request.method == UPGRADE
+        if type(request) is CommandPart:  # a part is always alone, so the state is up to date when it is prepared
+            return (call := self.call_to_execute(request)) is not None and call[0] == UPGRADE
+        return super().needs_own_slot(request)
+
+    def prepare_unexecuted(self, slot: int, batch: Batch, limit: int) -> Batch:
+        request = batch.requests[0]
+        if isinstance(request, Command | CommandPart) and (error := self.divergence_error(ITSELF)):
+            return msgspec.structs.replace(batch, requests=(replaced(request, REFUSE, pack_refusal(error)),))
+        batch, _ = Sessions.prepare(self, slot, batch, limit)
+        if type(upgraded := batch.requests[-1]) is Upgraded:
+            outcome = Outcome(dump(None, "the result"), "", upgraded.state, FORMAT)
+            return msgspec.structs.replace(batch, outcomes=(outcome,))
+        return batch
+
+    def replay(self, method: str, arguments: bytes, moment: Moment) -> bytes:
+        self._saved = None
+        result = super().replay(method, arguments, moment)
+        if method == UPGRADE:
+            self._methods, self.findings = {}, {}
+        return result
+
+    def admit(self, call: tuple[MethodInfo, Actors] | None, command: Call) -> bool:
+        if call is None:
+            return False
+        method, arguments, _ = command
+        # The log thus records which calls were executed, regardless of which packages a node has installed later.
+        may_be_missing = may_import(arguments) or method.startswith(OUTBOX_PREFIX)
+        if may_be_missing and (refused := self.machine.try_arguments(method, arguments)):
+            raise Replaced(REFUSE, refused)
+        return call[0].is_declared  # type: ignore[attr-defined, no-any-return]
+
+    def execute_first(self, command: Call) -> tuple[bytes, Outcome | None]:
+        markers, (method, arguments, _) = self._markers, command
+        if markers.has_strikes and (reason := markers.fatal_call(method, arguments)):
+            raise fatal_call_refusal(call_name(type(self.machine.value).__name__, method), reason)
+        markers.start_call("", method, 0.0, arguments)
+        try:
+            return super().execute_first(command)
+        finally:
+            markers.end_call()
+
+    def run(self, command: Call) -> bytes:
+        self._saved = None
+        return self.machine.call(*command)
+
+    def savepoint(self, info: MethodInfo, actors: Actors, command: Call, by_state: bool) -> Savepoint | None:
+        growth: Growth = info  # type: ignore[assignment]
+        method, arguments, moment = command
+        if (
+            not by_state
+            and moment.time_ns < growth.vetted_until_ns
+            and self.size + growth.bytes_per_call + SIZE_MARGIN_BYTES <= self._limit
+            and (
+                search_large_integer(arguments, 0, INTEGER_SCAN_BYTES) is None
+                or largest_number(arguments) <= growth.number
+            )
+        ):
+            return None  # the common case: a known method, and far from the size limit
+        # Outbox bookkeeping runs no user code, and an actor at its size limit needs it to drain its outbox.
+        if method == OUTBOX_PREFIX:
+            return None
+        is_sampled = self._needs_check(growth, arguments, moment.time_ns)
+        if not (is_sampled or by_state):
+            self._vet(growth, arguments, moment.time_ns)
+            return None
+        cls = type(self.machine.value)
+        try:
+            before = self._saved or self._save()
+        except UsageError as error:
+            raise refusal(not_executed(cls, method, error)) from None
+        check_class = watch_class(cls) if is_sampled else None
+
+        def trial() -> bool:
+            value = load_state(before.state, cls)
+            return reproduces(self.machine, command, value, before.outbox, isinstance(self.machine, AtomicMachine))
+
+        return Savepoint(lambda result: self._check(growth, command, before, check_class, by_state, result), trial)
+
+    def _needs_check(self, growth: Growth, arguments: bytes, time: int) -> bool:
+        """Return whether a call's growth is unknown, or could take the state beyond its limit."""
+        number = largest_number(arguments)
+        if self.size >= COSTLY_CHECK_BYTES:
+            is_known = 4 * growth.bytes_per_call <= self.size
+        else:
+            is_known = time < growth.vetted_until_ns and number <= growth.number
+        more = SIZE_MARGIN_BYTES + len(arguments) + growth.bytes_per_call + (number if number > growth.number else 0)
+        if is_known and self.size + more > self._limit:
+            with suppress(UsageError):  # if the state cannot be pickled, the savepoint reports that
+                self.measure()
+        return not is_known or self.size + more > self._limit
+
+    def _vet(self, growth: Growth, arguments: bytes, time: int) -> None:
+        """Exempt a method from checks, unless its growth is large relative to the state and may double it each time."""
+        growth.number = max(growth.number, 2 * largest_number(arguments))
+        if 4 * growth.bytes_per_call > (self.size if self.size >= COSTLY_CHECK_BYTES else growth.total_bytes):
+            growth.vetted_until_ns = 0
+        elif time >= growth.vetted_until_ns:
+            growth.vetted_until_ns = time + RECHECK_INTERVAL_NS if self.size < CHEAP_CHECK_BYTES else float("inf")
+
+    def _check(
+        self,
+        growth: Growth,
+        command: Call,
+        before: SavedState,
+        check_class: Callable[[], None] | None,
+        by_state: bool,
+        result: bytes,
+    ) -> None:
+        """Roll a command back if it has exceeded the limit, run out of memory, or left an uncopyable state."""
+        (method, arguments, moment), limit = command, self._limit
+        # The actor's messages to itself count towards its size now, but are removed once they are delivered.
+        if method.startswith(OUTBOX_PREFIX) and getattr(read_command(load(arguments)[0][0]), "sender", None) == "":
+            limit += len(arguments)
+        try:
+            try:
+                if check_class is not None:
+                    check_class()
+                after = self._save()
+            except UsageError as error:
+                raise refusal(not_executed(type(self.machine.value), method, error)) from None
+            if raised_in(result, MemoryError):  # the call might succeed on a follower with more memory
+                raise Replaced(REFUSE, pack((result,)))
+            if after.size > max(before.size, limit):
+                raise refusal(StateTooLarge(after.size, limit))
+        except Replaced:
+            self._load(before)
+            raise
+        self._saved = after if by_state else None
+        # Assume at least 1 byte, because a method that doubles the state adds nothing while the state is empty.
+        growth.bytes_per_call = max(1, after.size - before.size - len(arguments) + len(NO_ARGUMENTS))
+        self._vet(growth, arguments, moment.time_ns)
+
+    def read(self, method: str, arguments: bytes) -> bytes:
+        """Execute a read and return its result. Occasional dry runs check that the method really changes nothing.
+
+        A method may change the state only sometimes, so the check is repeated whenever the method's call count has
+        doubled. If the state has `CHEAP_CHECK_BYTES` or more, only the first call is checked. If it has
+        `COSTLY_CHECK_BYTES` or more, no call is.
+        """
+        if self.verifier.differences and method != CLASS_VERSION and (error := self.divergence_error(ITSELF)):
+            return pack_exception(error)
+        calls = self._read_counts[method] = self._read_counts.get(method, 0) + 1
+        is_checked = is_power_of_two(calls) and self.size < (COSTLY_CHECK_BYTES if calls == 1 else CHEAP_CHECK_BYTES)
+        if is_checked and (refused := self.machine.try_read(method, arguments)):
+            self._read_counts[method] = 0
+            return self.machine.call(REFUSE, refused, READ_MOMENT)
+        return self.machine.call(method, arguments, READ_MOMENT)
+
+
+_decode_saved = msgspec.msgpack.Decoder(SavedState).decode

@@ -1,0 +1,111 @@
+"""Compares replayed commands with their outcomes, on a follower or in a restore (rule E4).
+
+Only the state matters in the end. If a digest shows that it equals the leader's, earlier differences are dropped. If
+that same command's result differed, its method returns something that varies, such as a process id, and its later
+results are not compared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import TypeAlias
+
+from rayrdma.model.regions import Record
+from rayrdma.replication.consensus.entries import Outcome
+from rayrdma.replication.state_machine.outcomes import StateDigester, compare_results, first_error, state_digest
+from rayrdma.version import FORMAT
+
+MethodNames: TypeAlias = tuple[str, ...]
+"""The methods that one command calls, such as ``("Ledger.add",)``. A transaction has several."""
+
+
+class Difference(Record, frozen=True):
+    """The first command of an actor that this replica has not reproduced.
+
+    Attributes:
+        text: which command differs, and how.
+        slot: the command's slot in the log.
+        suspects: the commands that ran since the actor's state last matched a digest. One of them is at fault.
+    """
+
+    text: str
+    slot: int
+    suspects: tuple[MethodNames, ...]
+
+
+class Verifier:
+    """One replica's record of what it has and has not reproduced. A stand-alone actor has the empty actor id.
+
+    Attributes:
+        differences: the actors whose state may differ from the leader's, by actor id.
+        varying: the methods whose results are not compared.
+    """
+
+    def __init__(self) -> None:
+        self.differences: dict[str, Difference] = {}
+        self.varying: dict[MethodNames, None] = {}
+        self._undigested: dict[str, dict[MethodNames, None]] = {}
+
+    def record_call(self, actors: Iterable[str], names: MethodNames) -> None:
+        """Record that a command has run on some actors, which makes it a suspect until their next digest."""
+        for actor in actors:
+            self._undigested.setdefault(actor, {})[names] = None
+
+    def check(
+        self,
+        describe: Callable[[], str],
+        method: str,
+        names: MethodNames,
+        stored: Outcome,
+        replayed: tuple[bytes, int | None, StateDigester],
+        actors: Sequence[str],
+        slot: int = 0,
+        others: Sequence[str] = (),
+    ) -> str:
+        """Compare a replayed command with its outcome, and update `differences`. Return how its result differs, if so.
+
+        Args:
+            describe: returns the command's display name.
+            replayed: the replay's packed result, its digest of the sent messages, and a function to digest the state.
+            actors: the actors that the outcome's digests cover.
+            others: further actors that the command may have changed.
+        """
+        (result, sent, state), is_comparable = replayed, stored.format == FORMAT
+        self.record_call(actors, names)
+        found = result_differs = compare_results(method, stored, result)
+        has_returned = not (found and (stored.error or first_error(method, result)))
+        if has_returned and names in self.varying:
+            found = ""
+        if is_comparable and stored.sent is not None and sent != stored.sent:
+            found = found or "sends different messages than it did originally"
+        if is_comparable and stored.state:
+            if state_digest(state) != stored.state:
+                found = found or "produces a different state than it did originally"
+            else:
+                if found and has_returned:
+                    self.varying[names] = None
+                self.reset(actors)
+                actors = ()
+        if found:
+            self._add(f"replaying {describe()} {found}", slot, (*actors, *others), names)
+        return result_differs
+
+    def check_digest(self, actor: str, stored: Outcome, state: StateDigester, slot: int) -> None:
+        """Compare an actor's state with the digest that an `Audit` has logged."""
+        if stored.format != FORMAT:
+            return None
+        if state_digest(state) == stored.state:
+            return self.reset((actor,))
+        suspects = " or ".join([*dict.fromkeys(name for each in self._undigested.get(actor, ()) for name in each)][:5])
+        self._add(f"replaying {suspects or 'a call'} produces a different state than it did originally", slot, (actor,))
+
+    def _add(self, text: str, slot: int, actors: Sequence[str], names: MethodNames = ()) -> None:
+        for actor in actors:
+            suspects = (*self._undigested.get(actor, ()),) or ((names,) if names else ())
+            self.differences.setdefault(actor, Difference(text, slot, suspects))
+
+    def reset(self, actors: Iterable[str]) -> None:
+        """Record that these actors have the leader's state, or no longer exist."""
+        for actor in actors:
+            self.differences.pop(actor, None)
+            self._undigested.pop(actor, None)
