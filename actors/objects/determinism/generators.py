@@ -15,7 +15,7 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from rayrdma.actors.objects.determinism.construction import CONSTRUCTION
-from rayrdma.actors.objects.determinism.in_place import redirect, redirect_method
+from rayrdma.actors.objects.determinism.in_place import redirect_lookup, redirect_method
 from rayrdma.actors.objects.determinism.patches import Patch
 from rayrdma.actors.objects.determinism.seeded import forget_generator, keep_generator, seeded_generators
 from rayrdma.actors.objects.determinism.sources import RANDOM_CALLERS, has_own_sources, sources_of
@@ -102,26 +102,34 @@ def _seed_in_constructor(
         seeded.pop(library, None)
 
 
+def _hidden_generator(module: ModuleType) -> object:
+    return module._inst if module.__name__ == "random" else module.mtrand._rand
+
+
 def _methods(module: ModuleType) -> Iterator[tuple[str, Any]]:
     """Yield the module's functions that are methods of its global generator."""
-    hidden = module.shuffle.__self__
+    hidden = _hidden_generator(module)
     return ((name, each) for name, each in vars(module).items() if getattr(each, "__self__", None) is hidden)
 
 
 def seeding_patches(module: ModuleType) -> Iterator[Patch]:
     """Yield the patches for the functions that seed a module's generator, which a constructor needs too."""
-    for name in _LIBRARIES[module.__name__].seeders:
-        yield from redirect_method(getattr(module, name), partial(_seeding, module.__name__, name))
+    library, methods = module.__name__, dict(_methods(module))
+    for name in _LIBRARIES[library].seeders:
+        if name in methods:
+            yield from redirect_method(methods[name], partial(_seeding, library, name))
+        else:  # NumPy's seed is a compiled function that calls the method
+            yield from redirect_lookup(_hidden_generator(module), name, partial(_seeding, library, name))
 
 
 def drawing_patches(module: ModuleType) -> Iterator[Patch]:
     """Yield the patches for the other functions of a module's generator."""
-    library = module.__name__
+    library, hidden = module.__name__, _hidden_generator(module)
     for name, method in _methods(module):
         if name not in _LIBRARIES[library].seeders:
             yield from redirect_method(method, partial(_drawing, library, name))
-    for alias in ("ranf", "sample") if library == "numpy.random" else ():
-        yield from redirect(getattr(module, alias, None), partial(_drawing, library, "random_sample"))
+    if library == "numpy.random":  # ranf and sample are compiled functions that call this method
+        yield from redirect_lookup(hidden, "random_sample", partial(_drawing, library, "random_sample"))
 
 
 def keep_constructor_seeds(value: Any, seeded: dict[str, int]) -> None:

@@ -53,7 +53,8 @@ def _fields_of(function: object) -> Any:
 def _overwrite(function: object, first: int, second: int, *keep: object) -> Patch:
     """Return a patch that sets both fields at once. All the objects involved are kept alive forever."""
     memory = memoryview(_fields_of(function)).cast("B")
-    ctypes.pythonapi.Py_IncRef(ctypes.py_object((function, keep)))
+    for each in (function, *keep):
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(each))
     write = partial(memory.__setitem__, slice(None))  # one step under the GIL
     return Patch(partial(write, bytes(_Fields(first, second))), partial(write, bytes(memory)))
 
@@ -68,7 +69,7 @@ def _stand_in(original: Any, call: Callable[..., Any]) -> Any:
         "__call__": staticmethod(call),
         "__class__": property(lambda _: type(original)),
         "__doc__": original.__doc__,
-        "__module__": original.__module__,
+        "__module__": getattr(original, "__module__", None),
         "__getattr__": lambda _, name: getattr(original, name),
         "__eq__": lambda self, other: other is self or other is original,
         "__hash__": lambda _: hash(original),
@@ -79,18 +80,11 @@ def _stand_in(original: Any, call: Callable[..., Any]) -> Any:
 
 
 def _definition_of(function: Any) -> _MethodDef | None:
-    """Return the C definition of a built-in or Cython function; None if its layout or convention is unknown."""
-    if type(function).__basicsize__ < BuiltinFunctionType.__basicsize__:
+    """Return the C definition of a built-in function; None if its layout or its calling convention is unknown."""
+    if type(function) is not BuiltinFunctionType or _fields_of(function)[1] != id(function.__self__):
         return None
-    address, owner = _fields_of(function)
-    if owner != id(_owner_of(function)):
-        return None
-    definition = _MethodDef.from_address(address)
+    definition = _MethodDef.from_address(_fields_of(function)[0])
     return definition if definition.flags & ~_METH_CLASS in _CALLERS else None
-
-
-def _owner_of(function: Any) -> Any:
-    return function.__self__ if isinstance(function, BuiltinFunctionType) else function  # Cython passes the function
 
 
 def _copy(definition: _MethodDef, owner: object) -> Any:
@@ -121,13 +115,13 @@ def find_builtin(module: ModuleType, name: str) -> Any:
 def unpatched(function: Any) -> Any:
     """Return a copy of a built-in function, which a later `redirect` does not affect."""
     definition = _definition_of(function)
-    return function if definition is None else _copy(definition, _owner_of(function))
+    return function if definition is None else _copy(definition, function.__self__)
 
 
 def redirect(function: Any, wrap: Wrap) -> Iterator[Patch]:
-    """Yield the patch that redirects a built-in function or a Cython function, unless its layout is unknown."""
+    """Yield the patch that redirects a built-in function, unless its layout is unknown."""
     if (definition := _definition_of(function)) is not None:
-        owner = _owner_of(function)
+        owner = function.__self__
         yield _calling(function, definition, _stand_in(owner, wrap(_copy(definition, owner))))
 
 
@@ -152,6 +146,24 @@ def _referrers(targets: list[Any]) -> list[Any]:
         gc.freeze()
 
 
+def _set_member(cls: type, name: str, value: object) -> None:
+    """Set an attribute of a class, even of a built-in one."""
+    gc.get_referents(vars(cls))[0][name] = value
+    ctypes.pythonapi.PyType_Modified(ctypes.py_object(cls))
+
+
+def redirect_lookup(instance: object, name: str, wrap: Wrap) -> Iterator[Patch]:
+    """Yield the patch that redirects future lookups of a method on one instance of a compiled class."""
+    cls = type(instance)
+    original, replacement = vars(cls)[name], wrap(getattr(instance, name))
+
+    class Descriptor:
+        def __get__(self, other: object, owner: type) -> Any:
+            return replacement if other is instance else original.__get__(other, owner)
+
+    yield Patch(partial(_set_member, cls, name, Descriptor()), partial(_set_member, cls, name, original))
+
+
 def redirect_class_method(cls: type, name: str, wrap: Callable[[type, Any], Callable[..., Any]]) -> Iterator[Patch]:
     """Yield the patch that redirects a class method of a built-in class. It cannot be undone for bound methods.
 
@@ -174,22 +186,18 @@ def redirect_class_method(cls: type, name: str, wrap: Callable[[type, Any], Call
         def __get__(self, instance: object, owner: type) -> Any:
             return bound.get(owner) or bound.setdefault(owner, redirected(original.__get__(None, owner)))
 
-    def set_descriptor(descriptor: object) -> None:
-        gc.get_referents(vars(cls))[0][name] = descriptor
-        ctypes.pythonapi.PyType_Modified(ctypes.py_object(cls))
-
     def apply() -> None:
         classes = [cls]
         for each in classes:  # the loop appends the subclasses
             classes += type.__subclasses__(each)
         address = ctypes.addressof(definition)
         earlier = [each for each in _referrers(classes) if type(each) is BuiltinFunctionType]
-        set_descriptor(Descriptor())
+        _set_member(cls, name, Descriptor())
         for method in earlier:
             if _fields_of(method)[0] == address:
                 redirected(method)
 
-    yield Patch(apply, partial(set_descriptor, original))
+    yield Patch(apply, partial(_set_member, cls, name, original))
 
 
 def redirect_code(function: FunctionType, code_of: Any, wrap: Wrap) -> Iterator[Patch]:

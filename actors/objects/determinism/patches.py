@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import sys
 from _thread import RLock
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -10,6 +11,8 @@ from functools import partial
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any, NamedTuple
+
+logger = logging.getLogger(__name__)
 
 
 class Patch(NamedTuple):
@@ -63,7 +66,14 @@ class PatchGroup:
     def _add(self, module: ModuleType) -> None:
         with self._lock:
             if self._users and (build := self._builders.pop(module.__name__, None)):
-                for patch in [*build(module)]:
+                try:
+                    patches = [*build(module)]
+                except Exception as error:  # an unknown version of a library must still be importable
+                    logger.warning(
+                        "%s cannot be made deterministic in methods: %r; report this", module.__name__, error
+                    )
+                    return
+                for patch in patches:
                     patch.apply()
                     self._patches.append(patch)
 

@@ -19,6 +19,7 @@ import pytest
 from numpy.random import rand, seed
 
 import rayrdma
+from rayrdma.actors.objects.determinism.patches import PatchGroup
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.serde.values import dump, load
 from tests.actors.determinism.machines import call, machine_of, moment, restored, run
@@ -278,3 +279,8 @@ with patch("time.time"), patch("time.monotonic_ns"), patch("os.urandom"):
 assert run(lambda: (time.monotonic_ns(), time.time() // 1)) == (START_NS, START_NS // 10**9)
 assert run(lambda: os.urandom(8)) == run(lambda: os.urandom(8))
 """)
+
+
+def test_a_library_that_cannot_be_patched_is_reported_and_left_alone(caplog):
+    with PatchGroup({"random": lambda module: module.no_such_function}).applied():
+        assert caplog.messages[0].startswith("random cannot be made deterministic in methods: AttributeError")
