@@ -3,7 +3,8 @@
 Starting an actor takes 1.5 s of CPU time, nearly all of it for imports. Forking a process that has done the imports
 takes 0.1 s. Ray is configured to run this file as its worker program. That process passes its arguments, environment
 and standard streams to the server. The server forks, and the child runs Ray's real worker program. If there is no
-server, the process runs that program itself.
+server, the process runs that program itself. It also does so if its PYTHONHASHSEED differs from the server's, because a
+fork cannot change its hash seed.
 
 State that must differ between workers must not exist yet when the server forks. Nothing that is imported here starts a
 thread. The state of Ray's random ids is created when the first actor class is defined, so no module that defines one is
@@ -20,10 +21,15 @@ TYPE_CHECKING = False  # stands in for typing.TYPE_CHECKING: importing typing wo
 if TYPE_CHECKING:
     import subprocess
 
-SOCKET = "workers"
+HASH_SEED_VARIABLE = "PYTHONHASHSEED"
 PROGRAM = "ray._private.workers.default_worker"
 """A copy of `ray_private.WORKER_PROGRAM`. Importing that module would import Ray in every process that requests a fork.
 """
+
+
+def socket_path(folder: str) -> str:
+    """Return the path of the socket of the server that has the hash seed in this process's environment."""
+    return f"{folder}/workers{os.environ.get(HASH_SEED_VARIABLE, '')}"
 
 
 class ForkServer:
@@ -35,17 +41,24 @@ class ForkServer:
     def __init__(self, folder: str) -> None:
         self._folder = folder
         self._process: subprocess.Popen[bytes] | None = None
+        self._has_set_hash_seed = False
 
     def start(self) -> None:
         """Start the server. Ray's workers can request forks as soon as this returns.
 
+        Unless PYTHONHASHSEED is set, this sets it to a random value until `close`. A Ray that is started meanwhile
+        inherits it, so its replicated actors have the server's seed.
+
         Raises:
             OSError: the directory is not writable, or its path is too long for a Unix socket.
         """
+        import secrets
         import subprocess
 
+        if HASH_SEED_VARIABLE not in os.environ:
+            os.environ[HASH_SEED_VARIABLE], self._has_set_hash_seed = str(secrets.randbits(32)), True
         with socket.socket(socket.AF_UNIX) as listener, open(f"{self._folder}/fork_server.out", "wb") as output:
-            listener.bind(f"{self._folder}/{SOCKET}")
+            listener.bind(socket_path(self._folder))
             listener.listen(1024)
             self._process = subprocess.Popen(
                 [sys.executable, "-P", __file__, str(listener.fileno())],
@@ -59,6 +72,8 @@ class ForkServer:
 
     def close(self) -> None:
         """Kill the server. The workers that it forked keep running."""
+        if self._has_set_hash_seed:
+            os.environ.pop(HASH_SEED_VARIABLE, None)
         if self._process is not None:
             self._process.kill()
             self._process.wait()
@@ -112,7 +127,7 @@ def request_fork(folder: str) -> None:
     import json
 
     with socket.socket(socket.AF_UNIX) as server:
-        server.connect(f"{folder}/{SOCKET}")
+        server.connect(socket_path(folder))
         socket.send_fds(server, [b" "], [0, 1, 2])
         server.sendall(json.dumps([sys.argv[1:], dict(os.environ), os.getcwd()]).encode())
 

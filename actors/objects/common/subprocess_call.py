@@ -37,16 +37,21 @@ class StepAborted(str):
     step: str
 
 
-def call_in_subprocess(function: Callable[[], T], timeout: float | None = None) -> T | str:
+def call_in_subprocess(function: Callable[[], T], timeout: float | None = None, hash_seed: str = "") -> T | str:
     """Run a function in a child process on this node, and block until it returns.
 
     Messages that the function logs under ``rayrdma`` are logged in this process, too.
 
+    Args:
+        hash_seed: the child's PYTHONHASHSEED; empty to leave that variable as it is in this process.
     Returns:
         The function's return value, or a one-line string that says why the function or the child process failed.
     Raises:
         TimeoutError: the function did not return within ``timeout`` seconds.
     """
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+    if hash_seed:
+        environment["PYTHONHASHSEED"] = hash_seed
     # Use temporary files instead of pipes, which would transfer a large state in 4 KB pieces.
     with (
         TemporaryFile(dir=SHARED_MEMORY) as request,
@@ -61,7 +66,7 @@ def call_in_subprocess(function: Callable[[], T], timeout: float | None = None) 
                 stdin=request,
                 stdout=response,
                 stderr=subprocess.PIPE,
-                env=os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)},
+                env=environment,
                 pass_fds=[step.fileno()],
                 timeout=timeout,
                 check=False,

@@ -12,6 +12,7 @@ import gc
 import threading
 import time
 from collections.abc import Mapping
+from typing import Any
 
 import ray
 
@@ -133,7 +134,7 @@ def assign_replicas(name: str, spec: ActorSpec, nodes: Mapping[int, str], manage
     }
 
 
-def start_replica_actors(name: str, assignment: Mapping[str, str], directory: Directory) -> None:
-    """Create the Ray actors in a result of `assign_replicas`, skipping those that already exist."""
+def start_replica_actors(name: str, assignment: Mapping[str, str], directory: Directory, **options: Any) -> None:
+    """Create the Ray actors in a result of `assign_replicas` with extra Ray options, skipping those that exist."""
     for actor, node in assignment.items():
-        ReplicaActor.options(name=actor, **pinned_actor_options(node)).remote(name, directory)
+        ReplicaActor.options(name=actor, **pinned_actor_options(node), **options).remote(name, directory)

@@ -229,7 +229,7 @@ def _pooled_backup(storage_path: str, name: str, at: float | None) -> Backup | N
         if (description := read_description(path)) is not None and (stored := _read_state(path, at)) is not None:
             found = call_on_stored_pool(path, stored, partial(as_stand_alone, name=name, settings=description.settings))
             if found is not None:
-                return Backup(found[0], 0, found[1])
+                return Backup(msgspec.structs.replace(found[0], hash_seed=description.hash_seed), 0, found[1])
     return None
 
 

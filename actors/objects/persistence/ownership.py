@@ -69,7 +69,7 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> Actor
     if not storage.take_over:
         check_no_live_owner(storage.name, files)
     try:
-        description = ENCODE(Description(storage.name, spec.kind, storage.settings))
+        description = ENCODE(Description(storage.name, spec.kind, storage.settings, spec.hash_seed))
         epoch, stored = run_storage_steps(files, claim_epoch(spec.birth, Claim(time.time(), description)))
     except JournalIncomplete as error:
         raise EnvironmentProblem(
@@ -88,6 +88,7 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> Actor
             atomic=spec.atomic,
             origin=first_snapshot.origin or spec.origin,
             moved=first_snapshot.moved or spec.moved,
+            hash_seed=spec.hash_seed,
         )
         run_storage_steps(files, write_snapshot(epoch, 0, ENCODE(first_snapshot)))
     except BaseException:
@@ -201,7 +202,11 @@ def encode_stored_snapshot(spec: ActorSpec, state: bytes) -> bytes:
         except Exception as error:
             raise UsageError(f"the state cannot be unpickled: {error}; remove that value from the state") from error
     moved = "" if spec.storage is None else spec.storage.moved
-    return ENCODE(Snapshot(spec.kind, spec.code, b"", state, 0, spec.atomic, origin=spec.origin, moved=moved))
+    return ENCODE(
+        Snapshot(
+            spec.kind, spec.code, b"", state, 0, spec.atomic, origin=spec.origin, moved=moved, hash_seed=spec.hash_seed
+        )
+    )
 
 
 def end_epoch(storage: Storage) -> None:

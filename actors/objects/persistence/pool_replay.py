@@ -104,7 +104,8 @@ def call_on_stored_pool(path: str, stored: StoredState, function: Callable[[Pool
     Raises:
         EnvironmentProblem: the pool cannot be opened on this host.
     """
-    result = call_in_subprocess(partial(_with_pool, function, stored, _pool_name(path), verify))
+    hash_seed = read_snapshot(stored.state).hash_seed
+    result = call_in_subprocess(partial(_with_pool, function, stored, _pool_name(path), verify), hash_seed=hash_seed)
     if isinstance(result, str):
         raise EnvironmentProblem(f"the actors in {display_path(path)} cannot be opened here: {result}")
     return result[0]
@@ -182,14 +183,15 @@ def replay_in_subprocess(
         EnvironmentProblem: the replay fails on this host, or differs from the acknowledged calls.
     """
     snapshot = read_snapshot(stored.state)
+    call = partial(call_in_subprocess, hash_seed=snapshot.hash_seed)
     if snapshot.kind == POOL_KIND:
-        result = call_in_subprocess(partial(replay_pool, stored, name, accept, without))
+        result = call(partial(replay_pool, stored, name, accept, without))
         # If pickling one actor hung or crashed, retry without pickling: one actor must not keep the others from being
         # restored (claim P3 in `pool_machine`).
         if isinstance(result, StepAborted) and result.step == PICKLING_STEP:
-            result = call_in_subprocess(partial(replay_pool, stored, name, accept, without, packs=False))
+            result = call(partial(replay_pool, stored, name, accept, without, packs=False))
     else:
-        result = call_in_subprocess(partial(replay, shape_for(NO_LIMIT), stored, name, bool(accept)))
+        result = call(partial(replay, shape_for(NO_LIMIT), stored, name, bool(accept)))
     if isinstance(result, str):
         other = f"; it was stored by Python {snapshot.python}" if snapshot.python != PYTHON_VERSION else ""
         raise EnvironmentProblem(

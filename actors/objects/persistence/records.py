@@ -38,11 +38,13 @@ class Description(Record, frozen=True):
         name: the actor's full name.
         kind: the name of the actor's class.
         settings: the options that the actor was created with; None if it cannot be recreated from its name alone.
+        hash_seed: the PYTHONHASHSEED with which to restore the actor; empty if it has none yet.
     """
 
     name: str
     kind: str
     settings: Settings | None
+    hash_seed: str = ""
 
 
 class Snapshot(Record, frozen=True):
@@ -62,6 +64,7 @@ class Snapshot(Record, frozen=True):
         stuck: whether a message from the actor to itself was pending throughout the previous epoch, which suggests that
             executing it kills the process.
         moved: why the actor was moved out of its pool; empty if it never was.
+        hash_seed: the PYTHONHASHSEED under which the calls after this snapshot were executed; empty if unknown.
     """
 
     kind: str
@@ -75,6 +78,7 @@ class Snapshot(Record, frozen=True):
     origin: str = ""
     stuck: bool = False
     moved: str = ""
+    hash_seed: str = ""
 
 
 _decode_description = msgspec.msgpack.Decoder(Description).decode
@@ -93,6 +97,12 @@ def read_description(path: str) -> Description | None:
             "the actor's claim file is damaged; create the actor with its class and name to restore its state"
         )
     return None if claim is None else _decode_description(claim.about)
+
+
+def stored_hash_seed(path: str) -> str:
+    """Return the hash seed of the actor that is stored at a path; empty if there is none, or its claim is damaged."""
+    claim = run_storage_steps(open_storage_files(path), read_latest_claim())
+    return "" if claim is None or claim == NO_CLAIM else _decode_description(claim.about).hash_seed
 
 
 def similar_stored_names(path: str) -> list[str]:

@@ -41,6 +41,7 @@ from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.port_check import PORT_CONNECT_TIMEOUT_S, check_ports_reachable
 from rayrdma.actors.objects.persistence.ownership import end_epoch
+from rayrdma.actors.objects.persistence.records import stored_hash_seed
 from rayrdma.actors.objects.persistence.storage_config import warn_if_storage_differs, warn_not_stored
 from rayrdma.actors.objects.refs.endpoints import close_sessions_of_stopped_actors, local_session_pool
 from rayrdma.actors.objects.refs.exit_snapshots import snapshot_at_exit
@@ -50,6 +51,7 @@ from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, NotRestored, spec_from_response
 from rayrdma.actors.objects.spec.names import full_name
+from rayrdma.actors.ray_support.hash_seed import default_hash_seed, hash_seed_options
 from rayrdma.actors.ray_support.head import get, head
 from rayrdma.actors.ray_support.nodes import (
     NAMESPACE,
@@ -349,6 +351,7 @@ def create_actor(
     is_new = name not in running
     if is_new and get_if_exists and (existing := find_global_actor(short_name, running)) is not None:
         return require_class(existing, spec.kind)
+    spec = _with_hash_seed(spec, is_new)
     for attempts_left in reversed(range(CREATION_ATTEMPTS)):
         # Ray actors that a predecessor of this name has left behind would be adopted, but serve another log.
         if is_new and any(each.startswith(f"{name}/") for each in running):
@@ -389,6 +392,23 @@ def create_actor(
     return ref
 
 
+def _with_hash_seed(spec: ActorSpec, is_new: bool) -> ActorSpec:
+    """Return the spec with the actor's hash seed: the stored one, else its former pool's, else the default.
+
+    Raises:
+        NotRestored: the actor is not running, and its storage cannot be read. Another seed might change its behaviour.
+    """
+    if not spec.replicas:  # the replicas of a group run in the user's processes
+        return spec
+    try:
+        stored = "" if spec.storage is None else stored_hash_seed(spec.storage.place)
+    except EnvironmentProblem as error:
+        if is_new:
+            raise NotRestored(str(error)) from error
+        stored = ""
+    return replace(spec, hash_seed=stored or spec.hash_seed or default_hash_seed())
+
+
 def _check_no_firewall(ref: ActorRef) -> None:
     """Raise EnvironmentProblem if a new actor's node responds through Ray, but its port is unreachable.
 
@@ -414,7 +434,8 @@ def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_e
     Args:
         is_new: whether the name was free a moment ago. Only then does the manager's death stop its Ray actors.
     """
-    options = pinned_actor_options(spec.machines[0]) | {"get_if_exists": get_if_exists}
+    seed_options = hash_seed_options(spec.hash_seed)
+    options = pinned_actor_options(spec.machines[0]) | {"get_if_exists": get_if_exists} | seed_options
     # Use soft affinity, so that Ray restarts the manager on another node if this one is lost.
     if len(spec.machines) > 1:
         # Ray ignores the strategy when it first places an actor that requests no resources. So request one byte.
@@ -425,9 +446,8 @@ def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_e
         raise name_taken_error(name) from error
     # Start the replicas in parallel with the manager. With storage the manager starts them, as a restore may fail.
     if is_new and spec.storage is None:
-        start_replica_actors(
-            name, assign_replicas(name, spec, dict(enumerate(spec.machines)), spec.machines[0]), directory
-        )
+        assignment = assign_replicas(name, spec, dict(enumerate(spec.machines)), spec.machines[0])
+        start_replica_actors(name, assignment, directory, **seed_options)
     try:
         return _ref_from_gateways(name, GatewaySelector(name, manager))
     except (RayActorError, ActorUnschedulableError):

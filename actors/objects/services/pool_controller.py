@@ -190,11 +190,11 @@ def convert_to_stand_alone(pool: PoolRef, export: bytes) -> tuple[Description, S
     Raises:
         EnvironmentProblem: a subprocess of this process cannot load the member's state, or takes too long.
     """
-    storage = pool.ref.spec.storage
+    storage, hash_seed = pool.ref.spec.storage, pool.ref.spec.hash_seed
     convert = partial(export_as_stand_alone, export, None if storage is None else storage.settings)
     try:
-        if not isinstance(outcome := call_in_subprocess(convert, MEMBER_LOAD_TIMEOUT_S), tuple):
-            outcome = call_in_subprocess(convert, MEMBER_LOAD_TIMEOUT_S)  # the first subprocess may have been killed
+        if not isinstance(outcome := call_in_subprocess(convert, MEMBER_LOAD_TIMEOUT_S, hash_seed), tuple):
+            outcome = call_in_subprocess(convert, MEMBER_LOAD_TIMEOUT_S, hash_seed)  # the first may have been killed
     except TimeoutError:
         outcome = f"loading it timed out after {MEMBER_LOAD_TIMEOUT_S:g} s"
     if not isinstance(outcome, tuple):
@@ -225,7 +225,9 @@ def move_out(directory: Directory, pool: PoolRef, actor_id: str, reason: str, re
         record.kind, snapshot.first, snapshot.code, description.settings, storage, record.namespace
     )
     name = record.name.removeprefix(f"{record.namespace}{NAMESPACE_SEPARATOR}") if record.namespace else record.name
-    spec = replace(spec, origin=actor_id, moved=record.leaves, first_time_ns=snapshot.time)
+    spec = replace(
+        spec, origin=actor_id, moved=record.leaves, first_time_ns=snapshot.time, hash_seed=pool.ref.spec.hash_seed
+    )
     moved_before = storage is not None and is_stored(storage.place)
     try:
         ref = create_actor(name, spec, directory, True, meant_to_end=True)

@@ -104,6 +104,7 @@ class ActorSpec:
         moved: why the actor was moved out of its pool, if that move created this instance; otherwise empty.
         first_time_ns: the log time of the initial state if a move created this instance; otherwise 0.
         verify: whether a call is acknowledged only after a follower has reproduced it.
+        hash_seed: the PYTHONHASHSEED of the actor's Ray processes; empty if each has its own.
     """
 
     kind: str
@@ -129,6 +130,7 @@ class ActorSpec:
     moved: str = ""
     first_time_ns: int = 0
     verify: bool = False
+    hash_seed: str = ""
 
     @property
     def is_pool(self) -> bool:

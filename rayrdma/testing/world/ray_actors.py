@@ -35,6 +35,7 @@ class ActorDefinition:
     options: Mapping[str, Any]
     arguments: Arguments
     job: Job
+    env_vars: dict[str, str]
 
 
 class Actor:
@@ -114,7 +115,7 @@ class Actor:
         if self._death is not None or restarts != self._restarts or not ray_node.raylet.alive:
             return
         definition, raylet = self.definition, ray_node.raylet
-        environ = raylet.environ | {"RAY_RAYLET_PID": str(raylet.pid)}
+        environ = raylet.environ | definition.env_vars | {"RAY_RAYLET_PID": str(raylet.pid)}
         self.process = process = self._kernel.spawn_process(ray_node.node, self.name, environ)
         process.state[Worker] = Worker(self.store, ray_node, definition.job, self, restarts > 0)
         ray_node.workers[process] = None

@@ -19,6 +19,7 @@ from ray.util.client import ray as ray_client
 
 from rayrdma.actors.objects.code.ray_guard import install_ray_guard
 from rayrdma.actors.ray_support import ray_private
+from rayrdma.actors.ray_support.hash_seed import read_worker_seed
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.state_machine.context import forbid_call_in_method
 from rayrdma.testing.world import ray_handles, ray_objects
@@ -51,7 +52,7 @@ class RuntimeContext:
         self._worker = worker
         self.namespace, self.gcs_address = worker.job.namespace, worker.store.address
         self.was_current_actor_reconstructed = worker.restarted
-        self.runtime_env: dict[str, Any] = {}
+        self.runtime_env = {"env_vars": worker.actor.definition.env_vars} if isinstance(worker.actor, Actor) else {}
 
     @property
     def worker(self) -> SimpleNamespace:
@@ -123,6 +124,7 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
     linker.allow(ray, "ObjectRef")
     linker.replace(ray.util, "get_node_ip_address", lambda: kernel.process.node.address)
     linker.replace(ray.util, "list_named_actors", list_named_actors)
+    linker.substitute(read_worker_seed, lambda: current_worker(kernel).ray_node.raylet.environ.get("PYTHONHASHSEED"))
     linker.substitute(ray_client, SimpleNamespace(is_connected=lambda: False))
     for metric in metrics.Counter, metrics.Gauge, metrics.Histogram:
         linker.substitute(metric, Metric)

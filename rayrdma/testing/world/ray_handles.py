@@ -16,7 +16,7 @@ from rayrdma.testing.world.ray_tasks import DEFAULT_GROUP, Arguments, Task
 
 SIMULATED_OPTIONS = frozenset(
     {"name", "namespace", "lifetime", "get_if_exists", "scheduling_strategy", "max_restarts", "max_task_retries"}
-    | {"concurrency_groups", "allow_out_of_order_execution", "num_cpus", "memory", "enable_task_events"}
+    | {"concurrency_groups", "allow_out_of_order_execution", "num_cpus", "memory", "enable_task_events", "runtime_env"}
 )
 """The actor options that are implemented, or that have no effect because simulated nodes never run out of resources."""
 
@@ -35,10 +35,14 @@ class SimulatedActorClass:
         options, worker = self._options, current_worker(self._kernel)
         if options.keys() - SIMULATED_OPTIONS or options.get("lifetime") != "detached" or not options.get("name"):
             raise NotSimulated(f"a Ray actor with the options {options} is not simulated; see {__name__}")
+        inherited = worker.actor.definition.env_vars if isinstance(worker.actor, Actor) else {}
+        env_vars = {**inherited, **options.get("runtime_env", {}).get("env_vars", {})}
         arguments = Arguments(self._kernel, args, kwargs)
         store = worker.request()
         if (existing := _find(worker, options["name"], options.get("namespace"))) is None:
-            return SimulatedActorHandle(Actor(store, ActorDefinition(self._cls, options, arguments, worker.job)))
+            return SimulatedActorHandle(
+                Actor(store, ActorDefinition(self._cls, options, arguments, worker.job, env_vars))
+            )
         if not options.get("get_if_exists"):
             raise ValueError(f"The name {options['name']} (namespace={options.get('namespace')}) is already taken.")
         return existing

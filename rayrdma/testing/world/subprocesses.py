@@ -48,9 +48,10 @@ class Subprocesses:
         if (child := process.state.get(_Child)) is not None:
             child.returncode = status
 
-    def _call(self, function: Callable[[], object], timeout: float | None = None) -> object:
+    def _call(self, function: Callable[[], object], timeout: float | None = None, hash_seed: str = "") -> object:
         kernel, parent, request = self._kernel, self._kernel.process, cloudpickle.dumps(function)
-        process, exited = kernel.spawn_process(parent.node, "subprocess", parent.environ), WaitQueue()
+        environ = parent.environ | ({"PYTHONHASHSEED": hash_seed} if hash_seed else {})
+        process, exited = kernel.spawn_process(parent.node, "subprocess", environ), WaitQueue()
         child = process.state[_Child] = _Child()
         process.on_exit.append(exited.wake_all)
         parent.on_exit.append(kill := lambda: kernel.call_later(0, lambda: kernel.kill(process)))
