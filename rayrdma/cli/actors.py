@@ -163,6 +163,8 @@ def _status_rows(status: Status) -> Iterator[tuple[str, str]]:
         yield "waiting", f"{count:,} for {receiver!r}{error and '; '}{error}"
     for failure in messages.failures:
         yield "failed", failure
+    for method, reason in status.nondeterministic.items():
+        yield "method", f"{method} {reason}"
     for job in status.failures:
         member = f" of {job.member!r}" if job.member and not status.pool else ""
         yield "failing", f"{job.job}{member} (pid {job.pid}): {job.cause}"
