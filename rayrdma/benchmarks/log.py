@@ -29,7 +29,7 @@ from .figures import Figure, against, figure
 from .followers import REPLICAS, all_exited, followers
 
 COMMANDS_PER_BATCH, BATCHES = 200, 2_000
-SHAPE = LogShape(chunks=8)
+SHAPE = LogShape(chunks=8, batch_bytes=1536)
 ADD, GET = pack((1,)), ReadCall("get", pack(()))
 
 

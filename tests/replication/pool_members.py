@@ -64,7 +64,7 @@ class Led:
 
     def decide(self, *requests):
         slot = len(self.log) + 1
-        batch, answers = self.sessions.prepare(slot, Batch(self.time, 0, requests, 0), self.most)
+        batch, answers = self.sessions.prepare(slot, Batch(self.time, 0, requests, 0, self.sessions.key), self.most)
         self.log.append(batch)
         return answers
 

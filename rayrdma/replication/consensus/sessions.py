@@ -147,6 +147,8 @@ class Sessions:
 
     executes_first = False
     """Whether `prepare` executes a batch. If it does, batches carry outcomes instead of periodic digests."""
+    key = b""
+    """The `Batch.key` of the batches that this replica proposes."""
 
     def __init__(self, machine: StateMachine, most: int, memories: MemorySet, room: int, tidy: int) -> None:
         self.machine = machine

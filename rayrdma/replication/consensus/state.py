@@ -92,6 +92,7 @@ class ReplicaState:
             tidy=max(1, shape.ring // 4),
         )
         self.sessions.current_moment = self.moment
+        self.sessions.measure()
         self.clock = clock
         self._diverged = diverged
         self._memory_limit = room
@@ -112,7 +113,7 @@ class ReplicaState:
             self.limit = min(self.shape.limit, self._memory_limit(sessions.size))
             self._next_limit_refresh_ns = time + LIMIT_REFRESH_INTERVAL_NS
         digest = 0 if sessions.executes_first or slot % self.shape.digest_every else self._digest()
-        batch, answers = sessions.prepare(slot, Batch(time, digest, requests, outage_ns), self.limit)
+        batch, answers = sessions.prepare(slot, Batch(time, digest, requests, outage_ns, sessions.key), self.limit)
         self._stamped, data = batch, ENCODE(batch)
         if answers is not None:
             self.uncommitted = Uncommitted(batch, data, answers)

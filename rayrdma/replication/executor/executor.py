@@ -59,6 +59,8 @@ MAX_TRIAL_NS = 100_000_000
 """A call that took longer than this gets no trial, which would take as long again."""
 FOLLOWER_WAIT_NS = 250_000_000
 """How long a result waits for a follower, beyond twice its execution time, before the leader logs its state instead."""
+SUSPECT_SEPARATOR = " or "
+NO_FINDINGS: tuple[Finding, ...] = ()
 
 logger = logging.getLogger(__name__)
 
@@ -104,12 +106,14 @@ class Executor(Follower):
     """The sessions of a replicated actor or a pool. They execute first as the leader, and verify as a follower."""
 
     executes_first = True
+    may_verify = True
+    """False if `must_verify` is false for all actors."""
     audits_primitives = True
     """Whether a primitive gets an audit after `COMMANDS_PER_LARGE_AUDIT` commands, even outside transactions."""
 
     def __init__(self, machine: Any, most: int, memories: MemorySet, room: int, tidy: int, host: Host) -> None:
         super().__init__(machine, most, memories, room, tidy)
-        self._host, self._limit = host, UNLIMITED_BYTES
+        self._host, self.key, self._limit = host, host.key, UNLIMITED_BYTES
         self._outcomes: list[Outcome | None] | None = None  # those of the batch that is being executed first
         self._replacements: dict[int, Replaced] = {}  # by position in that batch
         self._needs_state = False  # whether the running command did something that only the leader can know
@@ -121,7 +125,7 @@ class Executor(Follower):
         self._repaired_at: dict[str, int] = {}  # the slot of each actor's last repair
         self._states_in_flight: list[str] = []  # the actors whose state the uncommitted batch carries
         self._has_verifier = False  # whether a follower has reported since a result last waited for one in vain
-        self._follower_deadline_ns = self._verified_slot = 0
+        self._follower_deadline_ns = 0
 
     @abstractmethod
     def admit(self, call: tuple[MethodInfo, Actors] | None, command: Call) -> bool:
@@ -158,13 +162,12 @@ class Executor(Follower):
         self._has_verifier = False
 
     def apply(self, slot: int, batch: Batch) -> list[Any]:
-        if self.unverified and batch.key != self._host.key:  # another leader has replayed those slots, and continued
+        if self.unverified and batch.key != self.key:  # another leader has replayed those slots, and continued
             self.unverified = {}
         return super().apply(slot, batch)
 
     def prepare(self, slot: int, batch: Batch, limit: int) -> tuple[Batch, list[Any] | None]:
-        requests, key = batch.requests, self._host.key
-        batch = Batch(batch.time, 0, requests, batch.outage_ns, key)
+        requests = batch.requests
         if requests and self.needs_own_slot(requests[0]):
             return self.prepare_unexecuted(slot, batch, limit), None
         self._slot, self._limit = slot, limit
@@ -179,7 +182,7 @@ class Executor(Follower):
                 replaced(request, changes[index].method, changes[index].arguments) if index in changes else request  # type: ignore[arg-type]
                 for index, request in enumerate(requests)
             )
-        return Batch(batch.time, 0, requests, batch.outage_ns, key, tuple(outcomes)), answers
+        return Batch(batch.time, 0, requests, batch.outage_ns, batch.key, tuple(outcomes)), answers
 
     def execute(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         if (outcomes := self._outcomes) is None:
@@ -207,7 +210,7 @@ class Executor(Follower):
         info, addressed = call
         if is_declared and not self.is_below(addressed, MAX_DECLARED_STATE_BYTES):
             raise refusal(_too_large_for_state(info))
-        by_state = is_declared or self._is_by_state(info, addressed)
+        by_state = is_declared or ((bool(self.findings) or self.may_verify) and self._is_by_state(info, addressed))
         began = self._host.clock() if (savepoint := self.savepoint(info, addressed, command, by_state)) else 0
         execution.effect, execution.clock_ns, self._needs_state = "is replicated by state" if by_state else "", 0, False
         result = self.run(command)
@@ -220,7 +223,7 @@ class Executor(Follower):
             if is_sampled and is_quick and self.is_below(addressed, MAX_AUTOMATIC_STATE_BYTES):
                 effect = "" if savepoint.reproduces() else "leaves a different state when it is repeated on a copy"
         participants = self.take_participants()
-        actors, findings = participants or addressed, tuple[Finding, ...]()
+        actors, findings = participants or addressed, NO_FINDINGS
         if clock_ns > self.clock_ns:
             self.clock_ns = clock_ns
         if effect and not by_state and info.names:
@@ -252,7 +255,7 @@ class Executor(Follower):
         if not info.names:
             return 0
         digest = 0
-        if must_verify := self.must_verify(actors):
+        if must_verify := self.may_verify and self.must_verify(actors):
             self._await_follower(actors)
         if self._probation and (left := self._probation.pop(actors[0], 0)):
             self._probation |= {actors[0]: left - 1} if left > 1 else {}
@@ -275,7 +278,7 @@ class Executor(Follower):
     def _await_follower(self, actors: Actors) -> None:
         """Hold back the results of the current slot until a follower has reproduced it."""
         if not self.unverified:
-            self._follower_deadline_ns = 0
+            self._follower_deadline_ns, self._states_in_flight = 0, []
         self.unverified[self._slot] = (*self.unverified.get(self._slot, ()), *actors)
 
     def _log_state(self, actors: Actors) -> bytes:
@@ -307,7 +310,7 @@ class Executor(Follower):
 
     def _accept_state(self, actors: Actors) -> tuple[bytes, Outcome | None]:
         result, difference = dump(None, "the result"), self.verifier.differences.get(actors[0])
-        findings: tuple[Finding, ...] = ()
+        findings = NO_FINDINGS
         if difference is not None:
             self._host.on_diverged(difference)
             self._drop_doubtful_results()
@@ -391,9 +394,6 @@ class Executor(Follower):
             self.unverified[earlier] = waiting
             if not waiting:
                 del self.unverified[earlier]
-
-
-SUSPECT_SEPARATOR = " or "
 
 
 def _findings_of(difference: Difference) -> tuple[Finding, ...]:

@@ -136,7 +136,8 @@ class Follower(Sessions, ABC):
         actors, verifier = stored.actors or addressed, self.verifier
         sent = None if stored.sent is None else self.sent_digest(actors)
         if result == stored.result and sent == stored.sent and not stored.state and changed == stored.actors:
-            verifier.record_call(actors if info.names else (), info.names)
+            if info.is_user_code:
+                verifier.record_call(actors, info.names)
             return result
         digest = partial(self.state_digest, actors, bool(stored.actors))
         others = [actor for actor in changed if actor not in actors] if stored.format else ()

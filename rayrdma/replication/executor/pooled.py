@@ -101,7 +101,8 @@ class PoolExecutor(Executor):
             return None
         calls = [(record, name) for record, name, _ in self._transaction_calls(arguments)]
         infos = [self._method_info(*call) for call in calls]
-        names = tuple(dict.fromkeys(name for info in infos for name in info.names))
+        names = tuple(dict.fromkeys(name for info in infos if info.is_user_code for name in info.names))
+        names = names or tuple(dict.fromkeys(name for info in infos for name in info.names))
         actors = tuple(dict.fromkeys(record.origin for record, _ in calls))
         return (MethodInfo(TRANSACTION, names, any(info.is_user_code for info in infos)), actors) if calls else None
 

@@ -1,0 +1,291 @@
+"""Ordinary Python in a replicated method either works across failovers and restores, or fails loudly."""
+
+import logging
+import time
+import uuid
+from functools import partial
+from zoneinfo import ZoneInfo
+
+import pytest
+import ray
+
+import rayrdma
+from rayrdma import StateDiverged, UsageError
+from rayrdma.testing import SimulatedCluster
+
+PROCESS = time.perf_counter_ns()
+"""A value that differs between simulated processes, because each imports this module."""
+POOLS = pytest.mark.parametrize("pool", [None, "pool"], ids=["alone", "pooled"])
+pytestmark = pytest.mark.world
+
+
+class Notes:
+    def __init__(self, padding=0, jobs=()):
+        self.items, self.padding, self.waiting = [], bytes(padding), set(jobs)
+
+    def add(self, item):
+        self.items.append(item)
+        return item
+
+    def add_ticket(self):
+        return self.add(uuid.uuid4().hex)
+
+    def add_deadline(self, seconds):
+        return self.add(time.time() + seconds)
+
+    def alive(self):
+        return [until for until in self.items if until > time.time()]
+
+    def next_job(self):
+        return self.waiting.pop()
+
+    def write(self, path, text):
+        with open(path, "a") as file:
+            print(text, file=file)
+        return self.add(text)
+
+    def add_process(self):
+        return self.add(PROCESS)
+
+    def add_process_quietly(self):
+        self.add(PROCESS)
+
+    def add_process_if(self, condition):
+        self.add(PROCESS if condition else 0)
+
+    def process(self):
+        return PROCESS
+
+    def long_process(self):
+        self.items.append(PROCESS)
+        return [PROCESS] * 100
+
+    @rayrdma.by_state
+    def add_declared(self):
+        rayrdma.send(self.add, "later", after=60)
+        return self.add(PROCESS)
+
+    def add_through_declared(self):
+        return self._fetch()
+
+    @rayrdma.by_state
+    def _fetch(self):
+        return self.add(PROCESS)
+
+    def tell(self, other):
+        return other.add(PROCESS)
+
+    def zone(self):
+        import colorsys
+
+        return self.add((ZoneInfo("UTC").key, colorsys.ONE_THIRD))
+
+    def shout(self):
+        print("printed")
+        logging.getLogger("notes").warning("logged")
+
+    def nap(self, seconds):
+        time.sleep(seconds)
+        return time.time()
+
+    @rayrdma.read
+    def get(self):
+        return self.items
+
+
+@pytest.fixture(params=[1, 3], ids=["one node", "three nodes"])
+def cluster(request):
+    with SimulatedCluster(seed=47, nodes=request.param) as cluster:
+        yield cluster
+
+
+def create(pool=None, name="notes", *args, **options):
+    return rayrdma.replicated(pool=pool, **options)(Notes).options(name=name).remote(*args)
+
+
+def assert_lasts(cluster, notes, expected):
+    """Check the state after a failover, and after a restore."""
+    cluster.kill_leader(notes)
+    assert notes.get() == expected
+    cluster.restart()
+    assert notes.get() == expected
+
+
+@POOLS
+def test_an_expired_lease_stays_expired(cluster, pool):
+    notes = create(pool)
+    notes.add_deadline(3)
+    assert len(notes.alive()) == 1
+    cluster.advance(3.5)
+    cluster.kill_leader(notes)
+    assert (notes.alive(), notes.status().nondeterministic) == ([], {})
+
+
+@POOLS
+def test_an_id_that_was_handed_out_stays_known(cluster, pool):
+    notes = create(pool)
+    tickets = [notes.add_ticket() for _ in range(3)]
+    assert (len(set(tickets)), notes.status().nondeterministic) == (3, {})
+    assert_lasts(cluster, notes, tickets)
+
+
+@POOLS
+def test_each_job_of_a_set_is_handed_out_once(cluster, pool):
+    jobs = [f"job {number}" for number in range(40)]
+    notes, given = create(pool, "notes", 0, jobs), []
+    for fault in partial(cluster.kill_leader, notes), cluster.restart, partial(cluster.kill_leader, notes), int:
+        given += [notes.next_job() for _ in range(10)]
+        fault()
+    assert sorted(given) == sorted(jobs)
+
+
+@POOLS
+def test_a_call_appends_one_line_to_a_file(cluster, pool, tmp_path, caplog):
+    notes, path = create(pool), tmp_path / "results"
+    for text in "ab":
+        notes.write(str(path), text)
+    assert notes.status().nondeterministic.keys() == {"Notes.write"}
+    assert_lasts(cluster, notes, ["a", "b"])
+    assert path.read_text() == "a\nb\n"
+    assert sum("Notes.write opens a file" in message for message in caplog.messages) == 1
+
+
+@POOLS
+def test_an_import_or_a_time_zone_is_no_file_access(cluster, pool):
+    notes = create(pool)
+    notes.zone()
+    assert notes.status().nondeterministic == {}
+
+
+@POOLS
+def test_output_appears_once(cluster, pool, capsys, caplog):
+    notes = create(pool)
+    notes.shout()
+    assert_lasts(cluster, notes, [])
+    assert (capsys.readouterr().out.count("printed"), caplog.messages.count("logged")) == (1, 1)
+
+
+@POOLS
+@pytest.mark.parametrize("method", ["add_declared", "add_through_declared"])
+def test_a_declared_method_needs_no_follower(cluster, pool, method):
+    notes = create(pool)
+    items = [getattr(notes, method)(), notes.add(1)]
+    assert notes.status().nondeterministic == {}
+    assert_lasts(cluster, notes, items)
+    cluster.advance(70)
+    assert notes.get() == items + ["later"] * (method == "add_declared")
+
+
+def test_large_states_do_not_fill_the_ring(cluster):
+    notes = create(None, "notes", 1 << 20)
+    before, items = notes.status().applied, [notes.add_declared() for _ in range(20)]
+    assert notes.status().applied - before >= 20 * 15
+    assert_lasts(cluster, notes, items)
+
+
+def test_a_declared_method_is_refused_on_a_huge_state(cluster):
+    notes = create(None, "notes", 17 << 20)
+    with pytest.raises(UsageError, match=r"^Notes\.add_declared was not executed, because .* exceeds 16 MB; do the"):
+        notes.add_declared()
+    assert notes.get() == []
+
+
+@POOLS
+@pytest.mark.parametrize("method", ["add_process", "add_process_quietly", "long_process"])
+@pytest.mark.parametrize("padding", [0, 200_000])
+def test_a_follower_that_disagrees_is_repaired_within_a_second(cluster, pool, method, padding):
+    notes = create(pool, "notes", padding)
+    cluster.advance(3)
+    getattr(notes, method)()
+    cluster.advance(1)
+    status, items = notes.status(), notes.get()
+    assert status.nondeterministic.keys() == {f"Notes.{method}"}
+    assert not any(replica.trouble for replica in status.replicas.values())
+    getattr(notes, method)()
+    assert_lasts(cluster, notes, items * 2)
+
+
+@POOLS
+def test_a_rare_divergence_of_the_state_alone_is_found_by_an_audit_and_then_named(cluster, pool):
+    notes = create(pool, "notes", 200_000)
+    cluster.advance(3)
+    for found in "Notes.add or Notes.add_process_if", "Notes.add_process_if":
+        for _ in range(9):
+            notes.add(0)
+            notes.add_process_if(False)
+        cluster.advance(1)
+        notes.add(0)
+        notes.add_process_if(True)
+        cluster.advance(1)
+        assert found in notes.status().nondeterministic
+    assert_lasts(cluster, notes, notes.get())
+
+
+def test_a_large_state_is_repaired_with_a_warning(cluster, caplog):
+    notes = create(None, "notes", 2 << 20)
+    items = [notes.add_process()]
+    cluster.advance(3)
+    assert any("Notes.add_process is not deterministic" in each and "exceeds 1 MB" in each for each in caplog.messages)
+    assert_lasts(cluster, notes, items)
+
+
+def test_all_actors_of_a_transaction_are_repaired(cluster):
+    first, second = create("pool"), create("pool", "second")
+    items = [first.tell(second)]
+    cluster.advance(3)
+    assert_lasts(cluster, second, items)
+
+
+@POOLS
+def test_a_result_may_vary_if_the_state_does_not(cluster, pool):
+    notes = create(pool)
+    assert len({notes.process() for _ in range(20)}) == 1
+    assert_lasts(cluster, notes, [])
+    assert notes.status().nondeterministic == {}
+
+
+@POOLS
+@pytest.mark.parametrize("padding", [0, 2 << 20])
+def test_with_verify_an_acknowledged_result_survives_at_once(cluster, pool, padding):
+    notes = create(pool, "notes", padding, verify=True)
+    notes.add(0)
+    cluster.advance(3)
+    items = [notes.get()[0], notes.add(1), notes.add_process()]
+    assert_lasts(cluster, notes, items)
+
+
+def test_with_verify_a_single_replica_logs_its_state(cluster):
+    notes = create(verify=True, replicas=1, machines=1)
+    began, items = cluster.now, [notes.add_process() for _ in range(5)]
+    assert cluster.now - began < 0.1
+    assert_lasts(cluster, notes, items)
+
+
+def test_if_no_replica_can_reproduce_a_call_then_calls_fail_until_the_state_is_accepted(cluster):
+    notes = create(replicas=1, machines=1)
+    acknowledged = notes.add_process()
+    cluster.kill_leader(notes)
+    for call in notes.get, partial(notes.add, 1):
+        with pytest.raises(
+            StateDiverged, match=r"replaying Notes\.add_process returns .*rayrdma\.accept_state\("
+        ) as raised:
+            call()
+        assert str(acknowledged) in str(raised.value)
+    assert "Notes.add_process" in notes.status().leader.trouble
+    rayrdma.accept_state(notes)
+    (accepted,) = notes.get()
+    assert accepted != acknowledged
+    assert_lasts(cluster, notes, [accepted, notes.add_process()])
+
+
+@POOLS
+def test_the_clock_does_not_go_back_within_a_batch(cluster, pool):
+    notes = create(pool)
+    times = ray.get([notes.nap.remote(seconds) for seconds in (0, 0.05, 0.05, 0)])
+    assert times == sorted(set(times))
+    assert times[-1] - times[0] >= 0.1
+
+
+def test_accept_state_needs_a_handle(cluster):
+    with pytest.raises(UsageError, match="takes the handle of one actor, not 'notes'"):
+        rayrdma.accept_state("notes")
