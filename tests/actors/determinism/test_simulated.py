@@ -1,12 +1,18 @@
 """The patches compose with a simulation's virtual clock."""
 
 import pickle
+import random
 import time
+from dataclasses import dataclass, field
+from datetime import datetime
+from functools import partial
 from time import sleep
 from time import time as imported_time
+from uuid import UUID, uuid4
 
 import pytest
 
+import rayrdma
 from rayrdma.replication.serde.digest import digest
 from rayrdma.testing import SimulatedCluster
 from tests.actors.determinism.machines import START_NS, moment, run
@@ -33,3 +39,67 @@ def test_both_clocks_are_pickled_by_name_and_nothing_leaks():
             assert digest(function) == before[0]
     assert time.time is imported_time
     assert (digest(time.time), pickle.dumps(time.time)) == before
+
+
+@dataclass
+class Ticket:
+    number: UUID = field(default_factory=uuid4)
+    issued: datetime = field(default_factory=datetime.now)
+
+
+@rayrdma.replicated
+class Desk:
+    def __init__(self):
+        self.tickets, self.opened = [], time.monotonic()
+        random.seed(42)
+
+    def issue(self):
+        print("issued")
+        self.tickets.append(Ticket())
+        return self.tickets[-1].number, random.random()
+
+    def issue_with(self, other):
+        return self.issue()[0], other.issue()[0]
+
+    def wait(self, seconds):
+        deadline = imported_time() + seconds
+        while imported_time() < deadline:
+            sleep(0.1)
+
+    @rayrdma.read
+    def numbers(self):
+        return [ticket.number for ticket in self.tickets]
+
+    @rayrdma.read
+    def uptime(self):
+        return time.monotonic() - self.opened
+
+
+def issue_across_failures(seed, pool):
+    with SimulatedCluster(seed) as cluster:
+        desk, issued = Desk.options(name="desk", pool=pool).remote(), []
+        for disturb in (partial(cluster.kill_leader, desk), cluster.restart, partial(desk.wait, 0.3)):
+            issued += desk.issue(), desk.issue()
+            disturb()
+        assert desk.numbers() == [number for number, _ in issued]
+        cluster.advance(60)
+        assert 60 < desk.uptime() < cluster.now + 1
+    return issued
+
+
+@pytest.mark.parametrize("pool", [None, "desks"])
+def test_ids_and_a_seeded_sequence_survive_failures_and_replay_under_a_seed(pool, capsys, caplog):
+    issued, plain = issue_across_failures(1, pool), random.Random(42)
+    assert capsys.readouterr().out == "issued\n" * len(issued)
+    assert [drawn for _, drawn in issued] == [plain.random() for _ in issued]
+    assert len({number for number, _ in issued}) == len(issued)
+    assert not [line for line in caplog.messages if "Desk" in line], "no method is replicated by state"
+    assert issue_across_failures(1, pool) == issued != issue_across_failures(2, pool)
+
+
+def test_the_calls_of_a_transaction_draw_different_ids():
+    with SimulatedCluster() as cluster:
+        first, second = (Desk.options(name=name, pool="desks").remote() for name in ("first", "second"))
+        own, other = first.issue_with(second)
+        cluster.kill_leader(first)
+        assert [own] == first.numbers() != second.numbers() == [other]
