@@ -1,4 +1,4 @@
-"""A pool without processes: a leader's sessions, and commands for them."""
+"""A pool or a stand-alone actor without processes: a leader's sessions, and commands for them."""
 
 from __future__ import annotations
 
@@ -9,11 +9,12 @@ import cloudpickle
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
 from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.executor.factory import create_sessions
+from rayrdma.replication.executor.factory import NO_HOST, create_sessions
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
 from rayrdma.replication.pools.members import pack_state
 from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, Pool
 from rayrdma.replication.serde.calls import pack, unpack
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.methods import READ_ONLY_MARKER
 
 SECOND, ROOMY = 10**9, 1 << 40
@@ -56,8 +57,10 @@ class Led:
         most: the bytes that the pool may take.
     """
 
+    replica = staticmethod(replica)
+
     def __init__(self, **options):
-        self.sessions, self.log, self.time, self.most, self.number = replica(**options), [], SECOND, ROOMY, 0
+        self.sessions, self.log, self.time, self.most, self.number = self.replica(**options), [], SECOND, ROOMY, 0
         self.pool = self.sessions.machine
         self.sessions.current_moment = lambda: Moment(self.time, 0, self.sessions.outages)
         self.session = self.decide(Open("caller"))[0].session
@@ -66,7 +69,7 @@ class Led:
         slot = len(self.log) + 1
         batch, answers = self.sessions.prepare(slot, Batch(self.time, 0, requests, 0, self.sessions.key), self.most)
         self.log.append(batch)
-        return answers
+        return self.sessions.apply(slot, batch) if answers is None else answers
 
     def command(self, method, *args):
         self.number += 1
@@ -88,7 +91,19 @@ class Led:
 
     def follower(self, **options):
         """A replica that has carried out the log so far."""
-        sessions = replica(**options)
+        sessions = self.replica(**options)
         for slot, batch in enumerate(self.log, 1):
             sessions.apply(slot, batch)
         return sessions
+
+
+class LedActor(Led):
+    """The leader of a stand-alone actor. ``new_value`` returns the initial instance of each replica."""
+
+    def __init__(self, new_value, **options):
+        self.new_value = new_value
+        super().__init__(**options)
+        self.machine = self.sessions.machine
+
+    def replica(self, host=NO_HOST, kind=ActorMachine):
+        return create_sessions(kind(self.new_value()), 9, MemorySet(0, (0,)), 1 << 20, 1 << 20, host)

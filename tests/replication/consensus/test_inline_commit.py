@@ -9,7 +9,6 @@ from rayrdma.actors.objects.client.connections import decode_reply
 from rayrdma.benchmarks.log import ADD, GET, SteppedReplica, temporary_log_directory
 from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.serving import ClientRequest
-from rayrdma.replication.consensus.sessions import GrowthEstimate
 from rayrdma.replication.serde.calls import unpack
 from rayrdma.transports.local_socket import LocalSocketClient
 
@@ -45,9 +44,6 @@ def test_requests_that_have_come_together_are_decided_in_one_slot() -> None:
 
         leader.step()  # it lets them in
         sessions = [opened.session for opened in ask_all([Open(str(number)) for number in range(10)])]
-        leader.replica.state.sessions.vetted_methods["add"] = (
-            GrowthEstimate()
-        )  # else the first call would be tried, and decided alone
         decided = leader.replica.state.applied
         *added, read = ask_all([*(Command(session, 1, 1, "add", ADD) for session in sessions[1:]), GET])
         assert leader.replica.state.applied == decided + 1

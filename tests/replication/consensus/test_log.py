@@ -70,7 +70,7 @@ class Asked(Protocol):
         return said
 
 
-def _diverged(slot: int, before: bytes, calls: Any) -> None:
+def _diverged(slot: int) -> None:
     raise AssertionError(f"replicas differ before slot {slot}")
 
 

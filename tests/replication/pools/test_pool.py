@@ -16,8 +16,13 @@ from rayrdma.replication.consensus.entries import Batch
 from rayrdma.replication.consensus.interface import UPGRADE, CodeUnavailable, StateTooLarge
 from rayrdma.replication.pools import members
 from rayrdma.replication.pools import pool_machine as pools
-from rayrdma.replication.pools.dry_run import MAX_MEMBER_BYTES, SLOW_CALL_NS
-from rayrdma.replication.pools.member_table import COMMANDS_PER_MAINTENANCE, UNLOAD_AFTER_IDLE_NS, NotHere
+from rayrdma.replication.pools.member_table import (
+    COMMANDS_PER_MAINTENANCE,
+    MAX_MEMBER_BYTES,
+    SLOW_CALL_NS,
+    UNLOAD_AFTER_IDLE_NS,
+    NotHere,
+)
 from rayrdma.replication.pools.members import POOLED_REF_MODULE, ExecutionMarkers
 from rayrdma.replication.pools.pool_machine import (
     CLOSE_POOL,
@@ -189,7 +194,7 @@ def test_a_state_that_can_not_be_loaded_is_refused_and_no_step_is_left_half_done
     a, b = led.make(Account(5)), led.make(Account(5))
     with pytest.raises(UsageError, match=r"^Account\.keep_error was not executed, because Account\.things\[0\] can"):
         led.call(a, "keep_error")
-    led.sessions.prepare_proposal = lambda slot, time, requests, most, more: requests  # as if the dry run had missed it
+    led.sessions.savepoint = lambda *call: None  # as if the call were not among those that are checked
     led.call(a, "keep_error")
     led.sessions.snapshot()
     with pytest.raises(ValueError, match="too little"):
@@ -197,13 +202,13 @@ def test_a_state_that_can_not_be_loaded_is_refused_and_no_step_is_left_half_done
     assert money(led.sessions, a, b) == money(led.follower(), a, b) == [5, 5]
 
 
-def test_twins_have_the_calls_before_their_step_and_go_with_their_members(led):
+def test_a_transaction_sees_the_earlier_calls_of_its_batch_and_stopped_members_are_unloaded(led):
     a, counter = led.make(Account()), led.make(Count(), ready_made=True)
     led.decide(led.command(f"add@{counter}", 8, None), led.command(f"copy@{a}", counter))
-    assert led.pool.shadow_copies[a].value.money == 8
+    assert money(led.sessions, a) == money(led.follower(), a) == [8]
     for origin in a, counter:
         led.ask(STOP_MEMBER, origin)
-    assert not led.pool.shadow_copies
+    assert not led.pool.loaded
 
 
 def test_a_step_that_reaches_a_suspect_is_refused(led):
@@ -243,7 +248,7 @@ def test_a_suspect_is_moved_in_place_of_its_call_which_nobody_runs(led):
     RAN.clear()
     answers = led.decide(*(led.command(f"put@{origin}", 1) for origin in (a, b, a)))
     tickets = [ticket(unpack, answer) for answer in answers[::2]]
-    assert (tickets, RAN["put"], led.ask(LOCATE_MEMBER, a)) == ([1, 2], 2, ""), "b's call runs on its twin, and on b"
+    assert (tickets, RAN["put"], led.ask(LOCATE_MEMBER, a)) == ([1, 2], 2, ""), "b's first call, and its trial"
     assert led.follower().machine.records[a].leaves == "put has ended its process"
     assert led.ask(FINISH_MOVE, a, b"home")
     assert (led.ask(LOCATE_MEMBER, a), ticket(led.call, a, "put", 1)) == (b"home", 3)
@@ -255,7 +260,7 @@ def test_what_ends_the_leader_is_not_in_the_log():
         pass
 
     class Deadly(ExecutionMarkers):
-        def start_call(self, origin, method, seconds, arguments=b""):
+        def start_call(self, origin, method, seconds, arguments=b"", is_committed=False):
             if method == "clear":
                 raise Killed
 
@@ -270,7 +275,7 @@ def test_a_member_that_is_slow_again_and_again_is_moved():
     ticks = iter(range(0, 1 << 60, SLOW_CALL_NS + 1))
     led = Led(clock=lambda: next(ticks))
     origin = led.make(Account())
-    assert [led.call(origin, "put", 1) for _ in range(2)] == [1, 2]
+    assert [led.call(origin, "put", 1) for _ in range(3)] == [1, 2, 3]
     with pytest.raises(NotHere):
         led.call(origin, "put", 1)
     assert led.pool.records[origin].leaves == "put takes 0.10 s"
@@ -304,7 +309,7 @@ def test_what_can_not_be_pickled_stays_with_its_member(led):
     a, b = led.make(Account()), led.make(Account(7))
     with pytest.raises(UsageError, match=r"^Account\.lock was not executed, because Account\.things\[0\] cannot be"):
         led.call(a, "lock")
-    led.sessions.prepare_proposal = lambda slot, time, requests, most, more: requests  # as if the dry run had missed it
+    led.sessions.savepoint = lambda *call: None  # as if the call were not among those that are checked
     led.call(a, "lock")
     led.call(a, "put", 3)
     late = replica()

@@ -15,8 +15,9 @@ from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import mutate
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
 from rayrdma.replication.consensus.interface import REFUSE
-from rayrdma.replication.pools import dry_run, member_table, members, pool_machine
-from rayrdma.replication.pools import sessions as pool_sessions
+from rayrdma.replication.executor import member_checks, pooled
+from rayrdma.replication.executor.factory import NO_HOST
+from rayrdma.replication.pools import member_table, members, pool_machine
 from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, STOP_MEMBER, TRANSACTION
 from rayrdma.replication.serde.calls import error_in, pack, unpack
 from rayrdma.replication.state_machine.context import call_within_pool
@@ -42,7 +43,7 @@ class Purse:
 
 class World:
     def __init__(self, seed, names=None):
-        self.rng, self.names = random.Random(seed), SimpleNamespace(**(names or vars(pool_sessions)))
+        self.rng, self.names = random.Random(seed), SimpleNamespace(**(names or vars(pooled)))
         self.log, self.model, self.atomic, self.left, self.number = [], {}, set(), {}, 0
         self.replicas = [self.replica() for _ in range(2)]
         self.leader = self.replicas[0]
@@ -50,28 +51,30 @@ class World:
 
     def replica(self):
         machine = self.names.Pool(lambda code, alone: Purse, lambda: False)
-        sessions = self.names.PoolSessions(machine, 9, MemorySet(0, (0,)), 1 << 20, 1 << 20)
+        sessions = self.names.PoolExecutor(machine, 9, MemorySet(0, (0,)), 1 << 20, 1 << 20, NO_HOST)
         return SimpleNamespace(sessions=sessions, pool=machine, applied=0)
 
     def catch_up(self, one):
-        answers = None
         while one.applied < len(self.log):
             one.applied += 1
-            answers = one.sessions.apply(one.applied, self.log[one.applied - 1])
-        return answers
+            one.sessions.apply(one.applied, self.log[one.applied - 1])
+        assert not one.sessions.has_diverged, "P1: a replica does not reproduce the leader's calls"
 
-    def propose(self, requests):
-        slot = len(self.log) + 1
-        return Batch(slot, 0, self.leader.sessions.prepare_proposal(slot, slot, requests, ROOMY, 0))
+    def execute(self, requests):
+        slot = self.leader.applied = len(self.log) + 1
+        return self.leader.sessions.prepare(slot, Batch(slot, 0, tuple(requests), 0), ROOMY)
 
     def decide(self, requests):
-        if self.rng.random() < 0.15:  # the leader has rehearsed them, and another one takes over
-            self.propose(requests)
+        if self.rng.random() < 0.15:  # another replica takes over
+            if self.rng.random() < 0.5:  # the old leader has executed the requests in vain, so it restarts
+                self.execute(requests)
+                self.replicas[self.replicas.index(self.leader)] = self.replica()
             self.leader = self.rng.choice(self.replicas)
             self.catch_up(self.leader)
             self.leader.sessions.begin_term()
-        self.log.append(self.propose(requests))
-        return self.catch_up(self.leader)
+        batch, answers = self.execute(requests)
+        self.log.append(batch)
+        return answers
 
     def some_call(self):
         rng, known = self.rng, [*self.model, *self.left]
@@ -128,8 +131,8 @@ class World:
                 )
                 assert deferred or error_in(first) or first == again, "P2: a command that came again has another answer"
         for (method, _, meant), decided, answer in zip(calls, batch.requests, answers, strict=True):
-            if decided.method == REFUSE:  # a step has reached a suspect
-                assert meant[1] in suspects, "P1: a call is refused for no reason"
+            assert decided.method != REFUSE, "P1: a call is refused for no reason"
+            if decided.method.startswith("pay") and meant[1] in suspects:  # the transaction is rolled back
                 expected = None
             elif decided.method == pool_machine.START_MOVE:
                 origin = unpack(decided.arguments)[0][0]
@@ -181,7 +184,7 @@ def test_members_answer_as_they_would_alone():
 
 @pytest.mark.parametrize("mistake", read_patches(Path(__file__).with_name("pool.diff")), ids=lambda each: each.name)
 def test_a_mistake_is_caught(mistake):
-    names = mutate(pool_sessions, mistake.name, mistake.edits, {}, parts=(members, member_table, pool_machine, dry_run))
+    names = mutate(pooled, mistake.name, mistake.edits, {}, parts=(members, member_table, pool_machine, member_checks))
     with rejecting_missing_names(), pytest.raises(AssertionError, match=mistake.told_by):  # noqa: PT012
         for seed in range(2_000):
             World(seed, names).run()

@@ -1,61 +1,85 @@
-"""After replicas have diverged, the error names the non-deterministic method."""
+"""When a follower cannot reproduce a call, it names the nondeterministic method."""
 
-from __future__ import annotations
-
+import os
 import pickle
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
 
-from rayrdma.replication.consensus.interface import Call, Moment
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.divergence import explain_divergence, retrace
+from rayrdma.replication.consensus.entries import Audit
+from tests.replication.pool_members import LedActor
 from tests.replication.state_machine.test_actor_machine import Account
 
-
-def commands(*calls: tuple[Any, ...]) -> list[Call]:
-    return [(method, pack(args), Moment(place, place)) for place, (method, *args) in enumerate(calls)]
+DIFFERS = "produces a different state than it did originally"
 
 
-def test_a_method_that_reads_the_clock_is_named() -> None:
-    machine = ActorMachine(Account())
-    before = machine.snapshot()
-    calls = commands(("put", 1), ("draw",), ("when",), ("put", -1), ("clock",), ("put", 2))
-    assert explain_divergence(machine, before, calls) == (
-        "Account.clock is not deterministic: two runs with the same state and arguments differ; "
-        "use rayrdma.now() for the time and rayrdma.random() for random numbers"
-    )
-    assert machine.value.balance == 0, "it runs on copies"
-    assert explain_divergence(machine, before, calls[:4]).startswith(
-        "the replicas of Account have diverged, but no call since the last snapshot explains it; check the methods"
-    )
+def difference(follower):
+    return follower.verifier.differences[""]
 
 
-def test_a_method_that_differs_between_processes_is_named() -> None:
-    machine = ActorMachine(Account())
-    calls = commands(("put", 1), ("spread", set("abcdefghijklmnop")), ("put", 2))
-    script = (
-        "import pickle, sys; from tests.replication.state_machine.test_actor_machine import *\n"
-        "from rayrdma.replication.state_machine.divergence import retrace; "
-        "print(*retrace(ActorMachine(Account()), *pickle.loads(sys.stdin.buffer.read())))"
-    )
-    traces = [
-        subprocess.run(
-            [sys.executable, "-c", script],
-            input=pickle.dumps((machine.snapshot(), calls)),
-            env={"PYTHONHASHSEED": seed},
-            cwd=Path(__file__).parents[3],
-            capture_output=True,
-            check=True,
-        ).stdout
-        for seed in ("1", "2")
+def test_a_method_that_reads_a_real_clock_is_named_by_its_trial(caplog):
+    leader = LedActor(Account)
+    for call in ("put", 1), ("draw",), ("when",), ("clock",), ("put", 2):
+        leader.ask(*call)
+    assert caplog.messages == [
+        "Account.clock leaves a different state when it is repeated on a copy; from now on only the leader runs it, "
+        "and each call replicates the state; @rayrdma.by_state declares that"
     ]
-    theirs = [list(map(int, trace.split())) for trace in traces]
-    assert theirs[0][0] == theirs[1][0]
-    different = next(trace for trace in theirs if trace != retrace(machine, machine.snapshot(), calls))
-    assert explain_divergence(machine, machine.snapshot(), calls, different) == (
-        "Account.spread differs between processes: check whether it depends on the order of a set (sort it first), "
-        "on a global variable, or on the node that it runs on"
-    )
+    follower = leader.follower()
+    assert leader.machine.value.balance == 3, "a trial runs on a copy"
+    assert (follower.has_diverged, follower.machine.digest()) == (False, leader.machine.digest())
+
+
+def test_a_method_that_has_had_no_trial_is_named_by_a_follower():
+    leader = LedActor(Account)
+    leader.sessions.savepoint = lambda *call: None
+    for call in ("put", 1), ("draw",), ("when",):
+        leader.ask(*call)
+    assert not leader.follower().has_diverged
+    for call in ("clock",), ("put", 2):
+        leader.ask(*call)
+    found = difference(leader.follower())
+    assert (found.text, found.suspects) == (f"replaying Account.clock {DIFFERS}", (("Account.clock",),))
+
+
+def test_an_audit_names_every_method_since_the_last_digest():
+    leader = LedActor(Account)
+    leader.sessions.savepoint = lambda *call: None
+    leader.ask("draw")
+    leader.sessions._call_digests.available_ns = float("inf")
+    for call in ("put", 1), ("clock",):
+        leader.ask(*call)
+    assert not leader.follower().has_diverged
+    leader.decide(Audit(""))
+    assert difference(leader.follower()).text == f"replaying Account.put or Account.clock {DIFFERS}"
+
+
+LEAD = """
+leader = LedActor(Account)
+for call in ("put", 1), ("spread", "abcdefghijklmnop"), ("put", 2):
+    leader.ask(*call)
+sys.stdout.buffer.write(pickle.dumps(leader.log))
+"""
+FOLLOW = """
+leader = LedActor(Account)
+leader.log = pickle.load(sys.stdin.buffer)
+sys.stdout.buffer.write(pickle.dumps([each.text for each in leader.follower().verifier.differences.values()]))
+"""
+PRELUDE = """
+import pickle, sys
+from tests.replication.pool_members import LedActor
+from tests.replication.state_machine.test_actor_machine import Account
+Account.spread = lambda self, words: self.seen.update(dict.fromkeys(set(words), 0))
+"""
+
+
+def run(script, hash_seed, stdin=b""):
+    command, env = [sys.executable, "-c", PRELUDE + script], os.environ | {"PYTHONHASHSEED": hash_seed}
+    root = Path(__file__).parents[3]
+    return subprocess.run(command, input=stdin, env=env, cwd=root, capture_output=True, check=True).stdout
+
+
+def test_a_method_that_differs_between_processes_is_named():
+    log = run(LEAD, "1")
+    assert pickle.loads(run(FOLLOW, "1", log)) == []
+    assert pickle.loads(run(FOLLOW, "2", log)) == [f"replaying Account.spread {DIFFERS}"]

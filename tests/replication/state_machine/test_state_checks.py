@@ -10,10 +10,9 @@ from typing import Any, ClassVar
 import pytest
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import READ_MOMENT, REFUSE
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.serde.values import load
+from rayrdma.replication.consensus.interface import REFUSE
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from tests.replication.pool_members import LedActor
 from tests.replication.state_machine.test_actor_machine import Account, call
 
 
@@ -124,23 +123,20 @@ class Inventory:
 
 @pytest.mark.parametrize(("name", "method", "args"), [("stock", "add", ("stock",)), ("total", "count", ())])
 def test_a_method_that_changes_the_class_is_refused(name: str, method: str, args: tuple[str, ...]) -> None:
-    machine = ActorMachine(Inventory())
+    leader = LedActor(Inventory)
     for _ in range(2):
-        refused = machine.try_call((method, pack(args), READ_MOMENT), 1000)
-        assert isinstance(refused, bytes)
         with pytest.raises(UsageError, match=rf"^Inventory.{method} was not .* Inventory.{name} is a class attribute"):
-            call(machine, REFUSE, *load(refused)[0], at=READ_MOMENT)
+            leader.ask(method, *args)
+        assert leader.log[-1].requests[0].method == REFUSE
         assert not getattr(Inventory, name)
-    assert isinstance(machine.try_call(("own", pack(), READ_MOMENT), 1 << 20), int)
+    leader.ask("own")
+    assert leader.machine.value.total == 1
 
 
 def test_what_may_be_a_cache_of_the_class_is_named() -> None:
-    machine = ActorMachine(Inventory())
     with pytest.warns(UserWarning, match=r"^Inventory._stock is a class attribute, which is not replicated; "):
-        assert isinstance(machine.try_call(("add", pack(("_stock",)), READ_MOMENT), 1000), int)
-    assert isinstance(machine.try_call(("add", pack(("_stock",)), READ_MOMENT), 1000), int), (
-        "a warning must not stop the replica"
-    )
+        LedActor(Inventory).ask("add", "_stock")
+    LedActor(Inventory).ask("add", "_stock")  # warnings are errors here, but one must not stop the replica
 
 
 def test_functions_without_a_name_may_be_in_the_state() -> None:

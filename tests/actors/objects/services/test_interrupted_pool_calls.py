@@ -1,5 +1,6 @@
-"""A pooled actor's committed call returns its result, unless that call itself keeps killing the replicas."""
+"""A pooled actor's committed call returns its result, even if that call keeps killing the replicas."""
 
+import math
 import os
 
 import pytest
@@ -7,47 +8,54 @@ import pytest
 import rayrdma
 from rayrdma.actors.objects.replica.markers import Strike, add_strike
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.pools.member_table import DRY_RUN_TIMEOUT_S, MemberTable
+from rayrdma.replication.consensus.state import ReplicaState
+from rayrdma.replication.pools.member_table import CALL_DEADLINE_S, MemberTable
 from tests.tally import Tally
 
 Pooled = Tally.options(pool="pool")
 
 
-def kill_executing_replicas(world, deaths):
-    """Make the next processes that execute a committed call die during it."""
-    original, remaining = MemberTable._account_for_command, iter(range(deaths))
+def kill_replicas_after_commit(world, replays):
+    """Kill the leader between the commit of the next call and its response, and then up to ``replays`` followers.
 
-    def account_or_die(*args):
-        if next(remaining, None) is not None:
+    Return a list that gets an entry for each death.
+    """
+    apply, account, deaths = ReplicaState.apply, MemberTable._account_for_command, []
+
+    def apply_or_die(state, slot, batch, data, *args):
+        if state.uncommitted is not None and b"add@" in data and not deaths:
+            deaths.append("leader")
             os._exit(1)
-        original(*args)
+        return apply(state, slot, batch, data, *args)
 
+    def account_or_die(table, member, *args):
+        if table.execution.is_replay and member.record.watched and len(deaths) <= replays:
+            deaths.append("follower")
+            os._exit(1)
+        account(table, member, *args)
+
+    world.linker.patch(ReplicaState, "apply", apply_or_die)
     world.linker.patch(MemberTable, "_account_for_command", account_or_die)
+    return deaths
 
 
 def test_a_committed_call_outlasts_two_deaths_of_every_replica(world):
     tally = Pooled.remote()
-    kill_executing_replicas(world, 6)
+    deaths = kill_replicas_after_commit(world, 6)
     assert [tally.add(), tally.add()] == [1, 2]
+    assert len(deaths) == 7
     assert tally.status().pool
 
 
 def test_a_committed_call_that_kills_every_replica_does_not_stop_the_pool(world):
     tally, neighbour = Pooled.remote(), rayrdma.Counter(pool="pool")
-    original = MemberTable._account_for_command
-
-    def account_or_die(table, member, *args):
-        if member.record.watched:
-            os._exit(1)
-        original(table, member, *args)
-
-    world.linker.patch(MemberTable, "_account_for_command", account_or_die)
-    with pytest.raises(rayrdma.EnvironmentProblem, match="the call was executed, but"):
-        tally.add()
+    kill_replicas_after_commit(world, math.inf)
+    assert tally.add() == 1, "the log has the leader's result"
     assert (neighbour.add(1), tally.add()) == (1, 2)
+    assert tally.status().moved == "add crashed its process twice"
 
 
-@pytest.mark.parametrize("seconds", [DRY_RUN_TIMEOUT_S, None], ids=["another dry run hung", "too slow"])
+@pytest.mark.parametrize("seconds", [CALL_DEADLINE_S, None], ids=["another call hung", "too slow"])
 def test_a_committed_call_keeps_its_result_if_its_actor_has_become_a_suspect(world, seconds):
     tally, original = Pooled.remote(), MemberTable.call_member
 
