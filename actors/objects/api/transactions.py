@@ -10,6 +10,7 @@ from rayrdma.actors.objects.api.call_targets import resolve_call_target
 from rayrdma.actors.objects.api.handle import Handle, Method
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, can_restore
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.refs.pool_order import pool_order
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef, PoolRef
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.pools.member_table import NotHere
@@ -55,6 +56,7 @@ def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
     pool, packed = _common_pool(refs), []
     for ref, (_, method, args, kwargs) in zip(refs, parts, strict=True):
         packed.append((ref.name, ref.spec.origin, method, ref.spec.pack(args, kwargs)))
+    timeout = pool_order.wait(pool.ref, timeout)
     while True:
         try:
             return [unpack(response) for response in pool.call(TRANSACTION, packed, timeout=timeout)]

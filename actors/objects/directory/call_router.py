@@ -21,7 +21,7 @@ from weakref import WeakValueDictionary
 import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
-from rayrdma.actors.objects.client.abandoned_calls import ray_calls
+from rayrdma.actors.objects.client.abandoned_calls import ray_calls, seconds_until
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.common.threads import in_new_thread
 from rayrdma.actors.objects.directory.recovery import (
@@ -35,6 +35,7 @@ from rayrdma.actors.objects.directory.recovery import (
     resolve,
 )
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.refs.pool_order import pool_order
 from rayrdma.actors.objects.refs.ray_calls import HandleCalls, get_result, has_object_refs
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
@@ -146,12 +147,15 @@ class CallRouter:
         if callers is None or has_object_refs(args, kwargs) or self.remote_calls.any_in_flight:
             if callers is not None:
                 timeout = callers.settle(timeout)
-            submitted = self.remote_calls.call(method, args, kwargs)
+            deadline = None if timeout is None else time.monotonic() + timeout
+            submitted = self.remote_calls.call_in_order(method, args, kwargs, timeout)
             try:
-                return get_result(submitted, timeout)
+                return get_result(submitted, seconds_until(deadline))
             except BaseException:
                 self._abandon(method, submitted)
                 raise
+        if ref.method_suffix and not stale:
+            timeout = pool_order.wait(ref.log, timeout)
         reads = (stale or spec.skips_log(method)) and not logged
         return result(callers.call(method + ref.method_suffix, spec.pack(args, kwargs), reads, timeout, stale))
 
@@ -196,7 +200,7 @@ class CallRouter:
             if can_restore(router.ref):
                 router.probe_if_idle()
                 router.ref.gateways.check_alive()
-            return router.remote_calls.call(method, args, kwargs)
+            return router.remote_calls.call_in_order(method, args, kwargs)
 
         # Safe to repeat, because an attempt that raises has sent nothing.
         return self.with_recovery(attempt, repeatable=True)

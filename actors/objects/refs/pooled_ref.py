@@ -26,6 +26,7 @@ from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.persistence.pool_replay import is_stored
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector
+from rayrdma.actors.objects.refs.pool_order import pool_order
 from rayrdma.actors.objects.refs.ray_calls import HandleCalls, RemoteCalls, get_result, has_object_refs
 from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
@@ -244,6 +245,24 @@ class PooledCalls(HandleCalls):
 
     def call(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> ray.ObjectRef:
         """Submit a call that executes after this handle's calls in flight, and return an ObjectRef of its result."""
+        return self._send(self._choose_session(args, kwargs), method, args, kwargs)
+
+    def call_in_order(
+        self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: float | None = None
+    ) -> ray.ObjectRef:
+        """Submit a call that also executes after this thread's calls to the pool's other actors.
+
+        Raises:
+            GetTimeoutError: those calls have not reached the log after ``timeout`` seconds. This call was not sent.
+        """
+        calls = self._choose_session(args, kwargs)
+        pool_order.wait(self._ref.log, timeout, calls)
+        try:
+            return self._send(calls, method, args, kwargs)
+        finally:
+            pool_order.record(self._ref.log, calls)
+
+    def _choose_session(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> RemoteCalls:
         pool, last = self._ref.pool, self._last_call
         has_references = has_object_refs(args, kwargs)
         if last is not None and self.any_in_flight:
@@ -252,6 +271,9 @@ class PooledCalls(HandleCalls):
             calls = RemoteCalls(pool.ref) if has_references else pool.remote_calls()
         if has_references:
             pool.retire(calls)
+        return calls
+
+    def _send(self, calls: RemoteCalls, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> ray.ObjectRef:
         result_ref = calls.call(method + self._ref.method_suffix, args, kwargs)
         self._last_call = calls, result_ref
         return result_ref

@@ -29,6 +29,7 @@ import uuid
 import weakref
 from collections import deque
 from functools import partial
+from itertools import takewhile
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
@@ -74,6 +75,8 @@ GAP_FILL_INTERVAL_S = 0.5
 """The minimum interval between attempts to fill the gaps in one session."""
 SLOW_CALL_S = 0.5
 """How long a call must have been overdue to count as slow."""
+LOG_GONE_ERRORS = (ActorDiedError, ActorUnschedulableError, MajorityLost, Moved, HeadLost)
+"""The errors after which resending a command is pointless."""
 _is_reference = partial(type.__instancecheck__, ray.ObjectRef)
 
 
@@ -112,6 +115,12 @@ class HandleCalls(Protocol):
     def any_in_flight(self) -> bool: ...
 
     def call(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> ray.ObjectRef: ...
+
+    def call_in_order(
+        self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: float | None = None
+    ) -> ray.ObjectRef:
+        """Submit a call with `call`, because no call to another actor has to precede it."""
+        return self.call(method, args, kwargs)
 
     def wait_for_pool(self) -> None:
         """Return at once, because none of the calls goes to a pool."""
@@ -363,6 +372,29 @@ class RemoteCalls(HandleCalls):
         except IndexError:
             return False
 
+    @property
+    def position(self) -> tuple[int, int]:
+        """The session id and the sequence number of the latest command."""
+        return self._session.id, self._session.last
+
+    def last_unfinished(self, position: tuple[int, int]) -> Command | None:
+        """Return the last unfinished command up to a `position` that is not held up by an ObjectRef, if any."""
+
+        def can_be_logged(call: InFlightCall) -> bool:
+            return call.command.number <= position[1] and (not call.resolves or _is_ready(call.answer))
+
+        if not self._in_flight or held_by_this_thread(self._lock):
+            return None
+        with self._lock:
+            self._forget_disconnected(connection())
+            if self._session.id != position[0]:
+                return None
+            commands = {call.answer: call.command for call in takewhile(can_be_logged, self._in_flight)}
+        if not commands:
+            return None
+        done = set(ray.wait([*commands], num_returns=len(commands), timeout=0, fetch_local=False)[0])
+        return next((command for answer, command in reversed(commands.items()) if answer not in done), None)
+
     def is_finished(self, result_ref: ray.ObjectRef) -> bool:
         """Return whether a call of this session has finished, or never will because Ray was disconnected."""
         return self._connection != connection() or _is_ready(result_ref)
@@ -421,7 +453,7 @@ class InFlightMonitor:
         self._pinned, in_flight = None, True
         try:
             in_flight = calls.resend_overdue()
-        except (ActorDiedError, ActorUnschedulableError, MajorityLost, Moved, HeadLost):
+        except LOG_GONE_ERRORS:
             in_flight = False  # the calls themselves fail with this error
         finally:
             if in_flight and calls.awaits_argument:

@@ -1,0 +1,89 @@
+"""A thread's call that reaches a pooled actor through another one does not overtake its earlier calls through Ray."""
+
+import time
+
+import pytest
+import ray
+from ray.exceptions import GetTimeoutError
+
+import rayrdma
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.testing.world import ray_actors
+
+pytestmark = pytest.mark.simulated_cluster(seeds=2)
+
+
+class Tally:
+    def __init__(self, other=None):
+        self.total, self.other = 0, other
+
+    def add(self, amount=1):
+        self.total += amount
+        return self.total
+
+    def add_to_other(self, amount=1):
+        return self.other.add(amount)
+
+    def sleep(self, seconds):
+        time.sleep(seconds)
+
+
+@pytest.fixture
+def actors(simulated_cluster, monkeypatch):
+    monkeypatch.setattr(ray_actors, "OVERTAKE_PROBABILITY", 0.5)
+    create = rayrdma.replicated(Tally).options(pool="p").remote
+    inner = create()
+    return inner, create(inner)
+
+
+NESTED_CALLS = {
+    "blocking": lambda outer: outer.add_to_other(),
+    "remote": lambda outer: ray.get(outer.add_to_other.remote()),
+    "blocking with an ObjectRef": lambda outer: outer.add_to_other(ray.put(1)),
+    "remote with an ObjectRef": lambda outer: ray.get(outer.add_to_other.remote(ray.put(1))),
+    "transaction": lambda outer: rayrdma.transaction(outer.add_to_other)[0],
+}
+
+
+@pytest.mark.parametrize("only_ray", [False, True])
+@pytest.mark.parametrize("nested", NESTED_CALLS)
+def test_a_nested_call_does_not_overtake_remote_calls(actors, monkeypatch, nested, only_ray):
+    inner, outer = actors
+    if only_ray:
+        monkeypatch.setattr(ActorRef, "callers", property(lambda _: None))
+        for handle in actors:
+            vars(handle._info).pop("callers", None)
+    for total in range(0, 50, 10):
+        earlier = [inner.add.remote() for _ in range(9)]
+        assert NESTED_CALLS[nested](outer) == total + 10
+        assert ray.get(earlier) == list(range(total + 1, total + 10))
+
+
+def test_the_order_survives_a_failover(simulated_cluster, actors):
+    inner, outer = actors
+    ray.get(inner.add.remote())
+    for _ in range(8):
+        inner.add.remote()
+    simulated_cluster.kill_leader(inner)
+    assert outer.add_to_other() == 10
+
+
+@pytest.mark.parametrize("nested", NESTED_CALLS)
+def test_a_call_does_not_wait_for_the_argument_of_a_call_to_another_actor(actors, nested):
+    inner, outer = actors
+    slow = rayrdma.replicated(Tally).remote()
+    slow.sleep.remote(0.2)
+    inner.add.remote()
+    held_up = [inner.add.remote(slow.add.remote(10)), inner.add.remote()]
+    assert NESTED_CALLS[nested](outer) == 2
+    assert ray.get(held_up) == [12, 13]
+
+
+def test_the_wait_for_earlier_calls_ends_with_the_timeout(actors):
+    inner, outer = actors
+    ray.get(inner.add.remote())
+    earlier = inner.sleep.remote(0.05)
+    with pytest.raises(GetTimeoutError):
+        outer.add_to_other.options(timeout=0.01)()
+    ray.get(earlier)
+    assert inner.add(0) == 1
