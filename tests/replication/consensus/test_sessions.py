@@ -14,7 +14,7 @@ from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Ope
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.consensus.sessions import AskAgain, Forgotten, Opened, Sessions, UnknownSession, split_command
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from tests.replication.pool_members import LedActor
 
 
 class Adding:
@@ -59,7 +59,7 @@ class Slots:
 
     def tried(self, request: Request) -> tuple[Request, ...]:
         """What a leader would propose for it as the next slot."""
-        return self.sessions.dry_run_request(self.slot + 1, 0, request, most=1 << 20, more=0)
+        return self.sessions.prepare(self.slot + 1, Batch(0, 0, (request,), 0), 1 << 20)[0].requests
 
     def open(self, nonce: str = "mine") -> int:
         (opened,) = self(Open(nonce))
@@ -90,7 +90,7 @@ class Stock(defaultdict[str, int]):
 
 
 def test_a_read_that_writes_now_and_then_is_refused_in_the_end() -> None:
-    sessions = Sessions(ActorMachine(Stock(int, apple=3)), 9, MemorySet(0, (0,)), room=100, tidy=4)
+    sessions = LedActor(lambda: Stock(int, apple=3)).sessions
     assert [unpack(sessions.read("count", pack(("apple",)))) for _ in range(3)] == [3, 3, 3]
     for _ in range(2):
         with pytest.raises(

@@ -12,15 +12,19 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import mutate
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
-from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT, Sessions
+from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT
+from rayrdma.replication.executor import executor, factory, follower, stand_alone
+from rayrdma.replication.executor.commands import MAX_AUTOMATIC_STATE_BYTES
+from rayrdma.replication.executor.executor import Host
 from rayrdma.replication.lifecycle import replay
 from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.state_machine import outcomes
+from rayrdma.replication.state_machine import outcomes, verifier
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Message, Receive
 from tests.mutation import rejecting_missing_names
 
 LIBRARY = SimpleNamespace(function=None)
+LARGE_BYTES = 2 * MAX_AUTOMATIC_STATE_BYTES
 
 
 class Ledger:
@@ -34,7 +38,7 @@ class Ledger:
         return LIBRARY.function()
 
     def grow(self):
-        self.rows += range(100_000)
+        self.rows.append(bytes(LARGE_BYTES))
 
     def ignore(self, padding):
         pass
@@ -44,26 +48,28 @@ def gone():
     raise AttributeError("gone")
 
 
-def started():
-    machine = ActorMachine(Ledger())
-    return Sessions(machine, 8, MemorySet(0, ()), room=1 << 20, tidy=1 << 20), machine
+def started(create_sessions=factory.create_sessions, host=factory.NO_HOST):
+    return create_sessions(ActorMachine(Ledger()), 8, MemorySet(0, ()), 1 << 20, 1 << 20, host)
 
 
-def differences(calls, first, later, leads=True, module=replay):
-    """Execute calls with one library function and replay them with another. Only a leader takes digests."""
-    requests = [
-        Open("a"),
-        *(Command(POSITIONS_PER_SLOT, n, n, name, pack(args)) for n, (name, *args) in enumerate(calls, 1)),
+def executed(sessions, calls, step_ns=1):
+    """Execute each call in its own slot as the leader, and return the batches."""
+    commands = (Command(POSITIONS_PER_SLOT, n, n, name, pack(args)) for n, (name, *args) in enumerate(calls, 1))
+    return [
+        sessions.prepare(slot, Batch(slot * step_ns, 0, (request,), 0, sessions.key), 1 << 30)[0]
+        for slot, request in enumerate([Open("a"), *commands], 1)
     ]
-    LIBRARY.function, (sessions, machine), stored = first, started(), []
-    recorder = module.OutcomeRecorder(sessions, machine, lambda: leads, lambda: 0)
-    for slot, request in enumerate(requests, 1):
-        sessions.size += 100_000 * (getattr(request, "method", "") == "grow")  # as a leader's trial would find
-        sessions.apply(slot, batch := Batch(slot, 0, (request,), 0))
-        stored.append(recorder.stored_batch(ENCODE(batch), 0))
-    LIBRARY.function, replayed = later, module.Replay(*started(), "Ledger")
+
+
+def differences(calls, first, later, digests=True, create_sessions=factory.create_sessions):
+    """Execute calls with one library function and replay them with another. A busy leader takes no ``digests``."""
+    LIBRARY.function, sessions = first, started(create_sessions)
+    if not digests:
+        sessions._digest_after = lambda *call: 0
+    stored = [ENCODE(replay.StoredBatch(ENCODE(batch))) for batch in executed(sessions, calls)]
+    LIBRARY.function, replayed = later, replay.Replay(started(create_sessions))
     for slot, data in enumerate(stored, 1):
-        replayed.apply(slot, *module.read_stored_batch(data))
+        replayed.apply(slot, replay.read_stored_batch(data)[0])
     return [*replayed.differences().values()]
 
 
@@ -74,7 +80,7 @@ CASES = [
     ([KEEP], gone, int, False, "Ledger.keep returns None, but it raised AttributeError"),
     ([SHOW], int, str, False, "Ledger.show returns '', but it returned 0"),
     ([KEEP], int, str, True, "Ledger.keep produces a different state"),
-    ([("ignore", bytes(100_000)), KEEP], int, str, True, "Ledger.keep produces a different state"),
+    ([("ignore", bytes(LARGE_BYTES)), KEEP], int, str, True, "Ledger.keep produces a different state"),
     ([MESSAGE], int, gone, False, "a message to Ledger.keep raises AttributeError: gone, but it succeeded"),
     ([KEEP, SHOW], gone, gone, True, None),
     ([SHOW], lambda: {1, 9}, lambda: {9, 1}, False, None),
@@ -84,20 +90,21 @@ CASES = [
 ]
 
 
-def check(module):
-    for calls, first, later, leads, expected in CASES:
-        found = differences(calls, first, later, leads, module)
+def check(create_sessions):
+    for calls, first, later, digests, expected in CASES:
+        found = differences(calls, first, later, digests, create_sessions)
         assert [each.startswith(f"replaying {expected}") for each in found] == [True] * bool(expected), f"V1: {found}"
 
 
 def test_exactly_the_replays_that_differ_are_reported():
-    check(replay)
+    check(factory.create_sessions)
 
 
 @pytest.mark.parametrize("bug", read_patches(Path(__file__).with_name("replay.diff")), ids=lambda each: each.name)
 def test_a_mutant_is_caught(bug):
+    names = mutate(factory, bug.name, bug.edits, {}, [outcomes, verifier, follower, executor, stand_alone])
     with rejecting_missing_names(), pytest.raises(AssertionError, match=bug.told_by):
-        check(SimpleNamespace(**mutate(replay, bug.name, bug.edits, {}, [outcomes])))
+        check(names["create_sessions"])
 
 
 def defined(name, base=object, module="rayrdma.some_module"):
@@ -114,25 +121,25 @@ def modules(monkeypatch):
 
 
 @pytest.mark.usefixtures("modules")
-@pytest.mark.parametrize(("call", "leads"), [(KEEP, True), (SHOW, False)], ids=["state", "result"])
+@pytest.mark.parametrize(("call", "digests"), [(KEEP, True), (SHOW, False)], ids=["state", "result"])
 class TestALaterRelease:
-    def test_may_rename_its_classes(self, call, leads):
-        assert not differences([call], defined("OldRef"), defined("NewRef"), leads)
+    def test_may_rename_its_classes(self, call, digests):
+        assert not differences([call], defined("OldRef"), defined("NewRef"), digests)
 
-    def test_may_reword_its_errors(self, call, leads):
-        assert not differences([call], lambda: UsageError("old words"), lambda: UsageError("new words"), leads)
+    def test_may_reword_its_errors(self, call, digests):
+        assert not differences([call], lambda: UsageError("old words"), lambda: UsageError("new words"), digests)
 
-    def test_may_reword_the_note_that_it_adds_to_errors(self, call, leads):
+    def test_may_reword_the_note_that_it_adds_to_errors(self, call, digests):
         def noted(note):
             error = KeyError("a")
             error.add_note(note)
             return error
 
-        assert not differences([call], lambda: noted("old words"), lambda: noted("new words"), leads)
+        assert not differences([call], lambda: noted("old words"), lambda: noted("new words"), digests)
 
-    def test_still_notices_other_classes_and_messages_of_a_library(self, call, leads):
-        assert differences([call], defined("A", module="some_library"), defined("B", module="some_library"), leads)
-        assert differences([call], lambda: KeyError("a"), lambda: KeyError("b"), leads)
+    def test_still_notices_other_classes_and_messages_of_a_library(self, call, digests):
+        assert differences([call], defined("A", module="some_library"), defined("B", module="some_library"), digests)
+        assert differences([call], lambda: KeyError("a"), lambda: KeyError("b"), digests)
 
 
 @pytest.mark.usefixtures("modules")
@@ -144,24 +151,21 @@ def test_a_raised_error_may_be_reworded_and_renamed(monkeypatch):
         return function
 
     first, later = raising("OldError", "old words"), raising("NewError", "new words")
-    assert differences([SHOW], first, later, leads=False)
+    assert differences([SHOW], first, later, digests=False)
     monkeypatch.setitem(outcomes._CURRENT_NAMES, "OldError", "NewError")  # as an entry in MOVED_NAMES does
-    assert not differences([SHOW], first, later, leads=False)
+    assert not differences([SHOW], first, later, digests=False)
 
 
 def test_digests_stay_within_their_share_of_the_time():
-    (sessions, machine), ticks, step_ns = started(), count(10**6), 1_000_000
-    recorder = replay.OutcomeRecorder(sessions, machine, lambda: True, lambda: next(ticks) * step_ns)
-    sessions.apply(1, Batch(1, 0, (Open("a"),), 0))
-    commands = tuple(Command(POSITIONS_PER_SLOT, number, number, "ignore", pack((0,))) for number in range(1, 5_001))
-    sessions.apply(2, batch := Batch(2, 0, commands, 0))
-    _, stored = replay.read_stored_batch(recorder.stored_batch(ENCODE(batch), 0))
-    digests = sum(bool(outcome.state) for outcome in stored.outcomes)  # each call and each digest takes one step
-    assert 100 <= digests <= 125
+    ticks, step_ns = count(), 1_000_000  # each call and each digest takes one step
+    sessions = started(host=Host(clock=lambda: next(ticks) * step_ns))
+    batches = executed(sessions, [("ignore", 0)] * 5_000, step_ns)
+    digests = sum(bool(outcome.state) for batch in batches for outcome in batch.outcomes)
+    assert 45 <= digests <= 50, "a burst of 20, one in 200 after that, and a few with a trial"
 
 
 def test_a_batch_without_outcomes_is_replayed_and_its_errors_are_listed():
-    LIBRARY.function, replayed = gone, replay.Replay(*started(), "Ledger")
+    LIBRARY.function, replayed = gone, replay.Replay(started())
     batch = Batch(1, 0, (Open("a"), Command(POSITIONS_PER_SLOT, 1, 1, "keep", pack())))
-    replayed.apply(1, *replay.read_stored_batch(ENCODE(batch)))
+    replayed.apply(1, replay.read_stored_batch(ENCODE(batch))[0])
     assert (replayed.differences(), replayed.unverified) == ({}, {"Ledger.keep": "AttributeError: gone"})

@@ -62,7 +62,7 @@ class World:
 
     def execute(self, requests):
         slot = self.leader.applied = len(self.log) + 1
-        return self.leader.sessions.prepare(slot, Batch(slot, 0, tuple(requests), 0), ROOMY)
+        return self.leader.sessions.prepare(slot, Batch(slot, 0, tuple(requests), 0, NO_HOST.key), ROOMY)
 
     def decide(self, requests):
         if self.rng.random() < 0.15:  # another replica takes over

@@ -11,7 +11,7 @@ import rayrdma
 from rayrdma import UsageError
 from rayrdma.actors.objects.api import messages
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import READ_MOMENT, UPGRADE, Moment
+from rayrdma.replication.consensus.interface import READ_MOMENT, UPGRADE, Moment, StateTooLarge
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
@@ -24,6 +24,7 @@ from rayrdma.replication.state_machine.outbox_records import (
     Receipt,
     Receive,
 )
+from tests.replication.pool_members import LedActor
 
 
 class Diary:
@@ -103,13 +104,15 @@ def test_an_atomic_method_that_raises_sends_nothing(kind, notes):
     assert post.after(0) == notes
 
 
-def test_a_call_that_is_only_tried_sends_nothing():
+def test_the_trial_of_a_call_sends_nothing_and_neither_does_a_call_that_is_rolled_back():
+    leader = LedActor(Diary)
+    leader.ask("do", lambda self: rayrdma.send(self.note, 1))
+    leader.most = 900
+    with pytest.raises(StateTooLarge):
+        leader.ask("do", lambda self: rayrdma.send(self.note, bytes(900)))
     post = Post()
-    assert (
-        post.machine.try_call(("do", pack([lambda self: rayrdma.send(self.note, bytes(900))]), Moment(1, 1)), 9999)
-        > 900
-    )
-    assert post.after(0) == []
+    post.machine = leader.machine
+    assert post.after(0) == [1]
 
 
 def test_messages_do_not_multiply_for_ever(monkeypatch):
