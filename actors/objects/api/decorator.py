@@ -93,7 +93,7 @@ def replicated(
 ) -> Callable[[type], ReplicatedClass] | ReplicatedClass:
     """Turn a class into a replicated actor class. Use as ``@replicated`` or ``@replicated(replicas=5)``.
 
-    Every replica executes the same calls in the same order, so the methods must be deterministic. The state, the
+    Every replica executes the same calls in the same order. A method with I/O should have `by_state`. The state, the
     arguments and the results must be picklable. Create an actor with ``Class.remote(...)``.
 
     Args:

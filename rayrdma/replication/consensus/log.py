@@ -27,7 +27,8 @@ Invariants, for slot k, term number b and batch v:
     L7  Slot k is written only after a majority of the memories has a snapshot that covers slot k - S.
     L8  Slot k is written to only one set of memories. A set is announced only after a majority of it has a snapshot
         of its base slot or later, and no older set is announced afterwards.
-    L9  All replicas have the same state, including sessions, at the same slot. Only decided slots are applied.
+    L9  All replicas have the same state, including sessions, at the same slot. Only decided slots are applied; what
+        a leader has executed beyond them is invisible (see `state`).
     L10 Each command changes the state at most once, and has one result.
     L11 The history that clients observe is linearizable.
     L12 Given a majority of the memories, one live process and a stable Omega, every request gets a response.

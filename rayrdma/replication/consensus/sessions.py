@@ -1,6 +1,6 @@
 """Client sessions, which ensure that each command is executed at most once, and each client's commands in order.
 
-Sessions change only when a slot is applied, so they are identical on all replicas, and they are part of every snapshot.
+Sessions change only through the log, so they are identical on all replicas, and they are part of every snapshot.
 A client must retry a command with the same session id and sequence number, at any replica, until it gets a result.
 
 `Sessions` itself applies a batch after it is decided. Replicated actors use `rayrdma.replication.executor` instead, a

@@ -15,12 +15,12 @@ from warnings import warn
 from rayrdma.replication.serde.values import MSGPACK_TYPES, global_names
 
 MAX_COMPARED_ITEMS = 1000
-"""How many items of a container are compared. A global may be a large table, and dry runs are frequent."""
+"""How many items of a container are compared. A global may be a large table, and checks are frequent."""
 _CONTAINERS = dict, list, set, deque
 
 
 class GlobalValue(NamedTuple):
-    """A global variable, and the identities of its value and first items before a dry run."""
+    """A global variable, and the identities of its value and first items before a call."""
 
     namespace: dict[str, Any]
     name: str

@@ -1,17 +1,8 @@
 """The state machine of one replicated actor: a deterministic Python object whose methods are the log's commands.
 
 Every replica holds its own copy of the instance and calls the same methods in the same order. The copies stay equal as
-long as each method depends only on the instance and its arguments. Time and random numbers come from the log:
-
-    class Locks:
-        def __init__(self) -> None:
-            self.held: dict[str, float] = {}
-
-        def acquire(self, name: str, seconds: float) -> bool:
-            if self.held.get(name, 0) > now():
-                return False
-            self.held[name] = now() + seconds
-            return True
+long as each method depends only on the instance, its arguments and its moment. `rayrdma.replication.executor` verifies
+that.
 
 A call's *moment* is its log timestamp and random seed. Reads are not logged, and have the special moment `READ_MOMENT`.
 A *refusal* is a packed exception that the leader logs in place of a call that has failed a check. The *outbox* holds

@@ -282,7 +282,7 @@ class Outbox:
     def collect(self, command: Collect, time: int) -> list[Message] | None:
         """Settle an attempt's receipts, and return its next messages, or None if another attempt has taken over.
 
-        All returned messages call the same method, so that the receiver can dry-run them as one call.
+        All returned messages call the same method, so that the receiver can check them as one call.
         """
         receiver = command.receiver
         checkout = Checkout() if receiver == ITSELF else self._checkouts.setdefault(receiver, Checkout())
