@@ -13,7 +13,8 @@ about how slow that process is. Its timeout therefore grows by a bounded amount 
 process doubles, and it is halved again after a period of prompt heartbeats.
 
 A leader that is executing a call keeps leading, however long the call takes, because a failover would discard its work.
-The call may hold the GIL and so stop the heartbeats. Observers therefore check a silent leader with ``is_executing``.
+The call may hold the GIL and so stop the heartbeats. Observers therefore check a silent process with ``is_executing``.
+A restarted process that would take over holds its first heartbeat back until the leader is between two calls.
 
 If there are no memories, the counters are sent as messages.
 
@@ -302,6 +303,8 @@ class LiveOmega:
         self._leader_mutex: RobustMutex | None = None  # the mutex that the current leader holds
         # The remaining steps during which the others may not have seen this restarted process's heartbeat.
         self._new = RESTART_GRACE_STEPS if life > 1 else 0
+        self._is_rejoining = life > 1  # whether this restarted process is holding its first heartbeat back
+        self._incumbent: int | None = None  # the executing leader for which it does so
         self._stopped = threading.Event()
 
     def start(self) -> None:
@@ -313,12 +316,22 @@ class LiveOmega:
             own.hold()
             self._held = own  # keep the mutex mapped after this thread exits, so that the kernel can release it
         while not self._stopped.is_set():
-            if not self._is_unfit():
+            if self._is_rejoining:
+                self._is_rejoining, self._new = self._must_wait_to_rejoin(), RESTART_GRACE_STEPS
+            if not (self._is_rejoining or self._is_unfit()):
                 self._count = self._next_count()
                 self._board.show(self._count)
             self.step(self._board.look())
             self._new = max(0, self._new - 1)
             self._wait_for_next_step()
+
+    def _must_wait_to_rejoin(self) -> bool:
+        """Return whether this process's heartbeat might depose a leader that is executing a call."""
+        self._incumbent = next(filter(self._is_reported_executing, range(self._process + 1, len(self._last))), None)
+        return self._incumbent is not None
+
+    def _is_reported_executing(self, process: int) -> bool:
+        return self._is_executing(process)
 
     def _next_count(self) -> int:
         return self._count + 1
@@ -380,9 +393,9 @@ class LiveOmega:
                     self._mark_dead(process)
                 elif process == self.leader and self._is_paused(process):
                     self._silent[process] = self._patience[process]
-                elif process == self.leader and self._silent[process] >= 1 and self._is_vouched_for(process):
+                elif self._has_missed_heartbeat(process) and self._is_vouched_for(process):
                     self._silent[process] = 0
-        leader = self._first_trusted()
+        leader = self._first_trusted() if self._incumbent is None else self._incumbent
         while leader not in (self.leader, self._process) and self._was_killed(leader):
             # Skip all dead processes now; a late starter would otherwise need one step for each.
             self._mark_dead(leader)
@@ -411,6 +424,10 @@ class LiveOmega:
         """Return whether the kernel reports that the process is not running, as after SIGSTOP or under a debugger."""
         pid = self._pid(process)
         return pid is not None and not is_process_running(pid)
+
+    def _has_missed_heartbeat(self, process: int) -> bool:
+        """Return whether a heartbeat is overdue from the leader, or from another process that has ever sent one."""
+        return self._silent[process] >= 1 and (process == self.leader or self._last[process] >= 0)
 
     def _is_vouched_for(self, process: int) -> bool:
         """Return whether a process that has missed a heartbeat is known to be executing a call."""

@@ -26,6 +26,8 @@ EXECUTING = -1
 """The heartbeat count with which a memory actor reports that a process on its node is executing a call."""
 MAX_VOUCH_STEPS = 25
 """For how many steps such a report holds, unless a newer response or a heartbeat supersedes it."""
+MAX_REJOIN_STEPS = 10
+"""For how many steps a restarted process waits for the first report of every other node."""
 
 
 class MultiNodeBoard(MemoryBoard):
@@ -47,17 +49,28 @@ class MultiNodeBoard(MemoryBoard):
         self._silent_steps = {memory: 0 for memory, each in enumerate(connections) if each.transport != "shm"}
         # By process: the step at which it was last reported to be executing, and its heartbeat count at that time.
         self._vouched: dict[int, tuple[int, int | None]] = {}
-        self._step = 0
+        self._step, self._unreported = 0, set(self._silent_steps)  # the remote memories that have not been read yet
+
+    @property
+    def awaits_reports(self) -> bool:
+        """Whether some node has not sent its first report, and may still do so."""
+        return bool(self._unreported) and self._step < MAX_REJOIN_STEPS
+
+    def request_reports(self) -> None:
+        """Ask all other nodes which of their processes are executing a call."""
+        for memory in self._silent_steps:
+            self._read(memory)
 
     def is_executing(self, process: int) -> bool:
-        """Return whether a remote process was recently reported to be executing a call, and request a new report."""
+        """Return whether a remote process was recently reported to be executing a call."""
+        return process in self._vouched and self._step <= self._vouched[process][0] + MAX_VOUCH_STEPS
+
+    def is_vouched_for(self, process: int) -> bool:
+        """Return whether a remote process was reported to be executing since its last heartbeat, and ask again."""
         if (memory := next((memory for memory in self._silent_steps if process in self._ids[memory]), None)) is None:
             return False
         self._read(memory)
-        if process not in self._vouched:
-            return False
-        step, count = self._vouched[process]
-        return self._step <= step + MAX_VOUCH_STEPS and count == self._seen.get(process)
+        return self.is_executing(process) and self._vouched[process][1] == self._seen.get(process)
 
     def look(self) -> Mapping[int, int]:
         self._step += 1
@@ -78,6 +91,7 @@ class MultiNodeBoard(MemoryBoard):
             return
         self._silent_steps[memory] = 0
         if is_read and response is not NAK:
+            self._unreported.discard(memory)
             for process in self._ids[memory]:
                 if response[process] == EXECUTING:
                     self._vouched[process] = self._step, self._seen.get(process)
@@ -98,7 +112,14 @@ class MultiNodeOmega(IdleAwareOmega):
         return super()._first_trusted() if (substitute := self._find_substitute()) is None else substitute
 
     def _is_vouched_for(self, process: int) -> bool:
-        return self._board.is_executing(process) or super()._is_vouched_for(process)
+        return self._board.is_vouched_for(process) or super()._is_vouched_for(process)
+
+    def _is_reported_executing(self, process: int) -> bool:
+        return self._board.is_executing(process) or super()._is_reported_executing(process)
+
+    def _must_wait_to_rejoin(self) -> bool:
+        self._board.request_reports()
+        return super()._must_wait_to_rejoin() or self._board.awaits_reports
 
     def _is_unfit(self) -> bool:
         if self._find_substitute() is None:
