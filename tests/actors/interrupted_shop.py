@@ -5,15 +5,15 @@ from collections.abc import Callable
 
 from tests.actors.shop import Shop
 
-pending: list[Callable[[], BaseException]] = []
-"""An interrupt here is raised once, by the next `sell_two` on the main thread."""
+pending: list[Callable[[], BaseException] | None] = []
+"""An interrupt here is raised once, by the next `sell_two` on the main thread. None spares one execution."""
 
 
 class InterruptedShop(Shop):
     def sell_two(self):
         self.sold += 1
-        if pending and threading.current_thread() is threading.main_thread():
-            raise pending.pop()()
+        if pending and threading.current_thread() is threading.main_thread() and (interrupt := pending.pop()):
+            raise interrupt()
         self.sold += 1
         return self.sold
 

@@ -4,7 +4,7 @@ from msgspec.msgpack import decode
 
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import MemorySet, Open
-from rayrdma.replication.consensus.sessions import Sessions
+from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.replication.state_machine.outbox_records import (
@@ -23,7 +23,7 @@ class Alone(Led):
     """The leader of a stand-alone actor."""
 
     def __init__(self, machine):
-        self.sessions = Sessions(machine, 9, MemorySet(0, (0,)), room=1 << 20, tidy=1 << 20)
+        self.sessions = create_sessions(machine, 9, MemorySet(0, (0,)), room=1 << 20, tidy=1 << 20)
         self.log, self.time, self.most, self.number = [], SECOND, ROOMY, 0
         self.session = self.decide(Open("caller"))[0].session
 

@@ -16,7 +16,8 @@ from rayrdma.model.regions import Region, Value
 from rayrdma.replication.consensus.entries import Command, LogShape, MemorySet, Open
 from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.replication.consensus.log import Replica
-from rayrdma.replication.consensus.sessions import AskAgain, Opened, RequestRefused
+from rayrdma.replication.consensus.sessions import AskAgain, Opened, RequestRefused, Sessions
+from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
@@ -36,6 +37,7 @@ class Asked(Protocol):
     name = "asked"
     goes_on = True
     shape: ClassVar[LogShape] = LogShape(ring=8, digest_every=1)
+    new_sessions: ClassVar[Any] = Sessions
     of: ClassVar[type]
     answers: ClassVar[list[Any]]
     script: ClassVar[Callable[[Any], Any]]
@@ -48,7 +50,14 @@ class Asked(Protocol):
         memories = MemorySet(0, tuple(self.process.memories))
         machine = ActorMachine(self.of())
         self.replica = Replica(
-            self.process, machine, self.shape, memories, self.clock, _diverged, lambda memories: None
+            self.process,
+            machine,
+            self.shape,
+            memories,
+            self.clock,
+            _diverged,
+            lambda memories: None,
+            new_sessions=type(self).new_sessions,
         )
         with self.process.nursery() as nursery:
             nursery.start(self.replica.run())
@@ -190,7 +199,7 @@ def answers(of: type, calls: Sequence[tuple[Any, ...]], processes: int = 1, **mo
                 said = await log.ask(Command(opened.session, *(its or [number]), 1, method, pack(arguments)))
                 number += isinstance(said, bytes)
 
-    return run(script, of, processes, **more)
+    return run(script, of, processes, new_sessions=create_sessions, **more)
 
 
 SMALL = LogShape(ring=8, entry_bytes=640, chunks=4, chunk_bytes=1024)

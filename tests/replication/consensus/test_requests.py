@@ -9,13 +9,13 @@ from rayrdma.replication.consensus.requests import RequestQueue
 from rayrdma.replication.consensus.sessions import AskAgain
 
 
-def growth(method: str, arguments: bytes) -> int:
-    return len(arguments)
+def needs_own_slot(request: Any) -> bool:
+    return False
 
 
 def test_who_asks_again_for_what_waits_adds_nothing_and_is_the_one_who_is_told() -> None:
     """Else clients that are slow to be answered would make the log slower and slower."""
-    requests = RequestQueue(LogShape(entry_bytes=256), growth)
+    requests = RequestQueue(LogShape(entry_bytes=256), needs_own_slot)
     told: list[Any] = []
     long = Command(1, 1, 1, "put", b"x" * 400)
     for time in range(3):
@@ -32,7 +32,7 @@ def test_who_asks_again_for_what_waits_adds_nothing_and_is_the_one_who_is_told()
 
 
 def test_whoever_waits_is_told_when_the_term_ends() -> None:
-    requests = RequestQueue(LogShape(), growth)
+    requests = RequestQueue(LogShape(), needs_own_slot)
     told: list[Any] = []
     requests.add(Open("one"), told.append)
     requests.take_batch()

@@ -110,7 +110,7 @@ machine = ActorMachine(Till(), load=make_class_loader(BundleImporter(), code))
 led = Led()
 member, neighbour = led.make(Till()), led.make(Till())
 load = make_pool_class_loader(BundleImporter())
-led.pool.load = led.sessions._shadow_copies.load = lambda code, alone, plain=led.pool.load: (
+led.pool.load = lambda code, alone, plain=led.pool.load: (
     plain if code[:1] == b"\\x80" else load
 )(code, alone)
 

@@ -39,6 +39,7 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.consensus.serving import ReadCall
+from rayrdma.replication.executor import executor, stand_alone
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
 from rayrdma.replication.pools.members import pack_state
 from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, EMPTY_POOL_SNAPSHOT, TRANSACTION
@@ -133,9 +134,7 @@ class Cluster:
 @pytest.fixture(params=["stand-alone", "pooled"])
 def cluster(request, tmp_path, monkeypatch):
     monkeypatch.setattr(checkpoints, "IDLE_AFTER_S", 3_600)
-    monkeypatch.setattr(
-        "rayrdma.replication.lifecycle.replay.DIGEST_TIME_DIVISOR", 0
-    )  # a busy machine must not skip digests
+    monkeypatch.setattr(executor, "DIGEST_TIME_DIVISOR", 0)  # a busy machine must not skip digests
     monkeypatch.setattr("rayrdma.actors.objects.persistence.records.OWNER_HEARTBEAT_TIMEOUT_S", 0)
     monkeypatch.setenv(LIBRARY, "1")
     return Cluster(tmp_path / "storage", request.param == "pooled")
@@ -330,7 +329,7 @@ def test_a_state_that_was_spoiled_unnoticed_has_a_way_back(cluster, monkeypatch,
     """Calls are only sampled for this, so one may get through."""
     with cluster.run():
         cluster.call("scale", 3)
-        monkeypatch.setattr("rayrdma.replication.state_machine.actor_machine.ActorMachine.try_call", lambda *_: 1)
+        monkeypatch.setattr(stand_alone.StandAloneExecutor, "savepoint", lambda *_: None)
         cluster.call("spoil", "unloadable")
         cluster.replica.checkpoint()
         assert "Volatile.rows[1]" in background_failures.failures(cluster.spec.origin)[checkpoints.SNAPSHOT_JOB]

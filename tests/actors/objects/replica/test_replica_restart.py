@@ -79,7 +79,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.
 
 @pytest.mark.parametrize("cluster", ["stored", "in memory"], indirect=True)
 @pytest.mark.parametrize(
-    ("interrupt", "phase"), [(KeyboardInterrupt, "apply"), (SystemExit, "apply"), (KeyboardInterrupt, "try_call")]
+    ("interrupt", "phase"), [(KeyboardInterrupt, "apply"), (SystemExit, "apply"), (KeyboardInterrupt, "reproduces")]
 )
 def test_an_interrupt_in_a_method_of_a_joined_leader_blocks_no_caller(
     cluster: Cluster, interrupt: type[BaseException], phase: str, tmp_path: Path
@@ -89,7 +89,7 @@ def test_an_interrupt_in_a_method_of_a_joined_leader_blocks_no_caller(
             cluster.joined.call("sell_two", NO_ARGUMENTS, False, TIMEOUT_S)
     # A session's first command goes through the socket, so only later ones execute on this thread.
     before = result(cluster.joined.call("sell", pack([0]), False, TIMEOUT_S))
-    pending.append(interrupt)
+    pending.extend([interrupt] if phase == "apply" else [interrupt, None])  # the trial follows the call itself
     with pytest.raises(interrupt) as raised:
         result(cluster.joined.call("sell_two", NO_ARGUMENTS, False, TIMEOUT_S))
     assert phase in [frame.name for frame in raised.traceback]
