@@ -8,7 +8,6 @@ import numpy as np
 import pytest
 
 import rayrdma
-from rayrdma.testing import SimulatedCluster
 
 each_kind = pytest.mark.parametrize("pool", [None, "shared"], ids=["stand-alone", "pooled"])
 CALLS, SEEN, TABLE, SQUARE_CACHE = 0, {"a": 0}, [1, 2], {}
@@ -55,27 +54,21 @@ class Keeper:
         return SQUARE_CACHE.setdefault(n, n * n) + TABLE[0]
 
 
-@pytest.fixture
-def cluster():
-    with SimulatedCluster() as cluster:
-        yield cluster
-
-
 @each_kind
 @pytest.mark.parametrize("atomic", [False, True])
-def test_views_locks_and_long_chains_survive_a_failover_and_a_restore(cluster, pool, atomic):
+def test_views_locks_and_long_chains_survive_a_failover_and_a_restore(simulated_cluster, pool, atomic):
     keeper = rayrdma.replicated(pool=pool, atomic=atomic)(Keeper).options(name="keeper").remote()
     assert keeper.step() == [1, 1, 0, 0]
     keeper.extend(1500)
-    cluster.kill_leader(keeper)
+    simulated_cluster.kill_leader(keeper)
     assert keeper.step() == [2, 2, 0, 0]
-    cluster.restart()
+    simulated_cluster.restart()
     assert keeper.length() == 1500
     assert keeper.step() == [3, 3, 0, 0]
 
 
 @each_kind
-def test_a_method_that_returns_with_its_lock_held_is_not_executed(cluster, pool):
+def test_a_method_that_returns_with_its_lock_held_is_not_executed(simulated_cluster, pool):
     keeper = rayrdma.replicated(pool=pool)(Keeper).remote()
     with pytest.raises(rayrdma.UsageError, match=r"^Keeper.hold was not executed, because Keeper.lock .* is held"):
         keeper.hold()
@@ -84,7 +77,7 @@ def test_a_method_that_returns_with_its_lock_held_is_not_executed(cluster, pool)
 
 @each_kind
 @pytest.mark.parametrize(("method", "name"), [("count", "CALLS"), ("see", "SEEN")])
-def test_a_method_that_changes_a_global_causes_a_warning(cluster, recwarn, pool, method, name):
+def test_a_method_that_changes_a_global_causes_a_warning(simulated_cluster, recwarn, pool, method, name):
     keeper = rayrdma.replicated(pool=pool)(Keeper).remote()
     assert keeper.square(3) == 10
     assert not recwarn.list
@@ -100,7 +93,7 @@ class Bucket:
 
 @each_kind
 @pytest.mark.parametrize("uses", ["instance", "attribute", "closure", "nothing"])
-def test_a_constructor_cannot_leave_a_thread_working_on_the_instance(cluster, pool, uses):
+def test_a_constructor_cannot_leave_a_thread_working_on_the_instance(simulated_cluster, pool, uses):
     def start(bucket):
         arguments = {"instance": [bucket], "attribute": [bucket.tokens]}.get(uses, [bucket.path])
         threads.append(threading.Timer(1e6, (lambda: bucket) if uses == "closure" else print, arguments))
@@ -118,7 +111,7 @@ def test_a_constructor_cannot_leave_a_thread_working_on_the_instance(cluster, po
         threads[0].join()
 
 
-def test_a_constructor_cannot_leave_an_executor_working_on_the_instance(cluster):
+def test_a_constructor_cannot_leave_an_executor_working_on_the_instance(simulated_cluster):
     def work(bucket):
         done.wait()
 

@@ -6,6 +6,7 @@ import warnings
 from dataclasses import dataclass
 
 import numpy as np
+import pandas
 import pydantic
 import pytest
 from hypothesis import given, settings
@@ -279,7 +280,6 @@ def test_a_pydantic_model_keeps_its_private_attributes_and_which_fields_were_set
 
 @pytest.mark.parametrize("length", [0, 1000])
 def test_pandas_objects_stay_independent_of_each_other(copy, length):
-    pandas = pytest.importorskip("pandas")
     times = pandas.date_range("2030", periods=3, tz="UTC")
     frame = pandas.DataFrame({"n": [1, 2, 3], "s": [*"abc"], "c": pandas.Categorical([*"xyx"])}, times)
     flat, item = np.zeros(2), Item()
@@ -299,7 +299,6 @@ def test_pandas_objects_stay_independent_of_each_other(copy, length):
 
 @pytest.mark.parametrize("dtype", ["str", "category", "Int64", "period[D]"])
 def test_a_write_to_a_frame_does_not_change_the_column_that_was_taken_from_it(copy, dtype):
-    pandas = pytest.importorskip("pandas")
     frame = pandas.DataFrame({"a": pandas.Series(["2030", "2031", "2032"]).astype(dtype)})
     state = copy(frame=frame, before=frame["a"], renamed=frame.rename(columns={"a": "b"}), tail=frame.tail(2))
     assert copy(index=pandas.Index(frame["a"])[1:]).index.tolist() == frame["a"].tolist()[1:]
@@ -308,7 +307,7 @@ def test_a_write_to_a_frame_does_not_change_the_column_that_was_taken_from_it(co
 
 
 def test_an_array_that_a_pandas_object_shares_causes_a_warning():
-    pandas, raw = pytest.importorskip("pandas"), np.zeros((2, 2))
+    raw = np.zeros((2, 2))
     frame = pandas.DataFrame({"a": [1, 2]})
     for state in State(raw=raw, frame=pandas.DataFrame(raw, copy=False)), State(frame=frame, a=frame["a"].to_numpy()):
         with pytest.warns(UserWarning, match="^a pandas object in the state shares memory"):
