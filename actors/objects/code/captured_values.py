@@ -19,11 +19,10 @@ from rayrdma.replication.serde import pickling
 from rayrdma.replication.serde.conversion import is_importable
 from rayrdma.replication.serde.digest import decompose_part, digest
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
+from rayrdma.replication.serde.linked import HEAP_TYPE
 from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.serde.values import used_globals
 
-_HEAP_TYPE = 1 << 9
-"""The bit in ``type.__flags__`` that marks a class that is not built into the interpreter."""
 _IGNORED_ATTRIBUTES = frozenset({
     "__builtins__", "__cached__", "__dict__", "__doc__", "__file__", "__firstlineno__", "__loader__", "__module__",
     "__slotnames__", "__spec__", "__static_attributes__", "__weakref__", "_abc_impl",
@@ -99,7 +98,7 @@ def _is_by_value(part: type | FunctionType | ModuleType) -> bool:
         return True
     if isinstance(part, ModuleType):
         return module not in sys.modules
-    return not is_importable(part) and (not isinstance(part, type) or bool(part.__flags__ & _HEAP_TYPE))
+    return not is_importable(part) and (not isinstance(part, type) or bool(part.__flags__ & HEAP_TYPE))
 
 
 def _decompose(part: Any) -> tuple[str, Any]:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from copy import copy
 from typing import Any
-from warnings import warn
+
+from rayrdma.replication.serde.refusals import warn_safely
 
 ATTRIBUTE = "_rayrdma_generators"
 """The instance attribute that holds the seeded generators, by library. Stored states contain this name."""
@@ -44,5 +45,4 @@ def forget_generator(value: Any, library: str) -> None:
 
 def warn_seed_is_lost(value: Any, library: str, reason: str) -> None:
     """Warn that a seed has no effect on later calls. Released programs must keep running, so this is no error."""
-    with suppress(UserWarning):  # a filter may turn warnings into errors, which must not affect a replica
-        warn(f"{type(value).__name__} seeds {library} for the current call only, because {reason}", stacklevel=1)
+    warn_safely(f"{type(value).__name__} seeds {library} for the current call only, because {reason}")

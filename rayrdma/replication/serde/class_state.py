@@ -6,10 +6,10 @@ from collections import deque
 from contextlib import suppress
 from copy import deepcopy
 from typing import Any
-from warnings import warn
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.refusals import warn_safely
 from rayrdma.replication.serde.values import MSGPACK_TYPES
 
 STATE_LIKE_TYPES = (*MSGPACK_TYPES, dict, list, set, deque, bytearray)
@@ -42,5 +42,4 @@ def check_class_attributes_unchanged(shared: list[tuple[type, str, Any]]) -> Non
             message = f"{owner.__name__}.{name} is a class attribute, which is not replicated; set it in __init__"
             if not name.startswith("_"):
                 raise UsageError(message)
-            with suppress(UserWarning):  # a filter may turn warnings into errors, which must not affect a replica
-                warn(f"{message}, or put 'cache' in its name if it is a cache", stacklevel=2)
+            warn_safely(f"{message}, or put 'cache' in its name if it is a cache")

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections import deque
-from contextlib import suppress
 from functools import lru_cache
 from inspect import unwrap
 from itertools import chain, islice
 from operator import is_not
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
-from warnings import warn
 
+from rayrdma.replication.serde.refusals import warn_safely
 from rayrdma.replication.serde.values import MSGPACK_TYPES, global_names
 
 MAX_COMPARED_ITEMS = 1000
@@ -63,9 +62,7 @@ def warn_if_globals_changed(kind: type, before: list[GlobalValue]) -> None:
     for namespace, name, length, parts in before:
         now = _read(namespace, name)
         if now.length != length or any(map(is_not, now.parts, parts)):
-            with suppress(UserWarning):  # a filter may turn warnings into errors, which must not affect a replica
-                warn(
-                    f"a method of {kind.__name__} changes the global {name}, which is not replicated; keep the value "
-                    "in self, or put 'cache' in its name if it is a cache",
-                    stacklevel=1,
-                )
+            warn_safely(
+                f"a method of {kind.__name__} changes the global {name}, which is not replicated; keep the value "
+                "in self, or put 'cache' in its name if it is a cache"
+            )

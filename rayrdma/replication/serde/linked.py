@@ -20,7 +20,8 @@ from rayrdma.replication.serde.refusals import CannotKeep
 
 TALL_HEIGHT = 60
 """A part is *tall* if a path of this many references starts at it. Pickle copes with several times as many."""
-_HEAP_TYPE = 1 << 9
+HEAP_TYPE = 1 << 9
+"""The bit in ``type.__flags__`` that marks a class that is not built into the interpreter."""
 _LOAD_METHODS = "__setstate__", "__reduce__", "__reduce_ex__", "__hash__", "__new__"
 
 
@@ -29,7 +30,7 @@ def _can_defer(kind: type) -> bool:
     cls: Any = kind
     has_default_reduce = cls.__reduce_ex__ is object.__reduce_ex__ and cls.__reduce__ is object.__reduce__
     is_registered = kind in dispatch_table or kind in CloudPickler.dispatch_table
-    is_plain = bool(kind.__flags__ & _HEAP_TYPE) and not issubclass(kind, dict | list)
+    is_plain = bool(kind.__flags__ & HEAP_TYPE) and not issubclass(kind, dict | list)
     return is_plain and has_default_reduce and not is_registered and cls.__hash__ in (None, object.__hash__)
 
 

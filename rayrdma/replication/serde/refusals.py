@@ -1,6 +1,9 @@
-"""The errors for a part of a state that cannot be copied faithfully."""
+"""The errors and warnings for a part of a state that cannot be copied faithfully."""
 
 from __future__ import annotations
+
+from contextlib import suppress
+from warnings import warn
 
 
 class CannotKeep(TypeError):
@@ -16,3 +19,9 @@ class LosesDetail(CannotKeep):
 
     A new actor is refused for it. A running one only gets a warning, because released versions have stored such parts.
     """
+
+
+def warn_safely(message: str) -> None:
+    """Warn without raising. A filter may turn warnings into errors, which must not affect a replica."""
+    with suppress(UserWarning):
+        warn(message, stacklevel=2)

@@ -14,12 +14,11 @@ from contextlib import suppress
 from functools import partial
 from types import FunctionType, SimpleNamespace
 from typing import Any
-from warnings import warn
 
 from rayrdma.replication.serde.frames import is_frame, is_pandas
 from rayrdma.replication.serde.linked import Flattened
 from rayrdma.replication.serde.pickling import CloudPickler, Pickler
-from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail
+from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, warn_safely
 from rayrdma.replication.serde.shared_arrays import Blocks
 from rayrdma.replication.serde.state_parts import Reducer, reducer_for
 from rayrdma.replication.serde.tensors import TensorStorage, new_storage
@@ -71,7 +70,7 @@ class _Pass(dict[type, Reducer | None]):
         except LosesDetail as loss:
             if self._is_strict:
                 raise
-            _warn(f"a value in the state is not copied faithfully: {loss}; {loss.advice}")
+            warn_safely(f"a value in the state is not copied faithfully: {loss}; {loss.advice}")
             return NotImplemented
         if reduced is NotImplemented or type(storage := reduced[1][0]) is not TensorStorage or not storage.array.size:
             return reduced
@@ -99,15 +98,10 @@ class _Pass(dict[type, Reducer | None]):
 
 
 def _warn_separated(what: str) -> None:
-    _warn(
+    warn_safely(
         f"{what} in the state shares memory with another array, but will not in the state's copies; "
         "store a .copy() of one of them, or create the view in the method that uses it"
     )
-
-
-def _warn(message: str) -> None:
-    with suppress(UserWarning):  # a filter may turn warnings into errors, which must not affect a replica
-        warn(message, stacklevel=1)
 
 
 def _write(value: Any, new_pickler: NewPickler, reducers: _Pass, max_bytes: float = math.inf) -> list[bytes]:
