@@ -14,8 +14,9 @@ from rayrdma.replication.serde.conversion import missing_field_error
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 
-DRY_RUN_MOMENT = Moment(1, 1)
-"""The log timestamp and seed behind `now` and `random` in a dry run. They are fixed, so that dry runs are comparable.
+DRY_RUN_MOMENT = Moment(1, 1, key=b"dry run")
+"""The log timestamp and seed behind the clock and randomness in a dry run. They are fixed, so that dry runs are
+comparable.
 """
 
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import operator
+from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from datetime import UTC, date, datetime
 from functools import partial
+from math import inf
 from types import ModuleType, SimpleNamespace
 from typing import Any
 
@@ -18,7 +20,11 @@ from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.state_machine.context import MethodContext, current_context
 
 TICK_NS = 250
-"""How far each reading advances a command's clock: enough to change a float, so that a polling loop ends."""
+"""How far each reading advances a command's clock: enough to change a float, so that two readings differ."""
+MAX_LAG_NS, LAG_DIVISOR = 1_000_000, 64
+"""A command's clock jumps if it is this far behind the leader's, and by more than one part in this many of the
+command's duration. The second limit keeps the number of jumps small in a long polling loop.
+"""
 _BLOCKING_PACKAGES = (
     *("threading", "queue", "subprocess", "selectors", "socket", "socketserver", "ssl", "asyncio", "concurrent"),
     "multiprocessing",
@@ -44,11 +50,23 @@ def _read_ns(context: MethodContext) -> int | None:
 
 
 def _catch_up(context: MethodContext) -> int:
-    """Return a command's time. After an effect, it includes the real time since the previous reading."""
-    execution, sources = context.execution, sources_of(context)
+    """Return a command's time, which follows the leader's clock in jumps that are logged with the command."""
+    execution, moment = context.execution, context.moment
+    now_ns, jumps = max(execution.clock_ns, moment.time_ns, moment.clock_ns), moment.clock_jumps
+    if execution.is_first and not execution.is_replay and execution.log_time_ns is not None:
+        real_ns = execution.log_time_ns()
+        if real_ns - now_ns <= max(MAX_LAG_NS, (now_ns - moment.time_ns) // LAG_DIVISOR):
+            return now_ns
+        jumps.append((now_ns, real_ns))
+        return real_ns
+    if jumps and (index := bisect_right(jumps, (now_ns, inf))):
+        now_ns = max(now_ns, jumps[index - 1][1])
+    # After an outside effect, a replay may take other steps than the leader did. It must still reach its deadlines.
+    sources = sources_of(context)
     previous_ns, sources.read_at_ns = sources.read_at_ns, system.monotonic_ns()
-    elapsed_ns: int = sources.read_at_ns - previous_ns if execution.effect and previous_ns is not None else 0
-    return max(execution.clock_ns, context.moment.time_ns, context.moment.clock_ns) + elapsed_ns
+    is_past_leader = execution.effect and previous_ns is not None and now_ns > execution.logged_clock_ns
+    elapsed_ns: int = sources.read_at_ns - previous_ns if is_past_leader else 0
+    return now_ns + elapsed_ns
 
 
 def wrap(name: str, real: Callable[..., Any]) -> Callable[..., Any]:

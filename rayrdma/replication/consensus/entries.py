@@ -165,6 +165,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
         actors: the ids of the pooled actors that a transaction changed; empty for any other command.
         new_state: the serialized state after the command, which replicas install instead of executing the command.
         findings: the methods that this command has shown to be unfit for replay.
+        clock_jumps: the command's `Moment.clock_jumps`.
     """
 
     result: bytes = b""
@@ -177,6 +178,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     actors: tuple[str, ...] = ()
     new_state: bytes = b""
     findings: tuple[Finding, ...] = ()
+    clock_jumps: tuple[tuple[int, int], ...] = ()
 
 
 class Batch(Record, frozen=True, omit_defaults=True):

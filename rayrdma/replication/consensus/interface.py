@@ -6,6 +6,8 @@ import math
 from collections.abc import Sequence
 from typing import Protocol, TypeAlias
 
+from msgspec import field
+
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Record
 from rayrdma.replication.consensus.outages import Outages, downtime_ns
@@ -41,6 +43,8 @@ class Moment(Record, frozen=True):
         key: the secret from which the command's `random`, `uuid` and `secrets` values derive. If it is empty, the
             command was logged by a release that left those modules and the clocks alone, and it is replayed that way.
         clock_ns: the log time that earlier commands reached by sleeping. The command's clock starts no earlier.
+        clock_jumps: where the command's clock caught up with the leader's: the log times before and after each jump.
+            The first execution appends to this list, and every replay follows it.
     """
 
     time_ns: int
@@ -49,6 +53,7 @@ class Moment(Record, frozen=True):
     legacy: bool = True
     key: bytes = b""
     clock_ns: int = 0
+    clock_jumps: list[tuple[int, int]] = field(default_factory=list)
 
     def service_ns(self, since_ns: int) -> int:
         """Return how much log time has passed since ``since_ns``, not counting outages."""

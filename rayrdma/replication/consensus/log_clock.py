@@ -90,6 +90,10 @@ class LogClock:
         passed = time - last_time
         return time, min(self._outage, passed) if self._is_steady else max(0, passed - self._service)
 
+    def peek(self) -> int:
+        """Return the log time cheaply, without checking the wall clock or recording an outage."""
+        return self.elapsed() + self._offset
+
     def stamp(self, last_time: int) -> tuple[int, int]:
         """Return the log time and outage for a new batch, as `read` does, and start timing its wait for a quorum."""
         now = self.elapsed()

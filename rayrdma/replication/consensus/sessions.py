@@ -139,6 +139,7 @@ class Sessions:
         expired: whether an `Expire` request has taken effect, after which no command is executed.
         current_moment: returns the `Moment` that a command would have now. A pool's maintenance reads use it to check
             ttls.
+        current_time_ns: returns only the current log time, which is cheaper.
         size: the estimated size of the state machine in bytes: its last measured size plus the estimated growth since.
         clock_ns: the log time that commands have reached by sleeping or by reading the clock.
         unverified: the applied slots whose results must wait for a follower's agreement, with the actors that they
@@ -157,6 +158,7 @@ class Sessions:
         self.outages: Outages = ()
         self.expired = False
         self.current_moment: Callable[[], Moment] = lambda: Moment(self.time, 0, self.outages)
+        self.current_time_ns: Callable[[], int] = lambda: self.time
         self.size = 0
         self.clock_ns = 0
         self.unverified: dict[int, Sequence[str]] = {}

@@ -91,7 +91,7 @@ class ReplicaState:
             room=min(RESULT_CACHE_BYTES, shape.snapshot_bytes // 4),
             tidy=max(1, shape.ring // 4),
         )
-        self.sessions.current_moment = self.moment
+        self.sessions.current_moment, self.sessions.current_time_ns = self.moment, clock.peek
         self.sessions.measure()
         self.clock = clock
         self._diverged = diverged

@@ -20,6 +20,8 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import UNLIMITED_BYTES
 from rayrdma.replication.consensus.entries import Audit, Batch, Configure, Expire, Finding, MemorySet, Outcome, Request
@@ -172,10 +174,11 @@ class Executor(Follower):
             return self.prepare_unexecuted(slot, batch, limit), None
         self._slot, self._limit = slot, limit
         outcomes = self._outcomes = []
+        self._execution.is_first = True
         try:
             answers = Sessions.apply(self, slot, batch)
         finally:
-            self._outcomes = None
+            self._outcomes, self._execution.is_first = None, False
         if self._replacements:
             changes, self._replacements = self._replacements, {}
             requests = tuple(
@@ -193,6 +196,8 @@ class Executor(Follower):
             self.take_participants()
             self._replacements[moment.seed % POSITIONS_PER_SLOT] = replacement.with_traceback(None)
             result, outcome = self.machine.call(replacement.method, replacement.arguments, moment), None
+        if moment.clock_jumps and outcome is not None and not outcome.new_state:
+            outcome = replace(outcome, clock_jumps=tuple(moment.clock_jumps))
         outcomes.append(outcome)
         return result
 

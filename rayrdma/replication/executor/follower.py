@@ -58,7 +58,7 @@ class Follower(Sessions, ABC):
         self.findings: dict[str, str] = {}
         self.unchecked_errors: dict[str, str] = {}
         self._execution: Execution = machine.execution
-        self._execution.log_time_ns = lambda: max(self.current_moment().time_ns, self.clock_ns)
+        self._execution.log_time_ns = lambda: max(self.current_time_ns(), self.time, self.clock_ns)
         self._slot = 0
         self._expected: Iterator[Outcome | None] | None = None
         # The checksums of large results whose bytes differ from the leader's. Their values may still be equal.
@@ -117,6 +117,9 @@ class Follower(Sessions, ABC):
                 self._awaited_slot = self._slot
             if stored.new_state:
                 return stored.result
+            if stored.clock_ns:
+                moment.clock_jumps.extend(stored.clock_jumps)
+                self._execution.logged_clock_ns = stored.clock_ns
         result = self.machine.call(method, arguments, moment)
         participants = self.take_participants()
         if call is None:

@@ -13,18 +13,21 @@ class Execution:
     Attributes:
         is_replay: whether the call has already run once: on the leader, or before a restore, rollback or trial.
             A replay prints nothing and does not really sleep.
+        is_first: whether the leader is executing a command whose outcome it will log.
         effect: the first thing that the command did outside the process, as a verb phrase such as ``"opens a file"``;
             empty if there was none.
         clock_ns: the latest time that the command's clock has reached, in nanoseconds of log time; 0 if the command has
             neither read the clock nor slept. The next command starts no earlier.
+        logged_clock_ns: in a replay, how far the leader's execution of the command got; 0 if that is unknown.
         sources: the random generators of the running call. They are created on first use, and reset for each call.
-        log_time_ns: returns the current log time, which is what a read-only method sees. None if there is no log.
+        log_time_ns: returns the current log time. None if there is no log.
     """
 
-    __slots__ = ("clock_ns", "effect", "is_replay", "log_time_ns", "sources")
+    __slots__ = ("clock_ns", "effect", "is_first", "is_replay", "log_time_ns", "logged_clock_ns", "sources")
 
     def __init__(self) -> None:
-        self.is_replay, self.effect, self.clock_ns = False, "", 0
+        self.is_replay, self.is_first, self.effect, self.clock_ns = False, False, "", 0
+        self.logged_clock_ns = 0
         self.sources: Any = None
         self.log_time_ns: Callable[[], int] | None = None
 

@@ -1,0 +1,50 @@
+"""A method's clock follows the leader's while it works, and every replay sees the same readings."""
+
+import time
+from itertools import count
+
+import pytest
+
+from rayrdma.actors.objects.determinism.install import install
+from rayrdma.model.regions import ENCODE, UNLIMITED_BYTES
+from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open, read_batch
+from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT
+from rayrdma.replication.executor.factory import create_sessions
+from rayrdma.replication.serde.calls import pack, unpack
+from rayrdma.replication.state_machine.atomic import AtomicMachine
+
+START_NS = 10**18
+
+
+class Worker:
+    def __init__(self):
+        self.rounds = []
+
+    def work_for(self, seconds):
+        began, rounds = time.time(), 0
+        while time.time() < began + seconds:
+            rounds += 1
+        self.rounds.append(rounds)
+        return rounds
+
+    def fail(self):
+        raise KeyError
+
+
+def replica():
+    return create_sessions(AtomicMachine(Worker()), 9, MemorySet(0, (0,)), 1 << 20, 1 << 20)
+
+
+@pytest.mark.parametrize(("step_ns", "rounds"), [(10_000_000, 100), (100_000, 10_000)])
+def test_a_loop_with_a_time_budget_ends_on_time_and_is_replayed(step_ns, rounds):
+    install()
+    leader, follower = replica(), replica()
+    leader.current_time_ns = count(START_NS, step_ns).__next__  # each round takes one step
+    commands = [("work_for", pack((1.0,))), ("fail", pack())]  # the rollback replays the loop
+    requests = Open("a"), *(Command(POSITIONS_PER_SLOT, n, 1, *each) for n, each in enumerate(commands, 1))
+    batch, answers = leader.prepare(1, Batch(START_NS, 0, requests, 0, leader.key), UNLIMITED_BYTES)
+    follower.apply(1, read_batch(ENCODE(batch)))
+    assert unpack(answers[1]) == pytest.approx(rounds, rel=0.02)
+    assert leader.machine.value.rounds == follower.machine.value.rounds == [unpack(answers[1])]
+    assert (leader.findings, follower.verifier.differences) == ({}, {})
+    assert len(batch.outcomes[0].clock_jumps) < 300
