@@ -162,9 +162,10 @@ def test_a_method_that_depends_on_its_process_is_named(clean_world: Any) -> None
     rolling = Rolling.options(name="rolling").remote()
     wait_for(lambda: len(replicas()) == 3, "all replicas")  # a replica that starts later may copy another's state
     with rolling.join() as joined:
-        for _ in range(600):  # the states are compared now and then
-            joined.count()
-            joined.roll()
-        troubles = wait_for(lambda: [replica.trouble for replica in replicas() if replica.trouble], "one to see it")
-    assert troubles[0].startswith("Rolling.roll differs between processes: ")
+        joined.count()
+        joined.roll()
+        found = wait_for(lambda: rolling.status().nondeterministic, "a follower to see it")
+        assert found == {"Rolling.roll": "is not deterministic, because a replica could not reproduce it"}
+        joined.roll()
+        wait_for(lambda: not any(replica.trouble for replica in replicas()), "the repair")
     rolling.stop()

@@ -11,6 +11,7 @@ from tests.tally import Tally
 
 def test_a_watch_continues_after_its_gateway_is_gone_for_good(world):
     tally, heard = Tally.options(name="tally").remote(), SimpleQueue()
+    time.sleep(1)  # until a replica's host has started, the manager is the gateway, and killing that stops the actor
     watched = rayrdma.get_actor("tally")
     vars(watched._info)["callers"] = None
     watched.get.on_change(heard.put)
