@@ -3,14 +3,20 @@
 Every method returns the ledger's *head*: the number of entries and a checksum of all of them. A head therefore says
 where in the ledger's history a call took place, and the checks need no search.
 
+Some methods have a *variant* for each source of nondeterminism, such as ``append_drawn``. It records a value from that
+source first, so every later head depends on the value.
+
 This module is shipped with the class, so it imports nothing else from the tests.
 """
 
+import random
 import time
+import uuid
 from functools import partial
 from zlib import crc32
 
 import rayrdma
+from rayrdma.actors.objects.replica import incarnation as simulated  # its `os` and `time` belong to the simulation
 
 TICKS = 3
 """A repeating timer cancels itself after this many occurrences."""
@@ -19,6 +25,28 @@ TICKS = 3
 def extend(checksum, entry):
     """Return the checksum of a history with one more entry."""
     return crc32(repr(entry).encode(), checksum)
+
+
+def _read_file():
+    with open("/dev/zero", "rb") as file:
+        return file.read(1), simulated.os.getpid()
+
+
+SOURCES = {
+    "drawn": lambda: (time.time(), uuid.uuid4().hex, random.random()),
+    "declared": lambda: simulated.os.getpid(),
+    "effect": _read_file,
+    "trial": lambda: simulated.time.perf_counter_ns(),
+    "undeclared": lambda: simulated.os.getpid(),
+}
+"""The sources of nondeterminism. The log supplies the first. The others need replication by state, because they are
+declared, have an effect, differ in a trial, or differ only on a follower.
+"""
+
+
+def variant(method, source):
+    """Return the name of a method's variant. Without a source, that is the method itself."""
+    return f"{method}_{source}" if source else method
 
 
 class Refused(Exception):
@@ -54,11 +82,11 @@ class Ledger:
         return self.version
 
     def append(self, call, padding=b""):
-        return self._record("call", call)
+        return self._record("call", call, rayrdma.now())  # the time reveals an execution that was never committed
 
     def append_slowly(self, call, seconds):
         time.sleep(seconds)
-        return self._record("call", call)
+        return self.append(call)
 
     def append_and_raise(self, call):
         raise Refused(call, self._record("call", call))
@@ -69,19 +97,20 @@ class Ledger:
         self.kept.append(self.kept)
         return self._record("call", call)
 
-    def append_to_both(self, call, other):
+    def append_to_both(self, call, other, source=""):
         """Append here and to another ledger of the pool, which makes the call a transaction."""
-        theirs = other.append(call)
+        theirs = getattr(other, variant("append", source))(call)
         return self._record("call", call), theirs
 
-    def send(self, call, name, handle):
-        """Send a message to the ledger ``name``, through its handle or else by its name."""
+    def send(self, call, name, handle, source=""):
+        """Send the new head to the ledger ``name``, through its handle or else by its name."""
         receiver = rayrdma.get_actor(name) if handle is None else handle
-        rayrdma.send(receiver.receive, call, then=partial(self.confirm, call))
-        return self._record("sent", call, name, handle is None)
+        head = self._record("sent", call, name, handle is None, rayrdma.now())
+        rayrdma.send(getattr(receiver, variant("receive", source)), call, head, then=partial(self.confirm, call))
+        return head
 
-    def receive(self, call):
-        return self._record("received", call)
+    def receive(self, call, senders_head):
+        return self._record("received", call, tuple(senders_head))
 
     def confirm(self, call, result):
         return self._record("confirmed", call, repr(result) if isinstance(result, Exception) else tuple(result))
@@ -91,6 +120,13 @@ class Ledger:
         for number in range(count):
             self.timers[call, number] = self._start_timer((call, number), after)
         return self._record("scheduled", call, rayrdma.now(), after, count)
+
+    def schedule_ring(self, call, after, source):
+        self.timers[call, 0] = rayrdma.send(getattr(self, variant("ring", source)), call, after=after)
+        return self._record("scheduled", call, rayrdma.now(), after, 1)
+
+    def ring(self, call):
+        self._fire((call, 0))
 
     def _send_later(self, after, *args):
         return rayrdma.send(self.fire, *args, after=after)
@@ -118,6 +154,20 @@ class Ledger:
 
     def _cancel(self, timer):
         self._record("cancelled", *timer, rayrdma.cancel(self.timers.pop(timer)))
+
+
+def _add_variant(method, source):
+    def call_after_drawing(self, call, *args):
+        self._record("value", call, SOURCES[source]())
+        return getattr(self, method)(call, *args)
+
+    call_after_drawing.__name__ = name = variant(method, source)
+    setattr(Ledger, name, rayrdma.by_state(call_after_drawing) if source == "declared" else call_after_drawing)
+
+
+for _method in "append", "append_and_raise", "send", "receive", "ring":
+    for _source in SOURCES:
+        _add_variant(_method, _source)
 
 
 def ledger_class(number):

@@ -53,7 +53,10 @@ class Auditor(Client):
         return True
 
     def _is_healthy(self, name):
+        if "undeclared" in self.configuration.sources and name in dict(self.configuration.ledgers):
+            self.handle(name).head()  # a divergence in a timer or message may not have reached any caller yet
         status = self.handle(name).status()
+        self.history.unrepeatable.update(status.nondeterministic)
         self.waits_for = self.waits_for[0], status
         self.history.failed_messages[name] = status.messages.failures
         if dict(self.configuration.ledgers).get(name) and not status.pool:

@@ -16,13 +16,14 @@ from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.storage.journal import Moved
 from tests.simulation.actors import TICKS, Refused, extend
 from tests.simulation.configuration import ENDLESS_LEASE_S, TTL_S
-from tests.simulation.history import LOSSES, STORAGE_FAILURES
+from tests.simulation.history import LOSSES, STORAGE_FAILURES, reports_divergence
 
 CAUSED_BY_CLIENTS = "call", "sent", "scheduled", "repeating"
 """The kinds of entry that a client's operation appends itself. Messages and timers append the others."""
 READS = "read", "stale read"
 TRANSACTIONS = "transaction", "nested call"
 CREATIONS = "create", "get or create", "rent"
+LEADER_LOSSES = "kill", "kill_client", "pause", "pause_client", "partition", "stalls", *LOSSES
 FLUSH_SLACK_S = 0.25
 CLOCK_PACE = 1.1
 """How much faster than elapsed time the log's time may run."""
@@ -166,19 +167,22 @@ def _node(name, position, entry):
 
 def check_messages(history):
     """Each message is received once and in order, and its ``then`` callback gets the receiver's result once."""
-    received, confirmed = defaultdict(list), defaultdict(list)
+    received, confirmed, carried, survivors = defaultdict(list), defaultdict(list), {}, surviving_heads(history)
     for name, entries in history.ledgers.items():
         for head, (kind, call, *details) in zip(heads_of(entries)[1:], entries, strict=True):
             if kind == "received":
                 received[call].append((name, head))
+                carried[call] = details
             elif kind == "confirmed":
                 confirmed[call].append((name, *details))
     for sender, entries in history.ledgers.items():
         latest = {}
-        for _, call, receiver, by_name in (entry for entry in entries if entry[0] == "sent"):
+        for _, call, receiver, by_name, *_ in (entry for entry in entries if entry[0] == "sent"):
             operation, deliveries, results = history.operations[call], received.pop(call, []), confirmed.pop(call, [])
             once = [name for name, _ in deliveries] == [receiver]
             require(once, "a message was not received exactly once", operation, deliveries, results)
+            existed = survivors[sender].issuperset(carried[call])
+            require(existed, "a message carried a state that never existed", operation, carried[call])
             head = deliveries[0][1]
             require(results == [(sender, head)], "a callback did not get the result once", operation, head, results)
             require(latest.get((receiver, by_name), (0,)) < head, "messages were received out of order", operation)
@@ -244,6 +248,14 @@ def check_upgrades(history):
         if upgrade.succeeded and not _may_be_rolled_back(history, upgrade):
             wanted, running = upgrade.value
             require(wanted == running, "an upgrade had no effect", upgrade)
+
+
+def check_findings(history):
+    """A method that takes its clock and randomness from the log is never found to be nondeterministic."""
+    suspects = "_effect", "_trial", "_undeclared", ".append_to_both"
+    for names in sorted(history.unrepeatable):  # one finding may list several suspects
+        is_founded = any(name.endswith(suspects) for name in names.split(" or "))
+        require(is_founded, "a deterministic method was found to be nondeterministic", names)
 
 
 def check_tokens(history):
@@ -373,6 +385,12 @@ def _is_explained_by_faults(history, operation):
     if type(error) is RuntimeError and operation.kind == "take":  # the item's lease has expired, or was never stored
         disturbed = history.disturbed(operation.client, operation.start, operation.end)
         return disturbed or _may_be_rolled_back(history, operation)
+    if reports_divergence(error):  # the leader was lost with a call that awaited a follower's verification
+        return (
+            history.configuration.verified
+            and {"trial", "undeclared"} & {*history.configuration.sources}
+            and after(*LEADER_LOSSES)
+        )
     if isinstance(error, StateTooLarge):
         return after("full_shared_memory")
     if isinstance(error, rayrdma.UsageError):
@@ -393,6 +411,6 @@ def _is_explained_by_faults(history, operation):
 
 CHECKS = (
     *(check_errors, check_exactly_once, check_durability, check_strict_serializability),
-    *(check_messages, check_timers, check_watches, check_upgrades, check_names),
+    *(check_messages, check_timers, check_watches, check_upgrades, check_findings, check_names),
     *(check_tokens, check_leases, check_refusals, check_queue, check_expiry, check_thread_order),
 )

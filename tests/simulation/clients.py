@@ -10,11 +10,13 @@ import ray
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from tests.simulation.actors import Refused, ledger_class
+from rayrdma.actors.objects.persistence.backups import accept_replay
+from tests.simulation.actors import Refused, ledger_class, variant
 from tests.simulation.configuration import POOL
-from tests.simulation.history import Watch
+from tests.simulation.history import Watch, reports_divergence
 
 RETRY_DELAY_S = 0.3
+WITNESS_TIMEOUT_S = 2.0
 MAY_MOVE = "r"
 """The only pooled ledger that is given a reason to leave its pool, so that transactions remain possible."""
 
@@ -67,9 +69,22 @@ class Client:
         self.run.activity.wake_all()
         return self.history.begin(kind, self.name, thread, actors, (*expected, Interrupt))
 
+    @contextlib.contextmanager
     def operation(self, kind, *actors, **options):
-        """Return a context manager that records its block as an operation, and suppresses its exception."""
-        return self.history.completing(self.begin(kind, *actors, **options), (Exception, Interrupt))
+        """Record the ``with`` block as an operation, and suppress its exception."""
+        with self.history.completing(self.begin(kind, *actors, **options), (Exception, Interrupt)) as operation:
+            yield operation
+        if reports_divergence(operation.error) and kind != "accept":
+            for name in actors:
+                self.accept(name, operation.error)
+
+    def accept(self, name, error):
+        """Do what the error says. A leader was lost before anybody had verified a call, which it never acknowledged."""
+        with self.operation("accept", name, expected=(rayrdma.EnvironmentProblem,)):
+            if isinstance(error, rayrdma.StateDiverged):
+                rayrdma.accept_state(self._handles.get(name) or rayrdma.get_actor(name))
+            else:
+                accept_replay(self.run.world.disk.path, name)
 
     def moment(self):
         """Return a delay that is about as long as some phase of a call, or of a failover."""
@@ -115,7 +130,7 @@ class Founder(Client):
 
     def work(self):
         for name, pool in self.configuration.ledgers:
-            self.new_ledger(name=name, pool=pool)
+            self.new_ledger(name=name, pool=pool, verify=name in self.configuration.verified)
         if "leases" in self.features:
             self.semaphore()
         if "queue" in self.features:
@@ -129,6 +144,18 @@ class Usurper(Client):
     def work(self):
         for name in self.run.permanent_actors:
             self.handle(name, partial(rayrdma.get_actor, name, take_over=True))
+
+
+class Witness(Client):
+    """Reads a ledger from the node of a leader that is being deposed, which must not reveal its last batch."""
+
+    def work(self):
+        for stale in True, False, True:
+            name, _ = self.random.choice(self.configuration.ledgers)
+            handle, kind = self.handle(name), "stale read" if stale else "read"
+            with self.operation(kind, name, expected=(GetTimeoutError,)) as read:
+                read.heads[name] = handle.head.options(timeout=WITNESS_TIMEOUT_S, stale=stale)()
+            time.sleep(self.moment())
 
 
 class Caller(Client):
@@ -170,6 +197,16 @@ class Caller(Client):
     def pick_movable(self):
         return self.random.choice([name for name, pool in self.pools.items() if pool is None or name == MAY_MOVE])
 
+    def pick_source(self, *names, has_trial=True):
+        """Return a source of nondeterminism that is safe in a command to these ledgers, or often none.
+
+        Without ``verify=True``, a method that only followers catch may lose an acknowledged call with its leader.
+        """
+        is_verified = any(name in self.configuration.verified for name in names)
+        unsafe = () if is_verified else ("undeclared",) if has_trial else ("undeclared", "trial")
+        sources = [source for source in self.configuration.sources if source not in unsafe]
+        return self.random.choice(sources) if sources and self.random.random() < 0.6 else ""
+
     def timeout(self):
         """Return a timeout or None, and the exceptions that a call with it may raise."""
         if "timeouts" in self.features and self.random.random() < 0.5:
@@ -187,16 +224,16 @@ class Caller(Client):
         return operation
 
     def write(self):
-        self.call("write", self.pick(), "append")
+        self.call("write", name := self.pick(), variant("append", self.pick_source(name)))
 
     def write_slowly(self):
         if self.configuration.dense or self.random.random() < 0.3:
             self.call("write", self.pick_movable(), "append_slowly", self.random.choice([0.05, 0.15, 0.6]))
 
     def write_awkwardly(self):
-        size = self.random.choice([0, 0, 3_000, 100_000])
-        call = self.random.choice([("append_and_raise",), ("append_and_keep", size), ("append", bytes(size))])
-        self.call("write", self.pick(), *call)
+        name, size = self.pick(), self.random.choice([0, 0, 3_000, 100_000])
+        raising = variant("append_and_raise", self.pick_source(name))
+        self.call("write", name, *self.random.choice([(raising,), ("append_and_keep", size), ("append", bytes(size))]))
 
     def read(self):
         name, stale, (seconds, expected) = self.pick(), self.random.random() < 0.25, self.timeout()
@@ -206,12 +243,12 @@ class Caller(Client):
 
     def call_through_ray(self):
         name, pending = self.pick(), []
-        handle = self.handle(name)
+        handle, append = self.handle(name), variant("append", self.pick_source(name))
         for _ in range(self.random.randint(1, 4)):
             kind, (seconds, expected) = self.random.choice(["write", "write", "read"]), self.timeout()
             operation = self.begin(kind, name, expected=expected)
             try:
-                reference = handle.head.remote() if kind == "read" else handle.append.remote(operation.id)
+                reference = handle.head.remote() if kind == "read" else getattr(handle, append).remote(operation.id)
             except Exception:
                 with self.history.completing(operation):
                     raise
@@ -265,31 +302,41 @@ class Caller(Client):
 
     def transaction(self):
         names, (seconds, expected) = self.pick_pooled(self.random.randint(2, 3)), self.timeout()
-        methods = [self.handle(name).append for name in names]
+        source = self.pick_source(*names, has_trial=False)
+        # A finding covers all methods of a transaction, so only a source that causes none is mixed with plain calls.
+        first = "" if source in ("drawn", "declared") else source
+        methods = [
+            getattr(self.handle(name), variant("append", source if n else first)) for n, name in enumerate(names)
+        ]
         if self.random.random() < 0.2:
-            methods[-1], expected = self.handle(names[-1]).append_and_raise, (*expected, Refused)
+            methods[-1] = getattr(self.handle(names[-1]), variant("append_and_raise", source))
+            expected = *expected, Refused
         with self.operation("transaction", *names, expected=expected) as operation, self.interruptible():
             heads = rayrdma.transaction(*((method, operation.id) for method in methods), timeout=seconds)
             operation.heads = dict(zip(names, heads, strict=True))
 
     def nested_call(self):
         names = self.pick_pooled(2)
-        outer, inner = map(self.handle, names)
+        (outer, inner), source = map(self.handle, names), self.pick_source(*names, has_trial=False)
         with self.operation("nested call", *names) as operation, self.interruptible():
-            operation.heads = dict(zip(names, outer.append_to_both(operation.id, inner), strict=True))
+            operation.heads = dict(zip(names, outer.append_to_both(operation.id, inner, source), strict=True))
 
     def send(self):
         sender, receiver = self.pick(), self.pick()
         handle = self.handle(receiver) if self.random.random() < 0.7 else None
         for _ in range(self.random.randint(1, 3)):
-            self.call("send", sender, "send", receiver, handle)
+            method = variant("send", self.pick_source(sender))
+            self.call("send", sender, method, receiver, handle, self.pick_source(receiver))
 
     def start_timer(self):
         if self.random.random() < 0.25:
             self.call("repeat", self.pick(), "repeat", self.random.choice([0.02, 0.5]))
+            return
+        name, after = self.pick(), self.random.choice([0.0, 0.05, 0.5, 2.0])
+        if source := self.pick_source(name):
+            self.call("schedule", name, "schedule_ring", after, source)
         else:
-            after = self.random.choice([0.0, 0.05, 0.5, 2.0])
-            self.call("schedule", self.pick(), "schedule", after, self.random.randint(1, 3))
+            self.call("schedule", name, "schedule", after, self.random.randint(1, 3))
 
     def cancel_timer(self):
         self.call("cancel", self.pick(), "cancel_latest")

@@ -5,8 +5,9 @@ everything enabled would spend little time on any one combination.
 """
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+from tests.simulation.actors import SOURCES
 from tests.simulation.history import LOSSES
 
 CALLER_FEATURES = (
@@ -49,6 +50,8 @@ class Configuration:
         seconds: for how long clients work and faults are injected, in virtual time.
         think_seconds: a client's mean pause between two operations.
         fault_count: how many faults are injected. A kind is repeated only after all the others.
+        sources: the sources of nondeterminism that calls use, as keys of `SOURCES`.
+        verified: the ledgers that have ``verify=True``.
         dense: whether the nemesis prompts the clients' operations, and aims each fault at one or at a recovery.
     """
 
@@ -65,6 +68,8 @@ class Configuration:
     think_seconds: float = 0.2
     fault_count: int = 0
     dense: bool = False
+    sources: tuple[str, ...] = ()
+    verified: tuple[str, ...] = ()
 
 
 def _fault_weights(nodes, stored):
@@ -77,6 +82,17 @@ def _usable(features, faults, ledgers):
     if "take_over" in faults:  # only the actors that exist from the start are taken over
         excluded |= {"names", "ttl"}
     return tuple(sorted({*features} - excluded))
+
+
+def _with_nondeterminism(configuration, rng):
+    """Add sources of nondeterminism, and the fault that deposes a leader between executing and committing."""
+    sources = rng.sample([*SOURCES], rng.choice([0, 1, 2, 3, 5]))
+    names = [name for name, _ in configuration.ledgers]
+    verified = rng.sample(names, rng.randint(1, len(names))) if "undeclared" in sources or rng.random() < 0.1 else ()
+    configuration = replace(configuration, sources=tuple(sorted(sources)), verified=tuple(sorted(verified)))
+    if rng.random() < 0.5:
+        return configuration
+    return replace(configuration, faults=(*configuration.faults, "depose"), fault_count=configuration.fault_count + 1)
 
 
 def draw(seed):
@@ -93,7 +109,7 @@ def draw(seed):
     ledgers = rng.choice(layouts)
     pools = [pool for _, pool in ledgers]
     seconds = rng.choice([1.0, 2.0, 4.0])
-    return Configuration(
+    configuration = Configuration(
         nodes=nodes,
         stored=stored,
         flush_seconds=rng.choice([0.0, 0.5]) if stored else 0.0,
@@ -107,6 +123,7 @@ def draw(seed):
         think_seconds=seconds / rng.choice([8, 20]),
         fault_count=len(faults) + rng.randint(0, 2),
     )
+    return _with_nondeterminism(configuration, rng)
 
 
 def draw_dense(seed):
@@ -122,7 +139,7 @@ def draw_dense(seed):
     pooled = [("p", POOL), ("q", POOL), ("r", POOL)]
     layouts = [[("r", POOL)], [("a", None)]] * 2 + [[("r", POOL), ("a", None)]]
     ledgers = pooled if "transactions" in features else rng.choice([pooled, *layouts])
-    return Configuration(
+    configuration = Configuration(
         nodes=nodes,
         stored=stored,
         flush_seconds=rng.choice([0.0, 0.0, 0.5]) if stored else 0.0,
@@ -136,3 +153,4 @@ def draw_dense(seed):
         fault_count=rng.randint(6, 12),
         dense=True,
     )
+    return _with_nondeterminism(configuration, rng)

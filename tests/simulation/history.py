@@ -5,9 +5,17 @@ import itertools
 import math
 from dataclasses import dataclass, field
 
+import rayrdma
+
 LOSSES = "power_loss", "take_over", "lose_node", "empty_shared_memory"
 """The faults after which a stored actor may have to be restored."""
 STORAGE_FAILURES = "full_disk", "failed_syncs", "full_shared_memory"
+
+
+def reports_divergence(error):
+    """Return whether an error says that no replica, or no restore, can reproduce a call."""
+    is_problem = isinstance(error, rayrdma.EnvironmentProblem)
+    return isinstance(error, rayrdma.StateDiverged) or (is_problem and "rayrdma accept-replay" in str(error))
 
 
 @dataclass
@@ -83,6 +91,7 @@ class History:
         ledgers: the final entries of each ledger, by name.
         moved: the ledgers that have left their pool.
         failed_messages: the latest failures of each ledger's timers and callbacks, as its status describes them.
+        unrepeatable: the methods that the ledgers' statuses report as nondeterministic.
         remaining_items: the items that the queue held at the end.
         free_permits: how many permits could be acquired at the end; None without a semaphore.
     """
@@ -95,6 +104,7 @@ class History:
     ledgers: dict = field(default_factory=dict)
     moved: list = field(default_factory=list)
     failed_messages: dict = field(default_factory=dict)
+    unrepeatable: set = field(default_factory=set)
     remaining_items: list = field(default_factory=list)
     free_permits: int | None = None
     _order: object = field(default_factory=itertools.count)

@@ -6,14 +6,18 @@ that is when a process is between two steps. An actor without storage gets only 
 In a dense run, every fault strikes a few steps into a client's operation or into the life of a new server process.
 """
 
+import contextlib
 import math
 import random
+import re
 from collections import Counter
 from functools import partial
 
+from rayrdma.model.errors import RayrdmaError
+from rayrdma.replication.consensus.state import ReplicaState
 from rayrdma.testing.world.kernel import WaitQueue
 from rayrdma.testing.world.ray_cluster import HEALTH_CHECK_INTERVAL_S
-from tests.simulation.clients import Usurper
+from tests.simulation.clients import Usurper, Witness
 from tests.simulation.history import Fault
 
 DURATIONS_S = 0.02, 0.3, 1.5, 4.5
@@ -24,6 +28,17 @@ CLOCK_JUMPS_S = -3600, -5, 5, 3600
 STARTUP_STEPS = 25
 """A server process counts as starting until it has been scheduled this many times."""
 CUE_TIMEOUT_S = 0.4
+DEPOSE_CUE_TIMEOUT_S = 1.0
+DEPOSE_DURATIONS_S = 1.5, 1.5, 4.5
+"""The durations of the faults that depose a leader. The other replicas need up to a second to notice."""
+LEDGER_WRITE = re.compile("append|send|receive|schedule|ring|fire|tick")
+_STAMP = ReplicaState.stamp
+
+
+def _store_snapshot(wal_writer):
+    """Do what a driver requests when it exits. It ignores a failure too."""
+    with contextlib.suppress(RayrdmaError, OSError):
+        wal_writer.checkpoint()
 
 
 class Nemesis:
@@ -37,6 +52,8 @@ class Nemesis:
         self._last_server = None
         self._steps, self._startup_step, self._client_step = Counter(), WaitQueue(), WaitQueue()
         self.kernel.on_switch.append(self._note_switch)
+        self._executed, self._is_armed, self._ahead = WaitQueue(), False, None
+        self.world.linker.patch(ReplicaState, "stamp", lambda state, *batch: self._stamp(state, *batch))
 
     def inject_all(self):
         """Inject the run's faults. Return when its time is up and every fault has been repaired."""
@@ -81,6 +98,17 @@ class Nemesis:
                 self._startup_step.wake_all()
         elif process in self.run.clients:
             self._client_step.wake_all()
+
+    def _stamp(self, state, slot, requests):
+        """Stop a leader between executing a call to a ledger and proposing it, if `depose` is waiting for one."""
+        stamped, process = _STAMP(state, slot, requests), self.kernel.process
+        methods = [getattr(request, "method", "") for request in requests]
+        is_ahead = state.uncommitted is not None and any(map(LEDGER_WRITE.search, methods))
+        if is_ahead and self._is_armed and self._is_server(process):
+            self._is_armed, self._ahead = False, (process, state)
+            self._executed.wake_all()
+            self.kernel.wait_until(lambda: self._ahead is None, self._executed, None, "the nemesis")
+        return stamped
 
     def _is_server(self, process):
         return "RAY_RAYLET_PID" in process.environ  # Ray's workers and their children
@@ -155,13 +183,35 @@ class Nemesis:
         client = self.random.choice(self.run.working)
         self._pause("pause_client", [client.process], [client.name])
 
-    def _pause(self, kind, processes, clients):
+    def depose(self):
+        """Pause or isolate a leader that has executed a batch but not proposed it. Then read it and snapshot it."""
+        isolates = len(self.run.nodes) > 1 and "partition" not in self._active and self.random.random() < 0.7
+        if isolates:
+            self._wait_for_health_check()
+        self.run.prompt.wake_all()
+        self._is_armed = True
+        if not self.kernel.wait_until(lambda: self._ahead, self._executed, DEPOSE_CUE_TIMEOUT_S, "an execution"):
+            self._is_armed = False
+            return
+        (process, state), self._ahead = self._ahead, None
+        self._executed.wake_all()
+        if not process.alive or process.node not in self.run.nodes:
+            return
+        if isolates:
+            self._isolate(process.node, DEPOSE_DURATIONS_S)
+        else:
+            self._pause("pause", [process], [], DEPOSE_DURATIONS_S)
+        if state.on_applied is not None:
+            self.kernel.spawn(process, partial(_store_snapshot, state.on_applied.__self__), "exit snapshot")
+        self.run.start_client(Witness, process.node)
+
+    def _pause(self, kind, processes, clients, durations=PAUSES_S):
         def apply(action):
             for process in processes:
                 action(process)
 
         pause, resume = partial(apply, self.kernel.pause), partial(apply, self.kernel.resume)
-        self._for_a_while(kind, processes, pause, resume, lambda: clients, PAUSES_S)
+        self._for_a_while(kind, processes, pause, resume, lambda: clients, durations)
 
     def stalls(self):
         switch = partial(setattr, self.kernel, "stalls")
@@ -176,18 +226,23 @@ class Nemesis:
 
     def partition(self):
         """Isolate a node, for less time than Ray needs to declare it dead. Nothing would replace such a node."""
+        self._wait_for_health_check()
+        self._isolate(self.random.choice(self.run.nodes), DURATIONS_S)
+
+    def _wait_for_health_check(self):
         healed = [fault.end for fault in self.history.faults if fault.kind == "partition"]
         if healed and "partition" not in self._active:  # let Ray reach every node between two partitions
             self.run.sleep(healed[-1] + 1.01 * HEALTH_CHECK_INTERVAL_S - self.kernel.now)
-        node, network = self.random.choice(self.run.nodes), self.world.network
-        was_alone = self._runs_an_actor_alone(node)
+
+    def _isolate(self, node, durations):
+        network, was_alone = self.world.network, self._runs_an_actor_alone(node)
 
         def cut_off():  # a log that has left a node may have the majority of its copies on the isolated one
             has_moved = self._has_injected("lose_node", "empty_shared_memory")
             isolates_actor = has_moved or was_alone or self._runs_an_actor_alone(node)
             return self._clients_on(self.run.nodes if isolates_actor else [node])
 
-        self._for_a_while("partition", node, partial(network.partition, [node]), network.heal, cut_off)
+        self._for_a_while("partition", node, partial(network.partition, [node]), network.heal, cut_off, durations)
 
     def _runs_an_actor_alone(self, node):
         """Return whether an actor has no other node, because it started while one was lost or isolated."""

@@ -14,7 +14,7 @@ from rayrdma.testing.world.kernel import WaitQueue
 from rayrdma.testing.world.world import World
 from tests.simulation.auditor import Auditor
 from tests.simulation.checks import CHECKS, Violation, require
-from tests.simulation.clients import Caller, Founder
+from tests.simulation.clients import Caller, Founder, Witness
 from tests.simulation.configuration import draw, draw_dense
 from tests.simulation.history import History
 from tests.simulation.nemesis import Nemesis
@@ -81,11 +81,11 @@ class Run:
         for check in CHECKS:
             check(self.history)
 
-    def start_client(self, role):
+    def start_client(self, role, node=None):
         client = role(self, f"{role.__name__.lower()} {len(self.clients)}")
-        client.process = self.world.start_client(self._random.choice(self.nodes), client.name, client.main)
+        client.process = self.world.start_client(node or self._random.choice(self.nodes), client.name, client.main)
         self.clients[client.process] = client
-        if role in (Caller, Tenant, Holder, Worker):
+        if role in (Caller, Witness, Tenant, Holder, Worker):
             self.working.append(client)
         return client
 

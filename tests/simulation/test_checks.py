@@ -135,6 +135,30 @@ def test_messages(deliveries, callbacks, signature):
     story.rejected(signature) if signature else story.accepted()
 
 
+@pytest.mark.parametrize("committed", [True, False])
+def test_a_message_from_an_execution_that_was_not_committed(committed):
+    story = Story()
+    head = story.write(entry=("sent", "b", False)).heads["a"]
+    story.record("a", "confirmed", 0, story.record("b", "received", 0, head if committed else (1, 0)))
+    story.accepted() if committed else story.rejected("carried a state that never existed")
+
+
+def test_a_finding_about_a_deterministic_method():
+    story = Story()
+    story.unrepeatable |= {"Ledger.append_effect", "Ledger.append or Ledger.append_undeclared"}
+    story.accepted()
+    story.unrepeatable.add("Ledger.append_drawn")
+    story.rejected("a deterministic method was found")
+
+
+@pytest.mark.parametrize(("verified", "fault"), [((), "kill"), (("a",), "slow_disk"), (("a",), "kill")])
+def test_a_divergence_needs_a_call_that_awaited_verification_and_a_lost_leader(verified, fault):
+    story = Story(sources=("undeclared",), verified=verified)
+    story.faults.append(Fault(fault, 0.0, 0.0))
+    story.add("write", "a", error=rayrdma.StateDiverged())
+    story.accepted() if verified and fault == "kill" else story.rejected("raised StateDiverged")
+
+
 @pytest.mark.parametrize(
     ("kind", "events", "signature"),
     [

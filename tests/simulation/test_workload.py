@@ -10,6 +10,7 @@ import pytest
 
 from tests.simulation import runner
 from tests.simulation.__main__ import main
+from tests.simulation.actors import SOURCES
 from tests.simulation.checks import require
 from tests.simulation.configuration import CALLER_FEATURES, INDEPENDENT_FEATURES, draw, draw_dense
 from tests.simulation.runner import run_seed
@@ -25,6 +26,8 @@ def test_every_guarantee_holds(seed):
 
 def test_the_fixed_seeds_use_every_feature():
     assert {feature for seed in SEEDS for feature in draw(seed).features} == {*CALLER_FEATURES, *INDEPENDENT_FEATURES}
+    assert {source for seed in SEEDS for source in draw(seed).sources} == {*SOURCES}
+    assert any("depose" in draw(seed).faults for seed in SEEDS)
 
 
 def test_the_dense_draw_has_every_feature_and_fault_on_every_number_of_nodes():
