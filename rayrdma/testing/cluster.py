@@ -41,7 +41,7 @@ class SimulatedCluster:
             path refers to a simulated disk.
     Raises:
         UsageError: on entering, if Ray is connected or another simulated cluster is running. On leaving, and in
-            `kill_leader` and `restart`, if a nondeterministic method has made an actor's replicas differ.
+            `kill_leader` and `restart`, if an actor's replicas differ in a way that the framework does not repair.
     """
 
     def __init__(self, seed: int = 0, faults: bool = False, *, nodes: int = 1, storage: bool = True) -> None:

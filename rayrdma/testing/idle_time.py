@@ -20,7 +20,7 @@ from rayrdma.replication.consensus.log_clock import MAX_DELAY_NS
 from rayrdma.replication.consensus.outages import downtime_ns
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.testing.deadlock import DeadlockDetector, Wait, fiber_stack, wait_of
-from rayrdma.testing.replicas import Replicas
+from rayrdma.testing.replicas import Replicas, is_checking
 from rayrdma.testing.user_locks import USER_LOCK
 from rayrdma.testing.world.clock import START_OF_TIME_NS
 from rayrdma.testing.world.event_loop import LOOP_EVENT
@@ -123,10 +123,10 @@ class IdleTimeSkipper:
                 yield 0
 
     def _actor_limits(self, process: Process, leader: ReplicaSupervisor) -> Iterator[float]:
-        """Yield the limits of a leader's messages, timers and ttls."""
+        """Yield the limits of a leader's audits, messages, timers and ttls."""
         incarnation, node = leader.incarnation, process.node
         clock, machine, sessions = incarnation.clock, incarnation.machine, incarnation.replica.state.sessions
-        if clock._waiting_since is not None or clock._storing_since is not None:
+        if clock._waiting_since is not None or clock._storing_since is not None or is_checking(leader):
             yield 0
         # Log time may be catching up with the wall clock.
         now_ns = self._kernel.now_ns + max(clock._offset - node.boot_ns, START_OF_TIME_NS + node.wall_offset_ns)

@@ -12,6 +12,8 @@ from typing import Any
 from rayrdma.actors.objects.replica.incarnation import MAX_FOLLOWER_POLL_S
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.executor.commands import MAX_AUTOMATIC_STATE_BYTES
+from rayrdma.replication.executor.executor import Executor
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import Message, Receipt, Receiver
@@ -65,36 +67,57 @@ class Replicas:
         return any(outbox.pending_count for machine in machines for outbox in machine.outboxes.values())
 
     def catch_up(self) -> None:
-        """Wait briefly for one follower of each actor to start, and to apply what its leader has applied."""
+        """Wait briefly for one follower of each actor to start, and to apply its leader's calls and audits."""
         deadline = self._kernel.now + CATCH_UP_TIMEOUT_S
         while self._kernel.now < deadline:
             running = [replica for _, replica in self if replica.incarnation.running]
             counts = Counter(map(_position, running))
             leaders = [replica for replica in running if replica.is_leader and _has_user_code(replica)]
-            if all(counts[_position(leader)] >= min(2, leader.spec.replicas) for leader in leaders):
+            is_applied = all(counts[_position(leader)] >= min(2, leader.spec.replicas) for leader in leaders)
+            if is_applied and not any(map(is_checking, leaders)):
                 return
             self._kernel.sleep(CATCH_UP_POLL_S)
 
     def check_agreement(self) -> None:
-        """Raise UsageError if two replicas of an actor have applied the same calls, but have different states."""
-        kernel, digests = self._kernel, dict[tuple[object, str], set[int]]()
+        """Raise UsageError if a follower has applied the same calls as its leader, but has a different state.
+
+        A difference does not count if the framework has found it or is about to, because the follower is then repaired.
+        """
+        kernel, digests, led = self._kernel, dict[tuple[object, str], set[int]](), set[tuple[object, str]]()
 
         def collect(replica: ReplicaSupervisor) -> None:
             # The framework itself reports a state that cannot be loaded or hashed.
             with replica.lock, contextlib.suppress(Exception):
                 for name, digest in _digests(replica) if replica.incarnation.running else ():
-                    digests.setdefault((_position(replica), name), set()).add(digest)
+                    digests.setdefault(key := (_position(replica), name), set()).add(digest)
+                    led.update([key] * replica.is_leader)
 
         # Hashing runs the user's code, so it must happen in the replica's own process.
         fibers = [kernel.spawn(process, partial(collect, replica), "comparison") for process, replica in self]
         for fiber in fibers:
             if not fiber.done:
                 kernel.wait((fiber.finished,), DIGEST_TIMEOUT_S, "a replica's digest")
-        for name in sorted(name for (_, name), found in digests.items() if len(found) > 1):
+        for name in sorted(key[1] for key in led if len(digests[key]) > 1):
             raise UsageError(
-                f"the replicas of {name} have different states, so a method is not deterministic; use rayrdma.now() "
-                "and rayrdma.random(), and do not change the state in a read"
+                f"the replicas of {name} have different states; do not change the state in a read, and add "
+                "@rayrdma.by_state to a method that is not deterministic"
             )
+
+
+def is_checking(leader: ReplicaSupervisor) -> bool:
+    """Return whether a leader's latest calls are about to be committed, verified or audited."""
+    executor, state = leader.incarnation.executor, leader.incarnation.replica.state
+    if state.uncommitted is not None or executor.unverified:
+        return True
+    # Measuring a stand-alone actor runs the user's code, which only its own process may do. Use the estimate instead.
+    if not leader.spec.is_pool and executor.size >= MAX_AUTOMATIC_STATE_BYTES:
+        return False
+    return any(_awaits_audit(executor, actor) for actor in executor._unaudited)
+
+
+def _awaits_audit(executor: Executor, actor: str) -> bool:
+    is_changed = actor in executor._unaudited and bool(executor.is_user_actor(actor))
+    return is_changed and executor.is_below((actor,), MAX_AUTOMATIC_STATE_BYTES)
 
 
 def _position(replica: ReplicaSupervisor) -> tuple[str, int]:
@@ -107,11 +130,21 @@ def _has_user_code(replica: ReplicaSupervisor) -> bool:
 
 
 def _digests(replica: ReplicaSupervisor) -> Iterator[tuple[str, int]]:
-    """Yield a description and the digest of each of the user's actors in a replica."""
-    machine, spec = replica.incarnation.machine, replica.spec
+    """Yield a description and the digest of each of the user's actors whose state in a replica is settled."""
+    incarnation, spec = replica.incarnation, replica.spec
+    machine, executor = incarnation.machine, incarnation.executor
+
+    def is_settled(actor: str) -> bool:
+        is_unaudited = replica.is_leader and _awaits_audit(executor, actor)
+        return not (is_unaudited or actor in executor.verifier.differences)
+
+    if incarnation.replica.state.uncommitted is not None:
+        return
     if not isinstance(machine, Pool):
-        yield spec.kind if spec.storage is None else f"{spec.storage.name!r} ({spec.kind})", machine.digest()
+        if is_settled(""):
+            yield spec.kind if spec.storage is None else f"{spec.storage.name!r} ({spec.kind})", machine.digest()
         return
     for origin, member in list(machine.loaded.items()):
-        if (record := member.record).watched and not record.leaves and origin not in machine.markers.suspects:
+        record = member.record
+        if record.watched and not record.leaves and origin not in machine.markers.suspects and is_settled(origin):
             yield f"{record.name!r} ({record.kind})", member.digest()

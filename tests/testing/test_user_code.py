@@ -2,7 +2,6 @@
 
 import logging
 import queue
-import random
 import subprocess
 import sys
 import threading
@@ -12,6 +11,7 @@ import pytest
 
 import rayrdma
 from rayrdma.testing import Deadlock, SimulatedCluster
+from tests.simulation.actors import SOURCES
 
 LIMIT = 3
 POOLS = pytest.mark.parametrize("pool", [None, "pool"], ids=["alone", "pooled"])
@@ -36,7 +36,11 @@ class Sample:
         self.value += 1
 
     def roll(self):
-        self.value = random.random()
+        self.value = SOURCES["undeclared"]()
+
+    @rayrdma.read
+    def peek(self, is_careless):
+        self.value += is_careless
 
     def fail(self):
         raise KeyError("bug")
@@ -216,10 +220,12 @@ def test_a_failed_timer_is_logged_once(pool, simulated_cluster, caplog):
 @POOLS
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("step", ["leave", "kill_leader", "restart"])
-def test_a_nondeterministic_method_fails_the_test(pool, nodes, step):
+def test_a_read_that_changes_the_state_fails_the_test(pool, nodes, step):
     def run():
         with SimulatedCluster(nodes=nodes) as cluster:
-            (dice := Sample.options(name="dice", pool=pool).remote()).roll()
+            (dice := Sample.options(name="dice", pool=pool).remote()).add()
+            for is_careless in False, False, True:  # the third call gets no dry run
+                dice.peek(is_careless)
             if step != "leave":
                 cluster.advance(10)
                 cluster.restart() if step == "restart" else cluster.kill_leader(dice)
@@ -227,6 +233,17 @@ def test_a_nondeterministic_method_fails_the_test(pool, nodes, step):
 
     with pytest.raises(rayrdma.UsageError, match=r"the replicas of 'dice' \(.*Sample\) have different states"):
         run()
+
+
+@POOLS
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("seconds", [0, 0.05, 1000])
+def test_a_nondeterministic_method_that_is_repaired_does_not(pool, nodes, seconds):
+    with SimulatedCluster(nodes=nodes) as cluster:
+        (dice := Sample.options(name="dice", pool=pool).remote()).schedule("roll", after=seconds / 2)
+        dice.roll()
+        cluster.advance(seconds)
+        assert seconds < 1 or "Sample.roll" in dice.status().nondeterministic
 
 
 @pytest.mark.parametrize(("argument", "remedy"), [("seed=3", "seeds=[3]"), ("node=3", "one of seeds, faults, nodes")])
