@@ -10,7 +10,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
-from rayrdma.replication.lifecycle import replay
+from rayrdma.replication.executor.executor import Executor
 from rayrdma.testing.world import ray_actors
 from tests.simulated import restart_cluster
 
@@ -25,7 +25,7 @@ class Tally:
 
     @rayrdma.read
     def noise(self):
-        return os.urandom(8)
+        return os.getpid()
 
     @rayrdma.read
     def get(self, fails=False):
@@ -91,8 +91,8 @@ def test_a_read_with_no_other_call_in_flight_takes_no_slot(world):
     assert tally.status().applied == applied
 
 
-def test_a_logged_read_may_return_something_else_when_it_is_replayed(world, monkeypatch):
-    monkeypatch.setattr(replay, "MAX_DIGESTED_STATE_BYTES", 0)  # a matching digest would excuse the difference
+def test_a_logged_read_may_return_something_else_when_it_is_replayed(world):
+    world.linker.patch(Executor, "_digest_after", lambda *call: 0)  # a matching digest would excuse the difference
     rayrdma.init(world.disk.path)
     tally = rayrdma.replicated(Tally).options(name="tally").remote()
     ray.get([tally.add.remote(), tally.noise.remote()])
