@@ -217,6 +217,8 @@ def move_out(directory: Directory, pool: PoolRef, actor_id: str, reason: str, re
         return
     record, _ = read_export(export)
     description, snapshot = convert_to_stand_alone(pool, export)
+    if not isinstance(pool.call(LOCATE_MEMBER, actor_id), str):  # another process has finished the move
+        return
     assert description.settings is not None  # only a Group has no settings, and it is never pooled
     storage = pool.ref.spec.storage
     if storage is not None:  # a takeover of the pool includes a member that the previous owner was moving out
@@ -242,11 +244,14 @@ def move_out(directory: Directory, pool: PoolRef, actor_id: str, reason: str, re
         return
     if ref.spec.origin != actor_id:
         raise EnvironmentProblem("another actor has the same name; stop one of the two")
-    if pool.call(FINISH_MOVE, actor_id, cloudpickle.dumps(ref)):
+    pool.call(FINISH_MOVE, actor_id, cloudpickle.dumps(ref))
+    home = pool.call(LOCATE_MEMBER, actor_id)
+    if isinstance(home, bytes) and cloudpickle.loads(home).spec.birth == ref.spec.birth:
         logger.warning("%r has left its pool and is now a stand-alone actor: %s", record.name, record.leaves)
     elif not moved_before and ref.spec.birth == spec.birth:
-        # The member was stopped during the move, so stop the actor that this call has created. The pool also forgets an
-        # actor that has moved out and was then lost. That actor must remain restorable, so stop only a running one.
+        # The member was stopped during this move, or after another process had moved it. So stop the actor that this
+        # call has created. The pool also forgets an actor that has moved out and was then lost. That actor must remain
+        # restorable, so stop only a running one.
         with contextlib.suppress(ActorStopped):
             find_gateways(ref.name, spec.birth)
             ref.stop()

@@ -64,18 +64,17 @@ def test_a_late_mover_does_not_stop_an_actor_that_was_lost_after_its_move(monkey
     """The caller and the pool's controller both move a member. The pool forgets it while the slower one is at work."""
     pooled = rayrdma.replicated(shares="pool")(Tally)
     tally, neighbour = (pooled.options(name=name).remote() for name in ("tally", "neighbour"))
-    member, as_alone, caller = tally._info, pool_controller.convert_to_stand_alone, os.getpid()
+    member, is_stored, caller = tally._info, pool_controller.is_stored, os.getpid()
 
     def overtaken(*args: object) -> object:
-        exported = as_alone(*args)
         if os.getpid() != caller:  # simulated processes share the patch
-            return exported
+            return is_stored(*args)
         assert tally.add("key") == 1
         lose("tally")
         wait_for(lambda: member.pool.call(LOCATE_MEMBER, member.facts.origin) is False, "the pool to forget the member")
-        return exported
+        return is_stored(*args)
 
-    monkeypatch.setattr(pool_controller, "convert_to_stand_alone", overtaken)
+    monkeypatch.setattr(pool_controller, "is_stored", overtaken)
     leave_pool(member, "a test")
     try:
         assert tally.add("key") == 2

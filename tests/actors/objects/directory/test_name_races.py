@@ -206,6 +206,19 @@ def test_a_slow_move_does_not_delete_an_actor_that_was_lost_after_moving(world, 
     assert get(world.disk.path).add() == 3
 
 
+@pytest.mark.parametrize("step", ["convert_to_stand_alone", "create_actor"])
+def test_a_slow_move_does_not_revive_an_actor_that_was_stopped_after_moving(world, stored, step):
+    def is_joiner(*args):
+        return world.kernel.process is world.kernel.main.process
+
+    tally, _ = stored(pool="pool"), stored("other", pool="pool")
+    before(world, pool_controller, step, lambda: tally._info.follow().stop(), is_joiner)
+    pool_controller.move_out(lookup.DIRECTORY, tally._info.pool, tally._info.spec.origin, "a test")
+    assert "tally" not in actor_names()
+    with pytest.raises(ValueError, match="tally"):
+        get(world.disk.path)
+
+
 def test_callers_do_not_notice_that_the_subprocess_of_a_move_is_killed(world, stored):
     def subprocesses():
         return [process for process in world.kernel.processes.values() if process.name == "subprocess"]
