@@ -219,6 +219,8 @@ class Executor(Follower):
         began = self._host.clock() if (savepoint := self.savepoint(info, addressed, command, by_state)) else 0
         execution.effect, execution.clock_ns, self._needs_state = "is replicated by state" if by_state else "", 0, False
         result = self.run(command)
+        if execution.unreproduced and (error := self._abandon_rollback()):
+            raise refusal(error)
         effect, clock_ns, is_sampled = execution.effect, execution.clock_ns, False
         if savepoint is not None:
             is_quick = self._host.clock() - began < MAX_TRIAL_NS
@@ -244,6 +246,12 @@ class Executor(Follower):
         return result, outcome_of(
             info.method, result, state_hash, self.sent_digest(actors), clock_ns, participants, findings
         )
+
+    def _abandon_rollback(self) -> StateDiverged | None:
+        """Let another replica lead if a rollback has lost an earlier call. Failing that, return the error."""
+        differences = self.take_rollback_differences()
+        self.verifier.differences |= differences
+        return self.divergence_error((*differences,))
 
     def _is_by_state(self, info: MethodInfo, actors: Actors) -> bool:
         """Return whether an undeclared call is to be replicated by state.
@@ -361,6 +369,8 @@ class Executor(Follower):
 
     def due_audits(self) -> Sequence[Audit] | None:
         now, audits = self.current_moment().time_ns, []
+        for actor in self.verifier.take_undigested():  # the previous leader did not live to audit these
+            self._unaudited.setdefault(actor, 1)
         if self.unverified:
             self._follower_deadline_ns = self._follower_deadline_ns or now + FOLLOWER_WAIT_NS + 2 * (now - self.time)
             if now >= self._follower_deadline_ns:

@@ -80,7 +80,7 @@ class Follower(Sessions, ABC):
 
     @abstractmethod
     def state_digest(self, actors: Actors, with_primitives: bool) -> int:
-        """Return a digest of the states of some actors."""
+        """Return a digest of the states of some actors. No later rollback replays the calls that it covers."""
 
     @abstractmethod
     def sent_digest(self, actors: Actors) -> int:
@@ -122,6 +122,8 @@ class Follower(Sessions, ABC):
                 self._execution.logged_clock_ns = stored.clock_ns
         result = self.machine.call(method, arguments, moment)
         participants = self.take_participants()
+        if self._execution.unreproduced:
+            self.verifier.differences = self.take_rollback_differences() | self.verifier.differences
         if call is None:
             return result
         info, addressed = call
@@ -133,6 +135,17 @@ class Follower(Sessions, ABC):
         if self._expected is None and (error := first_error(info.method, result)):
             self.unchecked_errors.setdefault(self.call_label(info, addressed), error)
         return result
+
+    def take_rollback_differences(self) -> dict[str, Difference]:
+        """Return the first earlier call of each actor that the last command's rollback has not reproduced."""
+        calls, self._execution.unreproduced = self._execution.unreproduced, []
+        found: dict[str, Difference] = {}
+        for actor, method in calls:
+            call = self.describe(f"{method}@{actor}" if actor else method, b"")
+            if call is not None and call[0].names not in self.verifier.varying:
+                text = f"replaying {self.call_label(*call)} in a rollback gives another result than it did originally"
+                found.setdefault(actor, Difference(text, self._slot, (call[0].names,)))
+        return found
 
     def _verify(self, info: MethodInfo, addressed: Actors, changed: Actors, stored: Outcome, result: bytes) -> bytes:
         """Compare a replay with its outcome, and return the result to cache for a client that retries."""
@@ -148,6 +161,13 @@ class Follower(Sessions, ABC):
         differs = verifier.check(
             label, info.method, info.names, stored, (result, sent, digest), actors, self._slot, others
         )
+        if verifier.differences and any(actor in verifier.differences for actor in actors):
+            # If the leader is lost before the repair, a retry would acknowledge a call that nobody has verified.
+            if self.must_verify(actors):
+                return LOST_RESULT
+            # An outcome has only the class of an exception, and nothing of a message's result.
+            if not (stored.result or stored.checksum):
+                return LOST_RESULT
         if stored.checksum and not differs and (checksum := crc32(result)) != stored.checksum:
             self._doubtful[checksum] = None
             if len(self._doubtful) > MAX_DOUBTFUL_RESULTS:

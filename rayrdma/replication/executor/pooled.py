@@ -165,6 +165,8 @@ class PoolExecutor(Executor):
             if with_primitives or not pool.classes[record.key].ready_made:
                 member = pool.load_member(record.origin)
                 assert member is not None
+                if record.atomic or record.social:  # any other member is pickled when it joins a transaction
+                    self._forget_calls(member)
                 pool.markers.start_call(record.origin, "the pickling of its state", EXECUTE_TIMEOUT_S)
                 try:
                     digest = member.digest()
@@ -172,6 +174,17 @@ class PoolExecutor(Executor):
                     pool.markers.end_call()
                 total = digest if len(actors) == 1 else (31 * total + digest) % (1 << 64)
         return total
+
+    def _forget_calls(self, member: Member | None) -> None:
+        """Pickle a member, so that no rollback replays its calls so far. They may not be repeatable."""
+        if (
+            member is not None
+            and member.calls_since_pickle
+            and member.record.watched
+            and self._pool.may_pickle
+            and not member.running
+        ):
+            self._pool.pack(member)
 
     def sent_digest(self, actors: Actors) -> int:
         total = 0
@@ -198,6 +211,7 @@ class PoolExecutor(Executor):
         return result
 
     def _on_upgraded(self, origin: str) -> None:
+        self._methods.clear()  # members that keep the old version lose its findings too, and so need new trials
         for record in self._records((origin,)):
             self.forget_findings(call_name(record.kind, ""))
 
@@ -264,6 +278,8 @@ class PoolExecutor(Executor):
         pool = self._pool
         if is_read and self.verifier.differences and (error := self.divergence_error((origin,))):
             raise error
+        if not is_read and origin not in pool.transaction:
+            self._forget_calls(pool.loaded.get(origin))  # a commit pickles the member anyway
         if self._outcomes is None or (record := pool.records.get(origin)) is None or record.leaves:
             return
         needed_state, self._needs_state = self._needs_state, True  # followers cannot foresee the errors below

@@ -135,6 +135,7 @@ class StandAloneExecutor(Executor):
         return None if actor else not type(self.machine.value).__module__.startswith("rayrdma.")
 
     def state_digest(self, actors: Actors, with_primitives: bool) -> int:
+        self.machine.forget_calls()
         return self.machine.digest()
 
     def sent_digest(self, actors: Actors) -> int:
@@ -258,6 +259,7 @@ class StandAloneExecutor(Executor):
             before = self._saved or self._save()
         except UsageError as error:
             raise refusal(not_executed(cls, method, error)) from None
+        self.machine.forget_calls()
         check_class = watch_class(cls) if is_sampled else None
 
         def trial() -> bool:

@@ -32,6 +32,7 @@ from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.outbox import Outbox, removed_positions
 from rayrdma.replication.state_machine.outbox_records import Outgoing
+from rayrdma.replication.state_machine.outcomes import is_reproduced, result_to_keep
 
 CALL_OVERHEAD_BYTES = 64
 """The size that each call counts for in addition to its arguments, when deciding whether to pickle a state again."""
@@ -142,6 +143,7 @@ class Member(ActorMachine):
         self.group, self.record, self.pooled, self.outbox, self.arguments_checked = group, record, pooled, outbox, True
         self.execution = group.execution
         self.calls_since_pickle: list[PastCall] = pickle.loads(record.since) if record.since else []
+        self._results: dict[int, bytes | None] = {}  # of those calls, by position, if this process has executed them
         self.unsaved_bytes, self.running, self._is_replaying = 0, False, False
         self.undo_call()
 
@@ -155,6 +157,8 @@ class Member(ActorMachine):
     def undo_call(self) -> None:
         """Undo the current call by reloading the record's state and replaying the earlier calls since it was pickled.
 
+        A call whose result differs is reported in `Execution.unreproduced`.
+
         Raises:
             CodeUnavailable: this process cannot load the state.
         """
@@ -165,17 +169,21 @@ class Member(ActorMachine):
             raise CodeUnavailable(f"{self.record.name!r} cannot be loaded in its pool: {error}") from error
         self._is_replaying = True
         try:
-            for method, arguments, moment, *removed in self.calls_since_pickle:
-                self.outbox.replayed_cancellations = {*removed}
+            for position, (method, arguments, moment, *removed) in enumerate(self.calls_since_pickle):
+                self.outbox.replayed_cancellations, result = {*removed}, None
                 # The call raised the same exception originally, and its changes up to that point were kept.
                 with suppress(Exception, SystemExit), self.execution.replaying():
-                    self.run(method, arguments, moment)
+                    result = self.run(method, arguments, moment)
+                if position in self._results and not is_reproduced(self._results[position], result):
+                    self.execution.unreproduced.append((self.record.origin, method))
                 self.outgoing = []  # the original execution has already put these messages in the outbox
         finally:
             self._is_replaying, self.outbox.replayed_cancellations = False, None
 
-    def _remember(self, method: str, arguments: bytes, moment: Moment) -> None:
-        """Add the call that has just run to the calls that `undo_call` replays."""
+    def _remember(self, method: str, arguments: bytes, moment: Moment, result: bytes | None = None) -> None:
+        """Add the call that has just run to the calls that `undo_call` replays. Without a result, it has raised."""
+        if self.record.watched and moment.key:
+            self._results[len(self.calls_since_pickle)] = result_to_keep(result)
         removed = removed_positions(self.outgoing) if self.outgoing else ()
         self.calls_since_pickle.append((method, arguments, moment, *removed))
 
@@ -207,7 +215,7 @@ class Member(ActorMachine):
     def store_state(self, state: bytes) -> None:
         """Store a pickle of the current state in the record, and discard the calls that it now includes."""
         self.group.size += len(state) - len(self.record.state)
-        self.record.state, self.record.since, self.calls_since_pickle = state, b"", []
+        self.record.state, self.record.since, self.calls_since_pickle, self._results = state, b"", [], {}
 
     def save_without_pickling(self) -> None:
         """Save the outbox and the calls since the last pickle in the record. This runs no user code."""
@@ -245,7 +253,7 @@ class Member(ActorMachine):
         if group.transaction:
             group.commit(moment)
         elif moment is not READ_MOMENT:
-            self._remember(method, arguments, moment)
+            self._remember(method, arguments, moment, result)
         return result
 
     def run(self, method: str, arguments: bytes, moment: Moment) -> bytes:

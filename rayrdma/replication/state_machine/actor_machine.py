@@ -129,7 +129,7 @@ class ActorMachine:
         self.outbox = outbox
 
     def forget_calls(self) -> None:
-        """Make sure that no rollback replays the calls so far, because the last one cannot be replayed."""
+        """Make sure that no rollback replays the calls so far, because they may not be repeatable."""
 
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Execute a command or read with packed arguments. Return its result or exception, packed for `unpack`."""

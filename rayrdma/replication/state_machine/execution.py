@@ -20,15 +20,26 @@ class Execution:
             neither read the clock nor slept. The next command starts no earlier.
         logged_clock_ns: in a replay, how far the leader's execution of the command got; 0 if that is unknown.
         sources: the random generators of the running call. They are created on first use, and reset for each call.
+        unreproduced: the actor id and method of each earlier call that a rollback has replayed with another result.
         log_time_ns: returns the current log time. None if there is no log.
     """
 
-    __slots__ = ("clock_ns", "effect", "is_first", "is_replay", "log_time_ns", "logged_clock_ns", "sources")
+    __slots__ = (
+        "clock_ns",
+        "effect",
+        "is_first",
+        "is_replay",
+        "log_time_ns",
+        "logged_clock_ns",
+        "sources",
+        "unreproduced",
+    )
 
     def __init__(self) -> None:
         self.is_replay, self.is_first, self.effect, self.clock_ns = False, False, "", 0
         self.logged_clock_ns = 0
         self.sources: Any = None
+        self.unreproduced: list[tuple[str, str]] = []
         self.log_time_ns: Callable[[], int] | None = None
 
     @contextmanager

@@ -113,6 +113,24 @@ def compare_results(method: str, stored: Outcome, result: bytes) -> str:
     return f"{now}, but it {then or ('returned another value' if same_errors else 'succeeded')} originally"
 
 
+def result_to_keep(result: bytes | None) -> bytes | None:
+    """Return what `is_reproduced` needs of a packed result. None stands for an exception."""
+    return result if result is None or len(result) <= MAX_RESULT_BYTES else b""
+
+
+def is_reproduced(kept: bytes | None, replayed: bytes | None) -> bool:
+    """Return whether a rollback's replay of a call gave the original result, as far as that is known.
+
+    Elements may come in another order, because a restored set has one.
+    """
+    if not (kept and replayed):
+        return (kept is None) == (replayed is None)
+    with suppress(Exception):
+        if kept != replayed and all(type(value) in (list, tuple) for value in map(load, (kept, replayed))):
+            return sorted(map(digest, load(kept))) == sorted(map(digest, load(replayed)))
+    return _equal(kept, replayed)
+
+
 def _current_names(classes: str) -> list[str]:
     """Return the current names of an outcome's exception classes, so that renaming one does not fail a restore."""
     return [_CURRENT_NAMES.get(name, name) for name in classes.split(", ")]

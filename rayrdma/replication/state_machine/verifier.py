@@ -99,6 +99,11 @@ class Verifier:
         suspects = " or ".join([*dict.fromkeys(name for each in self._undigested.get(actor, ()) for name in each)][:5])
         self._add(f"replaying {suspects or 'a call'} produces a different state than it did originally", slot, (actor,))
 
+    def take_undigested(self) -> list[str]:
+        """Return and forget the actors that have changed since they last matched a digest."""
+        undigested, self._undigested = self._undigested, {}
+        return [*undigested]
+
     def _add(self, text: str, slot: int, actors: Sequence[str], names: MethodNames = ()) -> None:
         for actor in actors:
             suspects = (*self._undigested.get(actor, ()),) or ((names,) if names else ())
