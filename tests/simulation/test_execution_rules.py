@@ -1,0 +1,242 @@
+"""Scenarios for the rules E1 to E6 of `rayrdma.replication.executor.executor`, and the mutants that they catch."""
+
+import ast
+import contextlib
+import importlib
+import operator
+import os
+import secrets
+import time
+from functools import partial
+from pathlib import Path
+from types import CodeType
+
+import pytest
+from ray.exceptions import GetTimeoutError
+
+import rayrdma
+from rayrdma.mutants.diff import read_patches
+from rayrdma.replication.consensus.sessions import Sessions
+from rayrdma.replication.executor.follower import LOST_RESULT
+from rayrdma.testing import SimulatedCluster
+from tests.actors.determinism import machines
+from tests.mutation import rejecting_missing_names
+from tests.simulation.actors import SOURCES
+from tests.simulation.generated import FAILURES, LARGE_PADDING_BYTES, Method, Program, check, past_its_trials
+from tests.simulation.mutants.mutant import ROOT, Mutant
+
+PATCHES = read_patches(Path(__file__).with_name("execution_rules.diff"))
+pytestmark = pytest.mark.world
+
+
+class Notes:
+    def __init__(self):
+        self.items = []
+
+    def add(self, item):
+        self.items.append(item)
+        return item
+
+    def add_token(self):
+        return self.add((secrets.token_hex(), time.time()))
+
+    def add_pid(self, draws=True):
+        return self.add(SOURCES["undeclared"]() if draws else 0)
+
+    def raise_pid(self):
+        raise KeyError(self.add_pid())
+
+    def crash(self):
+        os._exit(1)
+
+    @rayrdma.read
+    def get(self):
+        return self.items
+
+
+def create(name="notes", **options):
+    return rayrdma.replicated(**options)(Notes).options(name=name).remote()
+
+
+def outcome(call, *args):
+    try:
+        return call(*args)
+    except (rayrdma.RayrdmaError, GetTimeoutError) as error:
+        return error
+
+
+def leader_of(cluster):
+    return next((process, replica) for process, replica in cluster._replicas if replica.is_leader)
+
+
+def fatal_call(_):
+    with SimulatedCluster():
+        notes = create()
+        assert "Notes.crash was not executed" in str(outcome(notes.crash.options(timeout=8)))
+        assert notes.add(1) == 1
+
+
+def deposed_leader(_):
+    """A leader is cut off with a call that it has executed. Nothing may ever show that call."""
+    with SimulatedCluster(nodes=3) as cluster:
+        world, seen, take = cluster._world, [], Sessions.pieces
+        kernel, notes = world.kernel, create()
+        world.linker.patch(Sessions, "pieces", lambda each: seen.append(pieces := take(each)) or pieces)
+        notes.add("first")
+        cluster.advance(1)
+        process, leader = leader_of(cluster)
+        state, cut_at = leader.incarnation.replica.state, kernel.now + 0.2
+
+        def inside():
+            (handle := rayrdma.get_actor("notes")).add("second")
+            time.sleep(cut_at - kernel.now)
+            world.network.partition([process.node])
+            outcome(handle.add.options(timeout=0.01), "uncommitted")
+            seen.append(outcome(handle.get.options(timeout=0.05, stale=True)))
+
+        def outside():
+            handle = rayrdma.get_actor("notes")
+            time.sleep(cut_at + 0.3 - kernel.now)
+            handle.add("third")
+
+        def snapshot():
+            with leader.lock:
+                state._batches.clear()  # as after installing a snapshot, so that the next one cannot be incremental
+                state.take_snapshot()
+            with contextlib.suppress(rayrdma.EnvironmentProblem):
+                leader._snapshot_for_storage()
+
+        client = world.start_client(process.node, "inside", inside)
+        world.start_client(next(node for node in kernel.nodes if node is not process.node), "outside", outside)
+        cluster.advance(0.3)
+        if state.uncommitted is None:
+            pytest.fail("the leader has no uncommitted batch")
+        kernel.kill(client)
+        kernel.spawn(process, snapshot, "snapshot")
+        cluster.advance(1.5)
+        world.network.heal()
+        for _ in range(100):
+            cluster.advance(0.01)
+            running = [each.incarnation for _, each in cluster._replicas if each.incarnation.running]
+            seen += [[*each.machine.value.items] for each in running if each.replica.state.is_readable]
+        assert not any("uncommitted" in str(each) for each in seen)
+        assert notes.get() == ["first", "second", "third"]
+
+
+def values_from_the_log(_):
+    with SimulatedCluster() as cluster:
+        notes, other = create(), create("other")
+        first, second = notes.add_token(), other.add_token()
+        cluster.advance(2)
+        assert notes.status().nondeterministic == {}
+        assert first[0] != second[0]
+
+
+def retry_of_an_unverified_call(_):
+    """The leader is lost between committing a call and repairing the followers. The retry must not acknowledge it."""
+    with SimulatedCluster() as cluster:
+        notes = create(verify=True)
+        for _ in range(3):
+            notes.add_pid(False)
+            cluster.advance(1)
+        process, leader = leader_of(cluster)
+
+        def kill():
+            while not leader.incarnation.executor.unverified or leader.incarnation.replica.state.uncommitted:
+                time.sleep(1e-5)
+            cluster._world.kernel.kill(process)
+
+        result, _ = cluster.run(partial(outcome, notes.add_pid), kill)
+        assert isinstance(result, rayrdma.EnvironmentProblem)
+
+
+def cached_exception(_):
+    """A follower that has diverged must not keep its own exception for a retry, because the leader's differs."""
+    with SimulatedCluster() as cluster:
+        notes = create()
+        with pytest.raises(KeyError):
+            notes.raise_pid()
+        cluster.advance(3)
+        followers = [each.incarnation.executor for _, each in cluster._replicas if not each.is_leader]
+        cached = [[*session.answers.values()] for each in followers for session in each._open.values()]
+        assert cached == [[LOST_RESULT]] * 2
+
+
+def released_entry(_):
+    with SimulatedCluster():
+        assert machines.run(lambda: time.time(), machines.moment(key=b"")) == pytest.approx(time.time(), abs=1)
+
+
+def program(*steps, is_loud=False, **options):
+    def scenario(directory):
+        assert (check(Program(steps, **options), directory) is not None) == is_loud
+
+    return scenario
+
+
+PID, QUIET_PID, LARGE = Method("pid", "both"), Method("pid", "state"), {"padding": LARGE_PADDING_BYTES}
+RARE_TIME, RARE_COUNT = past_its_trials(Method("perf_counter", "both")), past_its_trials(Method("global", "state"))
+SCENARIOS = {
+    each.__name__: each
+    for each in (
+        fatal_call,
+        deposed_leader,
+        values_from_the_log,
+        retry_of_an_unverified_call,
+        cached_exception,
+        released_entry,
+    )
+} | {
+    "repair": program((PID, True), "settle", "kill"),
+    "audit": program(*past_its_trials(QUIET_PID), "read", "settle", "kill", **LARGE),
+    "audit_after_failover": program("settle", *past_its_trials(QUIET_PID), "kill", "read", "settle", "kill", **LARGE),
+    "lost_leader": program((PID, True), "kill", replicas=1, is_loud=True),
+    "verify": program((PID, False), "settle", (PID, True), "kill", verify=True),
+    "audited_rollback": program(*FAILURES, *RARE_COUNT, "read", "settle", "roll_back", host="atomic", **LARGE),
+    "verified_rollback": program(*FAILURES, *RARE_COUNT, "read", "roll_back", host="pooled atomic", verify=True),
+    "failed_transaction": program(*RARE_TIME, "roll_back", host="pooled", **LARGE),
+    "loud_rollback": program(*FAILURES, *RARE_TIME, "roll_back", host="atomic", is_loud=True, **LARGE),
+    "loud_pooled_rollback": program(*FAILURES, *RARE_TIME, "roll_back", host="pooled atomic", is_loud=True, **LARGE),
+    "declared": program((Method("pid", "both", declared=True), True), "kill", replicas=1),
+    "effect": program((Method("file", "both"), True), "restore", host="pooled"),
+    "trial": program((Method("set order", "both"), True), (Method("id", "both"), True), "kill", replicas=1),
+    "finding": program((PID, True), "settle", (PID, True), "kill"),
+}
+
+
+def functions_in(text):
+    """Return the syntax of each function and method in a module's source, by its qualified name."""
+    tree = ast.parse(text)
+    owners = [("", tree), *((f"{node.name}.", node) for node in tree.body if isinstance(node, ast.ClassDef))]
+    members = ((prefix, node) for prefix, owner in owners for node in owner.body)
+    kinds = ast.FunctionDef | ast.AsyncFunctionDef
+    return {prefix + node.name: ast.dump(node) for prefix, node in members if isinstance(node, kinds)}
+
+
+def install(mutant, monkeypatch):
+    """Replace the code of the functions that a mutant changes. The simulation needs the real modules and classes."""
+    for path, text in mutant.patched_sources().items():
+        module = importlib.import_module(path.removesuffix(".py").replace("/", "."))
+        codes = [compile(text, f"{path}[{mutant.name}]", "exec", dont_inherit=True)]
+        for code in codes:
+            codes += (each for each in code.co_consts if isinstance(each, CodeType))
+        for name, _ in functions_in(text).items() - functions_in((ROOT / path).read_text("utf-8")).items():
+            code = next(each for each in codes if each.co_qualname == name)
+            monkeypatch.setattr(operator.attrgetter(name)(module), "__code__", code)
+
+
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_the_rules_hold(name, tmp_path):
+    SCENARIOS[name](tmp_path)
+
+
+@pytest.mark.parametrize("patch", PATCHES, ids=lambda patch: patch.name)
+def test_a_mutant_is_caught(patch, tmp_path, monkeypatch):
+    install(Mutant(patch.name, "", patch.edits), monkeypatch)
+    with rejecting_missing_names(), pytest.raises(AssertionError):
+        SCENARIOS[patch.told_by](tmp_path)
+
+
+def test_every_rule_and_scenario_has_a_mutant():
+    assert {patch.name[:2] for patch in PATCHES} == {f"E{number}" for number in range(1, 7)}
+    assert {patch.told_by for patch in PATCHES} == {*SCENARIOS}
