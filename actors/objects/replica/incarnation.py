@@ -12,6 +12,7 @@ thread (`WalWriter`). The protocol has no thread of its own. It runs on whicheve
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import threading
 import time
@@ -92,6 +93,8 @@ KEY_BYTES = 16
 """The size of the secret from which the random numbers of the commands that this replica leads derive."""
 _decode_request = msgspec.msgpack.Decoder(ClientRequest).decode
 
+logger = logging.getLogger(__name__)
+
 
 class Diverged(RayrdmaError):
     """This replica has not reproduced an acknowledged call, and restarts so that one that has can lead."""
@@ -160,7 +163,13 @@ class ReplicaProtocol(Protocol):
         process = self.process
         self.machine = build_machine(self.spec, self.modules, on_main_thread, self.notes)
         host = Host(
-            os.urandom(KEY_BYTES), time.monotonic_ns, self.notes, self.spec.verify, state_capacity_bytes, self._diverged
+            os.urandom(KEY_BYTES),
+            time.monotonic_ns,
+            self.notes,
+            self.spec.verify,
+            state_capacity_bytes,
+            self._diverged,
+            logger.warning,
         )
         self.replica = Replica(
             process,

@@ -14,7 +14,6 @@ Rules:
 
 from __future__ import annotations
 
-import logging
 from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from itertools import islice
@@ -64,8 +63,6 @@ FOLLOWER_WAIT_NS = 250_000_000
 SUSPECT_SEPARATOR = " or "
 NO_FINDINGS: tuple[Finding, ...] = ()
 
-logger = logging.getLogger(__name__)
-
 
 class StateDiverged(EnvironmentProblem):
     """No replica can reproduce an acknowledged call, so the actor rejects calls until its state is accepted."""
@@ -82,6 +79,7 @@ class Host(NamedTuple):
         memory_limit: takes the state's size, and returns the largest size that this node's free memory allows.
         on_diverged: called with the difference before this replica fails a call as a leader that has diverged. It may
             raise, so that another replica leads.
+        warn: logs one line about a method that cannot be replayed.
     """
 
     key: bytes = b"\0"
@@ -90,6 +88,7 @@ class Host(NamedTuple):
     verify: bool = False
     memory_limit: Callable[[int], int] = lambda size: UNLIMITED_BYTES
     on_diverged: Callable[[Difference], None] = lambda difference: None
+    warn: Callable[[str], None] = lambda message: None
 
 
 class Savepoint(NamedTuple):
@@ -308,7 +307,7 @@ class Executor(Follower):
         new = tuple(finding for finding in findings if finding.method not in self.findings)
         self._add_findings(new)
         for finding in new:
-            logger.warning("%s %s; %s", finding.method, finding.reason, _consequence(finding, is_small))
+            self._host.warn(f"{finding.method} {finding.reason}; {_consequence(finding, is_small)}")
         return new
 
     def divergence_error(self, actors: Actors) -> StateDiverged | None:

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 from rayrdma.replication.consensus.entries import Audit
+from rayrdma.replication.executor.executor import Host
 from tests.replication.pool_members import LedActor
 from tests.replication.state_machine.test_actor_machine import Account
 
@@ -17,11 +18,12 @@ def difference(follower):
     return follower.verifier.differences[""]
 
 
-def test_a_method_that_reads_a_real_clock_is_named_by_its_trial(caplog):
-    leader = LedActor(Account)
+def test_a_method_that_reads_a_real_clock_is_named_by_its_trial():
+    warnings = []
+    leader = LedActor(Account, host=Host(warn=warnings.append))
     for call in ("put", 1), ("draw",), ("when",), ("clock",), ("put", 2):
         leader.ask(*call)
-    assert caplog.messages == [
+    assert warnings == [
         "Account.clock leaves a different state when it is repeated on a copy; from now on only the leader runs it, "
         "and each call replicates the state; @rayrdma.by_state declares that"
     ]
