@@ -43,6 +43,10 @@ class Auditor(Client):
             with self.operation("audit", name):
                 if condition(name):
                     return
+            # A divergence in a timer or a message may not have reached any caller, so nobody has accepted it yet.
+            for ledger, _ in self.configuration.ledgers if "undeclared" in self.configuration.sources else ():
+                with self.operation("audit", ledger):
+                    self.handle(ledger).head()
             time.sleep(RETRY_DELAY_S)
 
     def _exists(self, name):
@@ -53,8 +57,6 @@ class Auditor(Client):
         return True
 
     def _is_healthy(self, name):
-        if "undeclared" in self.configuration.sources and name in dict(self.configuration.ledgers):
-            self.handle(name).head()  # a divergence in a timer or message may not have reached any caller yet
         status = self.handle(name).status()
         self.history.unrepeatable.update(status.nondeterministic)
         self.waits_for = self.waits_for[0], status

@@ -11,7 +11,7 @@ from collections import Counter, defaultdict
 from ray.exceptions import ActorDiedError
 
 import rayrdma
-from rayrdma.actors.objects.spec.actor_spec import NotRestored
+from rayrdma.actors.objects.spec.actor_spec import NotRestored, OwnedElsewhere
 from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.storage.journal import Moved
 from tests.simulation.actors import TICKS, Refused, extend
@@ -385,12 +385,17 @@ def _is_explained_by_faults(history, operation):
     if type(error) is RuntimeError and operation.kind == "take":  # the item's lease has expired, or was never stored
         disturbed = history.disturbed(operation.client, operation.start, operation.end)
         return disturbed or _may_be_rolled_back(history, operation)
-    if reports_divergence(error):  # the leader was lost with a call that awaited a follower's verification
+    if reports_divergence(error) or "result was lost with the leader" in str(error):
+        # The leader was lost with a call that awaited a follower's verification.
         return (
             history.configuration.verified
             and {"trial", "undeclared"} & {*history.configuration.sources}
             and after(*LEADER_LOSSES)
         )
+    if isinstance(error, OwnedElsewhere):  # accepting a replay claims the actor, and so fences a concurrent restore
+        accepts = history.of_kind("accept replay")
+        if any(each.start <= operation.end and operation.start <= each.end for each in accepts):
+            return True
     if isinstance(error, StateTooLarge):
         return after("full_shared_memory")
     if isinstance(error, rayrdma.UsageError):

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import random
+import re
 import time
 from functools import partial
 
@@ -74,17 +75,19 @@ class Client:
         """Record the ``with`` block as an operation, and suppress its exception."""
         with self.history.completing(self.begin(kind, *actors, **options), (Exception, Interrupt)) as operation:
             yield operation
-        if reports_divergence(operation.error) and kind != "accept":
-            for name in actors:
-                self.accept(name, operation.error)
+        if reports_divergence(operation.error) and not kind.startswith("accept"):
+            self.accept(actors, operation.error)
 
-    def accept(self, name, error):
+    def accept(self, names, error):
         """Do what the error says. A leader was lost before anybody had verified a call, which it never acknowledged."""
-        with self.operation("accept", name, expected=(rayrdma.EnvironmentProblem,)):
-            if isinstance(error, rayrdma.StateDiverged):
-                rayrdma.accept_state(self._handles.get(name) or rayrdma.get_actor(name))
-            else:
+        if not isinstance(error, rayrdma.StateDiverged):
+            name = re.search(r"rayrdma accept-replay ([\w.]+)", str(error))[1]
+            with self.operation("accept replay", name, expected=(rayrdma.EnvironmentProblem,)):
                 accept_replay(self.run.world.disk.path, name)
+            return
+        for name in names:
+            with self.operation("accept state", name):
+                rayrdma.accept_state(self._handles.get(name) or rayrdma.get_actor(name))
 
     def moment(self):
         """Return a delay that is about as long as some phase of a call, or of a failover."""

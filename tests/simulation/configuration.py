@@ -67,9 +67,9 @@ class Configuration:
     seconds: float = 4.0
     think_seconds: float = 0.2
     fault_count: int = 0
-    dense: bool = False
     sources: tuple[str, ...] = ()
     verified: tuple[str, ...] = ()
+    dense: bool = False
 
 
 def _fault_weights(nodes, stored):

@@ -108,7 +108,16 @@ class Nemesis:
             self._is_armed, self._ahead = False, (process, state)
             self._executed.wake_all()
             self.kernel.wait_until(lambda: self._ahead is None, self._executed, None, "the nemesis")
+        elif is_ahead and slot in state.sessions.unverified and b"_undeclared" in stamped[1]:
+            self.kernel.call_later(10 ** self.random.uniform(-5, -2), partial(self._prevent_repair, process))
         return stamped
+
+    def _prevent_repair(self, leader):
+        """Sometimes lose a leader whose last call no follower can reproduce, before it has logged its state."""
+        is_running = leader.alive and leader.node in self.run.nodes and self._is_server(leader)
+        if is_running and "kill" in self.configuration.faults and not self.run.stopping and self.random.random() < 0.5:
+            self._record("kill", [leader], self.kernel.now)
+            self.kernel.kill(leader)
 
     def _is_server(self, process):
         return "RAY_RAYLET_PID" in process.environ  # Ray's workers and their children
