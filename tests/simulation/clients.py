@@ -12,6 +12,7 @@ from ray.exceptions import GetTimeoutError
 
 import rayrdma
 from rayrdma.actors.objects.persistence.backups import accept_replay
+from rayrdma.actors.objects.spec.actor_spec import NotRestored
 from tests.simulation.actors import Refused, ledger_class, variant
 from tests.simulation.configuration import POOL
 from tests.simulation.history import Watch, reports_divergence
@@ -80,7 +81,7 @@ class Client:
 
     def accept(self, names, error):
         """Do what the error says. A leader was lost before anybody had verified a call, which it never acknowledged."""
-        if not isinstance(error, rayrdma.StateDiverged):
+        if isinstance(error, NotRestored):
             name = re.search(r"rayrdma accept-replay ([\w.]+)", str(error))[1]
             with self.operation("accept replay", name, expected=(rayrdma.EnvironmentProblem,)):
                 accept_replay(self.run.world.disk.path, name)

@@ -162,6 +162,21 @@ def cached_exception(_):
         assert cached == [[LOST_RESULT]] * 2
 
 
+def withheld_call(_):
+    """A restored pool serves its other actors, so `rayrdma accept-replay` cannot be used while it runs."""
+    with SimulatedCluster() as cluster:
+        notes, other = create(pool="pool"), create("other", pool="pool")
+        acknowledged = notes.add_pid()
+        cluster.restart()
+        assert ("'notes' was not restored" in str(outcome(notes.get)), other.add(1)) == (True, 1)
+        rayrdma.accept_state(notes)
+        assert outcome(notes.add, 1) == 1
+        items = notes.get()
+        cluster.kill_leader(notes)
+        cluster.restart()
+        assert notes.get() == items != [acknowledged, 1]
+
+
 def released_entry(_):
     with SimulatedCluster():
         assert machines.run(lambda: time.time(), machines.moment(key=b"")) == pytest.approx(time.time(), abs=1)
@@ -184,6 +199,7 @@ SCENARIOS = {
         values_from_the_log,
         retry_of_an_unverified_call,
         cached_exception,
+        withheld_call,
         released_entry,
     )
 } | {

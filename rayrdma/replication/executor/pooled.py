@@ -273,6 +273,17 @@ class PoolExecutor(Executor):
             self._unaudited[origin] = 1
         return result
 
+    def _accept_state(self, actors: Actors) -> tuple[bytes, Outcome | None]:
+        record = self._pool.records[actors[0]]
+        if outcomes := record.outcomes:  # a restore has withheld the calls that it could not reproduce
+            self._pool.accept_replay(record)
+            try:
+                self._pool.load_member(record.origin)
+            except CodeUnavailable as error:
+                record.outcomes = outcomes
+                raise refusal(EnvironmentProblem(f"the state was not accepted, because {error}")) from None
+        return super()._accept_state(actors)
+
     def before_nested_call(self, origin: str, method: str, is_read: bool) -> None:
         """Raise an error if the leader must not let the running command or read reach a member."""
         pool = self._pool
