@@ -18,6 +18,8 @@ from rayrdma.replication.serde.calls import pack_exception
 class Unloadable(PooledRef):
     """A member that is still in its pool. As in a real pool, only a command reveals why it cannot be loaded."""
 
+    log = SimpleNamespace(spec=SimpleNamespace(birth="pool"))
+
     def __init__(self) -> None:
         reads = {"count": True}
         self.name, self.method_suffix, self.waits = "tally", "@0", 0
