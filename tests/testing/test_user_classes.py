@@ -1,6 +1,5 @@
 """Stored actors, pools and upgrades in the simulated world, for each place where a user may define a class."""
 
-import contextlib
 import gc
 import importlib
 import os
@@ -149,7 +148,7 @@ def test_a_class_of_a_script_survives_a_power_loss(tmp_path):
 def test_a_method_that_crashes_or_hangs_spares_its_pool_and_the_test(method):
     with World(0) as world:
         guilty, other = (Ledger.options(pool="pool").remote() for _ in range(2))
-        with contextlib.suppress(GetTimeoutError):
+        with pytest.raises(rayrdma.UsageError if method == "crash" else GetTimeoutError):
             getattr(guilty, method).options(timeout=20)()
         assert other.add(Entry(1)) == [Entry(1)]
         assert not world.kernel.crashes

@@ -124,10 +124,10 @@ class SharedMarkers(ExecutionMarkers):
             self._marker, OUTER_CALL_LAYOUT.size, self._nested_count if origin else 0, origin.encode(), method.encode()
         )
 
-    def end_call(self) -> None:
+    def end_call(self, has_completed: bool = True) -> None:
         self._marker[0] = False
         if self._running_call is not None:
-            for path in self._calls_with_one_strike.pop(self._running_call, ()):
+            for path in self._calls_with_one_strike.pop(self._running_call, ()) if has_completed else ():
                 path.unlink(missing_ok=True)
             self._running_call = None
 

@@ -93,7 +93,7 @@ class MemberChecks:
                 if refused := member.try_arguments(method, arguments):
                     raise missing_module_refusal(load(load(load(refused)[0][0]).error))
             finally:
-                pool.markers.end_call()
+                pool.markers.end_call(has_completed=False)
         return member
 
     def savepoint(

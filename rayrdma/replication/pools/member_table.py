@@ -385,7 +385,7 @@ class MemberTable(MemberGroup):
         try:
             return self._load_member(record)
         finally:  # loading has replaced the execution marker
-            self.markers.end_call()
+            self.markers.end_call(has_completed=record.watched)  # otherwise the marker is still the caller's
             if self._marked is not None:
                 self.mark_call(*self._marked)
 

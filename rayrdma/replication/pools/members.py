@@ -95,8 +95,8 @@ class ExecutionMarkers:
     def set_nested_call(self, origin: str = "", method: str = "") -> None:
         """Record that the running method calls another member's method. Empty arguments record that call's return."""
 
-    def end_call(self) -> None:
-        """Record that the running method has ended."""
+    def end_call(self, has_completed: bool = True) -> None:
+        """Clear the marker. Only a call that has completed is cleared of the blame for an earlier death."""
 
     def refresh_suspects(self) -> None:
         """Update ``suspects`` from the markers that other processes have left behind."""

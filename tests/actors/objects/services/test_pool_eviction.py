@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from queue import SimpleQueue
 
 import pytest
@@ -70,15 +71,14 @@ def test_an_object_that_kills_whoever_holds_it_keeps_its_state_and_kills_its_own
     stored = Account.options(storage_path=tmp_path)
     neighbour, killer = (stored.options(name=name).remote(5) for name in ("neighbour", "killer"))
     killer.put(1)
-    with pytest.raises(rayrdma.UsageError, match="'killer' is not in the pool of this transaction"):
-        neighbour.call(killer.die_without, tmp_path / "mended")  # which is not the neighbour's fault
-    with ThreadPoolExecutor() as threads:
-        answer = threads.submit(killer.die_without, tmp_path / "mended")
-        try:
-            assert moved(neighbour, "killer") == "die_without crashed its process twice"
-        finally:
-            (tmp_path / "mended").touch()
-        assert answer.result() == 7
+    refused = partial(pytest.raises, rayrdma.UsageError)
+    with refused(match=r"^Account\.call of 'neighbour' was not executed, because it crashed its process twice"):
+        neighbour.call.options(timeout=30)(killer.die_without, tmp_path / "mended")
+    assert moved(neighbour, "killer") == "die_without crashed its process twice"
+    assert neighbour.status().pool, "it is not the neighbour's fault"
+    with refused(match=r"^Account\.die_without was not executed, because it crashed its process twice"):
+        killer.die_without.options(timeout=30)(tmp_path / "mended")
+    assert killer.put(1) == 7
     money = neighbour.get()
     restart_cluster(clean_world)
     again = [rayrdma.get_actor(name, storage_path=tmp_path) for name in ("neighbour", "killer")]
