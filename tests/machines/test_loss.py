@@ -189,5 +189,5 @@ tell([rayrdma.Counter("new", shares="bank").add(), before, after.may_lose, after
 def test_a_pool_moves_a_bad_neighbour_and_goes_on_without_a_machine(tmp_path: Path) -> None:
     (spread, waited, answer, why), (made, *losses) = run("-c", POOL.replace("FOLDER", repr(str(tmp_path))))
     print(f"the neighbour waited {waited:.2f} s")
-    assert (spread, answer, why, made) == (3, 6, "wait_for did not return within 0.4 s", 1)
+    assert (spread, answer, why, made) == (3, 6, "wait_for did not return within 2 s", 1)
     assert losses == [1, 0, False], "how many machines it may lose before and after, and whether it is whole then"

@@ -225,7 +225,8 @@ with log_of(spec) as folder:
         while True:
             filler.write(bytes(1 << 20))
     try:
-        SharedMarkers(folder.path)  # must not die of SIGBUS
+        (other := folder.path / "other").mkdir()
+        SharedMarkers(other)  # must not die of SIGBUS
     except OSError as error:
         print(error.strerror)
     wait_for(lambda: replica.reporter.status().trouble.startswith("/dev/shm is full"), "the failed restart")

@@ -38,7 +38,7 @@ def moved(neighbour, name):
 
 @live
 def test_calls_follow_an_object_that_never_ends_once_and_in_their_order(on_ray, tmp_path, capfd):
-    neighbour, slow = Account.remote(), Account.options(name="slow").remote()
+    neighbour, slow = Account.remote(), Account.options(name="slow", call_deadline=0.4).remote()
     again, told = rayrdma.get_actor("slow"), SimpleQueue()
     stop = slow.get.on_change(told.put)
 
