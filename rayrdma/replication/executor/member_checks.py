@@ -151,7 +151,7 @@ class MemberChecks:
             before = saved[origin]
             if len(saved) > 1 or before.since or pool.participants or member.has_called_others:
                 return True  # a copy cannot call other members, so only followers can check this command
-            pool.markers.start_call(origin, info.method, pool.deadline(record), arguments)
+            pool.markers.start_call(origin, f"the trial of {info.method}", pool.deadline(record))
             try:
                 value = load_state(before.state, member.use_modules())
                 return reproduces(member, (info.method, arguments, moment), value, before.mail, record.atomic)
