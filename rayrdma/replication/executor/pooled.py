@@ -69,6 +69,7 @@ class PoolExecutor(Executor):
         self._pool, self._checks = pool, MemberChecks(pool)
         self._methods: dict[tuple[str, str], MethodInfo] = {}  # by class key and method
         self._read_counts: dict[str, int] = {}
+        self._replayed_moment: Moment | None = None
         pool.on_removed, pool.guard = self._forget_member, self
 
     def _forget_member(self, origin: str) -> None:
@@ -152,6 +153,8 @@ class PoolExecutor(Executor):
     def is_deferred(self, actor: str, outcome: Outcome | None = None, is_command: bool = False) -> bool:
         if (record := self._pool.records.get(actor)) is None or not record.deferred:
             return not is_command and not self._pool.markers.may_execute(actor)
+        if is_command and record.deferred[-1][2] is not self._replayed_moment:
+            return False  # a transaction that failed before it reached this member, whose earlier calls are deferred
         if is_command:  # the outcome is checked when the command is finally executed
             known = read_outcomes(record.outcomes)
             record.outcomes = ENCODE([*known, *[None] * (len(record.deferred) - len(known) - 1), outcome])
@@ -205,6 +208,7 @@ class PoolExecutor(Executor):
         return tuple(record.origin for record in records)
 
     def replay(self, method: str, arguments: bytes, moment: Moment) -> bytes:
+        self._replayed_moment = moment
         result = super().replay(method, arguments, moment)
         if method.startswith(UPGRADE):
             self._on_upgraded(method.rpartition("@")[2])

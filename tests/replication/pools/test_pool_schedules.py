@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from rayrdma.model.errors import UsageError
 from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import mutate
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
@@ -22,7 +23,7 @@ from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, STOP_MEMBER, T
 from rayrdma.replication.serde.calls import error_in, pack, unpack
 from rayrdma.replication.state_machine.context import call_within_pool
 from tests.mutation import rejecting_missing_names
-from tests.replication.pool_members import ROOMY, making
+from tests.replication.pool_members import ROOMY, Led, making
 from tests.schedules import schedules
 
 
@@ -180,6 +181,18 @@ def outcome(method, answer):
 def test_members_answer_as_they_would_alone():
     for seed in schedules(300):
         World(seed).run()
+
+
+def test_a_transaction_that_fails_early_adds_no_outcome_to_deferred_calls():
+    leader = Led()
+    purse, follower = leader.make(Purse()), leader.follower()
+    follower.machine.markers.mark_suspect(purse, "it is suspect")
+    leader.call(purse, "add", 1)
+    with pytest.raises(UsageError, match="not in the pool"):
+        leader.ask(TRANSACTION, [("", origin, "add", pack((1,))) for origin in ("stopped", purse)])
+    for slot, batch in [*enumerate(leader.log, 1)][-2:]:
+        follower.apply(slot, batch)
+    assert (follower.machine.load_member(purse).value.coins, follower.has_diverged) == (4, False)
 
 
 @pytest.mark.parametrize("mistake", read_patches(Path(__file__).with_name("pool.diff")), ids=lambda each: each.name)
