@@ -21,6 +21,7 @@ from rayrdma.actors.objects.determinism.seeded import forget_generator, keep_gen
 from rayrdma.actors.objects.determinism.sources import RANDOM_CALLERS, has_own_sources, sources_of
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.refusals import warn_safely
 from rayrdma.replication.state_machine.context import MethodContext, current_context
 
 
@@ -50,10 +51,16 @@ _LIBRARIES = {
 
 
 def _generator(context: MethodContext, library: str) -> Any:
-    if context.moment is not READ_MOMENT and (kept := seeded_generators(context.value).get(library)) is not None:
+    kept = seeded_generators(context.value).get(library)
+    if kept is not None and context.moment is not READ_MOMENT:
         return kept
     sources = sources_of(context)
     if (generator := sources.generators.get(library)) is None:
+        if kept is not None:
+            warn_safely(
+                f"a read-only method of {type(context.value).__name__} ignores the actor's seed for {library}, because "
+                "drawing from that sequence changes the state; remove @rayrdma.read from the method"
+            )
         generator = sources.generators[library] = _LIBRARIES[library].create(sources.seed(library))
     return generator
 

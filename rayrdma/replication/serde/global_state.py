@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Mapping
 from functools import lru_cache
 from inspect import unwrap
-from itertools import chain, islice
+from itertools import chain, count, islice
 from operator import is_not
+from random import Random
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
+from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.refusals import warn_safely
 from rayrdma.replication.serde.values import MSGPACK_TYPES, global_names
 
@@ -19,50 +22,93 @@ _CONTAINERS = dict, list, set, deque
 
 
 class GlobalValue(NamedTuple):
-    """A global variable, and the identities of its value and first items before a call."""
+    """A global variable or a class attribute, and what identifies its value before a call.
 
-    namespace: dict[str, Any]
+    Attributes:
+        label: what to call it in a warning.
+        summary: a container's length, or the state of a counter or a random generator.
+        parts: the value and its first items, which are compared by identity.
+    """
+
+    namespace: Mapping[str, Any]
     name: str
-    length: int
+    label: str
+    summary: object
     parts: list[Any]
 
 
 @lru_cache(maxsize=4096)
 def _names_in(code: CodeType) -> list[str]:
-    return [name for name in sorted(global_names(code)) if name[:2] != "__" and "cache" not in name.lower()]
+    return [name for name in sorted(global_names(code)) if _may_be_state(name)]
 
 
-def _globals_of(kind: type) -> list[tuple[dict[str, Any], str]]:
+def _may_be_state(name: str) -> bool:
+    return name[:2] != "__" and "cache" not in name.lower()
+
+
+def _globals_of(kind: type) -> list[tuple[Mapping[str, Any], str, str]]:
+    """Return the variables that a class's methods name, also through the functions and classes of their modules."""
     # Not cached, because cloudpickle gives the methods of a script's class new globals whenever it loads the class.
     members = (getattr(member, "__func__", member) for owner in kind.__mro__[:-1] for member in vars(owner).values())
-    functions = (unwrap(member) for member in members if isinstance(member, FunctionType))
-    found = {
-        (id(function.__globals__), name): (function.__globals__, name)
-        for function in functions
-        if isinstance(function, FunctionType)
-        for name in _names_in(function.__code__)
-    }
+    functions = [
+        each for member in members if type(member) is FunctionType and type(each := unwrap(member)) is FunctionType
+    ]
+    found: dict[tuple[int, str], tuple[Mapping[str, Any], str, str]] = {}
+    for owner in kind.__mro__[:-1]:  # `class_state` checks the other attributes of the actor's own class
+        generators = (name for name, value in vars(owner).items() if _may_be_state(name) and _generator_state(value))
+        found |= {(id(owner), name): (vars(owner), name, f"{owner.__name__}.{name}") for name in generators}
+    for function in functions:  # the loop appends the functions that they call
+        namespace = function.__globals__
+        for name in _names_in(function.__code__):
+            value = namespace.get(name)
+            found[id(namespace), name] = namespace, name, f"the global {name}"
+            if not isinstance(value, FunctionType | type) or value.__module__ != function.__module__:
+                continue
+            if isinstance(value, FunctionType):
+                functions += [value] * (value not in functions)
+            elif value not in kind.__mro__:
+                attributes = filter(_may_be_state, vars(value))
+                found |= {
+                    (id(value), each): (vars(value), each, f"{name}.{each}") for each in attributes if each[0] != "_"
+                }
     return [*found.values()]
 
 
-def _read(namespace: dict[str, Any], name: str) -> GlobalValue:
+def _generator_state(value: Any) -> object:
+    """Return the state of an `itertools.count` or a random generator, and None for any other value."""
+    if type(value) is count:
+        return repr(value)
+    if type(value) is Random:
+        return value.getstate()
+    is_numpy_generator = str(type(value).__module__).startswith("numpy.random.")
+    return digest(value) if is_numpy_generator else None
+
+
+def _read(namespace: Mapping[str, Any], name: str, label: str) -> GlobalValue:
     if not isinstance(value := namespace.get(name), _CONTAINERS):
-        return GlobalValue(namespace, name, 0, [value if type(value) in MSGPACK_TYPES else None])
+        parts = [value if type(value) in MSGPACK_TYPES else None]
+        return GlobalValue(namespace, name, label, _generator_state(value), parts)
     items = chain.from_iterable(value.items()) if isinstance(value, dict) else value
-    return GlobalValue(namespace, name, len(value), [value, *islice(items, MAX_COMPARED_ITEMS)])
+    return GlobalValue(namespace, name, label, len(value), [value, *islice(items, MAX_COMPARED_ITEMS)])
 
 
 def read_globals(kind: type) -> list[GlobalValue]:
-    """Return the global scalars and containers that a class's methods name. Names that contain "cache" are left out."""
+    """Return the global scalars, containers and generators that a class uses, unless their names contain "cache"."""
     return [_read(*each) for each in _globals_of(kind)]
 
 
-def warn_if_globals_changed(kind: type, before: list[GlobalValue]) -> None:
-    """Warn about each of these globals that has changed. Released programs rely on them, so this is no error."""
-    for namespace, name, length, parts in before:
-        now = _read(namespace, name)
-        if now.length != length or any(map(is_not, now.parts, parts)):
+def warn_if_globals_changed(kind: type, before: list[GlobalValue]) -> bool:
+    """Warn about each of these globals that has changed, and return whether any has.
+
+    Released programs rely on them, so this is no error.
+    """
+    has_changed = False
+    for namespace, name, label, summary, parts in before:
+        now = _read(namespace, name, label)
+        if now.summary != summary or any(map(is_not, now.parts, parts)):
+            has_changed = True
             warn_safely(
-                f"a method of {kind.__name__} changes the global {name}, which is not replicated; keep the value "
+                f"a method of {kind.__name__} changes {label}, which is not replicated; keep the value "
                 "in self, or put 'cache' in its name if it is a cache"
             )
+    return has_changed

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from collections.abc import Iterator
 from functools import lru_cache
 from types import CodeType
 from typing import Any
@@ -47,21 +48,20 @@ def find_method(cls: type, method: str) -> Any:
 
 @lru_cache(maxsize=4096)
 def by_state_methods(cls: type) -> frozenset[str]:
-    """Return the names of a class's methods that have ``@rayrdma.by_state``, or whose code names one that has."""
-    members = dict(inspect.getmembers_static(cls))
-    marked = {name for name, each in members.items() if _is_marked(each) or _is_marked(getattr(each, "__func__", None))}
-    functions = {name: inspect.unwrap(each) for name, each in members.items() if marked and inspect.isfunction(each)}
-    while callers := {
-        name
-        for name, each in functions.items()
-        if name not in marked and inspect.isfunction(each) and not marked.isdisjoint(_names_in(each.__code__))
-    }:
+    """Return the names of a class's methods that have ``@rayrdma.by_state``, also in a base class, or that name one."""
+    members = [(name, each) for base in cls.__mro__ for name, each in _routines(base)]
+    marked = {
+        name for name, each in members if any(hasattr(part, BY_STATE_MARKER) for part in (each, inspect.unwrap(each)))
+    }
+    functions = [(name, inspect.unwrap(each)) for name, each in members if marked]
+    named = [(name, _names_in(each.__code__)) for name, each in functions if inspect.isfunction(each)]
+    while callers := {name for name, names in named if name not in marked and not marked.isdisjoint(names)}:
         marked |= callers
     return frozenset(marked)
 
 
-def _is_marked(member: Any) -> bool:
-    return inspect.getattr_static(member, BY_STATE_MARKER, False) is True
+def _routines(cls: type) -> Iterator[tuple[str, Any]]:
+    return ((name, each) for name, each in vars(cls).items() if inspect.isroutine(each))
 
 
 def _names_in(code: CodeType) -> set[str]:
