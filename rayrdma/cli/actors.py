@@ -164,7 +164,7 @@ def _status_rows(status: Status) -> Iterator[tuple[str, str]]:
     for failure in messages.failures:
         yield "failed", failure
     for method, reason in status.nondeterministic.items():
-        yield "method", f"{method} {reason}"
+        yield "method", f"{method} {reason}; below 1 MB, its calls copy the state (see @rayrdma.by_state)"
     for job in status.failures:
         member = f" of {job.member!r}" if job.member and not status.pool else ""
         yield "failing", f"{job.job}{member} (pid {job.pid}): {job.cause}"

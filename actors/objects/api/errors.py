@@ -1,6 +1,6 @@
 """Public exceptions of code that runs on Ray. Those that do not need Ray are in `rayrdma.model.errors`."""
 
 from rayrdma.actors.ray_support.head import HeadLost
-from rayrdma.replication.executor.executor import StateDiverged
+from rayrdma.replication.executor.auditor import StateDiverged
 
 __all__ = ["HeadLost", "StateDiverged"]

@@ -410,6 +410,7 @@ class Gateway:
             and has_leader
             and len(reachable_memories) == len(usable_nodes) == len(self._spec.machines)
             and self._has_enough_replicas(replicas, log_directory)
+            and not any(replica.has_diverged for replica in replicas)
             and not any(failure.job == WAL_JOB for failure in failures),
             failures=failures,
         )

@@ -5,7 +5,8 @@ A snapshot limits how many calls a restore has to replay. A snapshot is stored:
 * when the batches since the last snapshot are as large as the state. A follower does this if possible, so that calls do
   not wait;
 * when the actor has gone idle or its Ray cluster is about to shut down. The leader does this, so that most restores
-  replay nothing.
+  replay nothing;
+* when the leader has repaired a large state.
 
 Threads and locks: the storage thread calls `Checkpoints.poll`, which starts the work as a background job. Neither
 calls nor heartbeats wait for that job's writes, and its failures stop neither. At most one such job runs at a time.
@@ -75,7 +76,7 @@ class Checkpoints:
         self._take_snapshot, self._is_preferred = snapshot, is_preferred
         self._files = open_storage_files(storage.place)
         self._bytes_per_write = BUCKET_WRITE_BYTES if is_bucket(storage.place) else 0
-        self._is_closed = False
+        self._is_closed = self._is_requested = False
         self._job: Job | None = None
         # The last applied slot, and the last slot in this replica's stored snapshot.
         self._applied_slot = self._snapshot_slot = 0
@@ -95,6 +96,10 @@ class Checkpoints:
         """Record that this replica has stored batches of ``size`` bytes in one write."""
         self._written_bytes += size
         self._writes += 1
+
+    def request(self) -> None:
+        """Have the leader store a snapshot soon, because a restore might not reproduce the calls before it."""
+        self._is_requested = True
 
     def poll(self, journal: JournalWriter | None, state_bytes: int) -> None:
         """Start a snapshot or a garbage collection if one is due and neither is running.
@@ -124,6 +129,8 @@ class Checkpoints:
             return True
         if journal is None or self._applied_slot <= self._snapshot_slot:
             return False
+        if self._is_requested:
+            return True
         if self._writes * self._bytes_per_write > max(threshold, state_bytes):
             return True
         is_idle = now - self._applied_at >= max(IDLE_AFTER_S, state_bytes / STATE_BYTES_PER_IDLE_S)
@@ -163,7 +170,7 @@ class Checkpoints:
         else:
             background_failures.resolve(self._actor_id, SNAPSHOT_JOB)
             self._snapshot_slot, self._snapshot_bytes, self._stored_at = slot, len(state), time.monotonic()
-            self._applied_bytes = self._writes = 0
+            self._applied_bytes, self._writes, self._is_requested = 0, 0, False
             self._collect_after = 0.0
 
     def _collect_garbage(self, steps: Steps[None]) -> None:

@@ -28,7 +28,7 @@ class FollowerReports:
 
     Args:
         actor_id: the id under which background failures are reported.
-        current: takes the last slot that was reported, and returns the report that is due now, if any.
+        current: takes the last report without differences, and returns the report that is due now, if any.
         log_dir: returns the actor's shared-memory directory.
         stopped: set once the replica has stopped permanently.
     """
@@ -36,7 +36,7 @@ class FollowerReports:
     def __init__(
         self,
         actor_id: str,
-        current: Callable[[int], Report | None],
+        current: Callable[[Report], Report | None],
         log_dir: Callable[[], LogDirectory],
         stopped: threading.Event,
     ) -> None:
@@ -44,20 +44,20 @@ class FollowerReports:
         self._job = Job(actor_id, REPORT_JOB, self._send, REPEAT_AFTER_S)
         self._client: LogClient | None = None
         self._leftover: Report | None = None  # the report of an incarnation that has ended
-        self._reported_slot, self._is_repeating = 0, False
+        self._previous, self._is_repeating = Report(0, {}), False
 
     def wake_if_due(self, follower: Follower) -> None:
         """Start sending if the follower has something new to report. The caller must hold the replica's lock."""
-        if (report := follower.report(self._reported_slot)) and not (report.differences and self._is_repeating):
+        if (report := follower.report(self._previous)) and not (report.differences and self._is_repeating):
             self._job.run_in(0)
 
-    def send_once(self, report: Report | None) -> None:
+    def send_once(self, follower: Follower) -> None:
         """Send a report to the next leader, although the replica is about to restart."""
-        self._leftover = report
+        self._leftover = follower.report(self._previous)
         self._job.run_in(0)
 
     def _send(self) -> float:
-        report = None if self._stopped.is_set() else self._leftover or self._current(self._reported_slot)
+        report = None if self._stopped.is_set() else self._leftover or self._current(self._previous)
         self._leftover, self._is_repeating = None, bool(report and report.differences)
         if report is None:
             self._disconnect()
@@ -68,7 +68,7 @@ class FollowerReports:
         except Exception:  # the status already shows that there is no leader, or that the actor has stopped
             self._disconnect()
         else:
-            self._reported_slot = self._reported_slot if report.differences else report.slot
+            self._previous = self._previous if report.differences else report
         return REPEAT_AFTER_S
 
     def _disconnect(self) -> None:

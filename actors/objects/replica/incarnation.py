@@ -48,7 +48,8 @@ from rayrdma.replication.consensus.interface import NO_STATE, CodeUnavailable, S
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.log_clock import LogClock
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response, Server
-from rayrdma.replication.executor.executor import Executor, Host
+from rayrdma.replication.executor.auditor import Host
+from rayrdma.replication.executor.executor import Executor
 from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
@@ -167,7 +168,6 @@ class ReplicaProtocol(Protocol):
             time.monotonic_ns,
             self.notes,
             self.spec.verify,
-            state_capacity_bytes,
             self._diverged,
             logger.warning,
         )

@@ -137,6 +137,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
         objects: the status of the pooled actors if the replica belongs to a pool, and None otherwise.
         restarting: whether the replica is restarting, and will participate again afterwards.
         nondeterministic: why each method that replicas cannot replay is so, by the method's name.
+        has_diverged: whether the replica has failed to reproduce a call, in which case ``trouble`` says which.
     """
 
     process: int
@@ -153,6 +154,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
     objects: PoolStatus | None = None
     restarting: bool = False
     nondeterministic: dict[str, str] = {}
+    has_diverged: bool = False
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -175,7 +177,7 @@ class Status(msgspec.Struct, frozen=True):
         may_lose: how many more nodes, whichever they are, the actor can lose and stay available; -1 if it has already
             lost too many.
         whole: whether the actor is healthy: it has a leader, all its nodes, log copies and replicas, and a storage that
-            accepts calls. A draining node does not count.
+            accepts calls. A draining node does not count, and neither does a replica that has diverged.
         lacks: a description of the nodes that the actor needs to replace lost or drained ones; empty if it needs none.
         failures: the background jobs that are failing, in the actor's processes and in the calling process.
     """
@@ -400,7 +402,7 @@ class StatusMetrics:
                 self._pooled_actors.set(count, {"object": status.name, "kind": kind})
             self._moved.set(len(objects.moved), {"object": status.name})
             self._counts_by_class = objects.kinds
-        methods = dict.fromkeys(status.nondeterministic, 1)
+        methods = dict.fromkeys(status.nondeterministic, 1) or {"none": 0}  # so that the metric always exists
         for method, value in (dict.fromkeys(self._reported_methods, 0) | methods).items():
             self._nondeterministic.set(value, {"object": status.name, "method": method})
         self._reported_methods = methods

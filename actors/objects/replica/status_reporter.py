@@ -72,6 +72,7 @@ class StatusReporter:
         # ``consensus/log.py``), so that snapshot is at most one ring length behind the applied slot.
         covered = max(base, state.snapshots.covered(memories), applied - state.shape.ring) if memories else applied
         leader = incarnation.replica.leader
+        divergence = _describe_divergence(incarnation.executor, members, leader is not None)
         return ReplicaStatus(
             incarnation.replica_id.process,
             os.getpid(),
@@ -82,7 +83,7 @@ class StatusReporter:
             tuple(supervisor.leader_changes),
             slow_method
             or ("" if incarnation.wal_writer is None else incarnation.wal_writer.last_error)
-            or _describe_divergence(incarnation.executor, members)
+            or divergence
             or supervisor.last_error,
             state.sessions.size,
             min(state.shape.limit, state_capacity_bytes(state.sessions.size)),
@@ -91,6 +92,7 @@ class StatusReporter:
             outbox_status(machine.outboxes, self._delivery_error),
             pool_status(machine, members, self._delivery_error) if isinstance(machine, Pool) else None,
             nondeterministic=incarnation.executor.findings.copy(),
+            has_diverged=bool(divergence),
         )
 
     def member_failures(self) -> list[Failure]:
@@ -114,8 +116,10 @@ class StatusReporter:
             self._next_measurement = time.monotonic() + MEASUREMENT_PAUSE_FACTOR * (time.monotonic() - now)
 
 
-def _describe_divergence(follower: Follower, members: str) -> str:
+def _describe_divergence(follower: Follower, members: str, is_leader: bool) -> str:
     """Return the first call of the actor, or of the selected members of a pool, that a replica has not reproduced."""
     differences = follower.verifier.differences.copy()
     found = (each.text for actor, each in differences.items() if members in ("", ALL_MEMBERS, actor))
-    return f"this replica has diverged: {text}" if (text := next(found, "")) else ""
+    if not (text := next(found, "")):
+        return ""
+    return f"calls fail until rayrdma.accept_state is called: {text}" if is_leader else f"waiting for a repair: {text}"

@@ -188,8 +188,10 @@ class ReplicaSupervisor:
         """Restart this leader once for a call that it has not reproduced, so that a replica that has can repair it."""
         if difference.slot not in self._yielded_slots:
             self._yielded_slots.append(difference.slot)
-            self.reports.send_once(self.incarnation.executor.report(0))
-            self.incarnation.fail(error := Diverged(f"{difference.text}, so this replica lets another one lead"))
+            self.reports.send_once(self.incarnation.executor)
+            self.incarnation.fail(
+                error := Diverged(f"{difference.text}, so this replica restarted to let another one repair it")
+            )
             raise error
 
     def _create_wal_writer(
@@ -242,11 +244,11 @@ class ReplicaSupervisor:
                     raise EnvironmentProblem("the state cannot be copied now, because the log commits no calls")
         return None
 
-    def _current_report(self, after_slot: int) -> Report | None:
+    def _current_report(self, previous: Report) -> Report | None:
         with self.lock:
             incarnation = self.incarnation
             is_follower = incarnation.running and incarnation.replica.leader is None
-            return incarnation.executor.report(after_slot) if is_follower else None
+            return incarnation.executor.report(previous) if is_follower else None
 
     def _record_leader_change(self, leader: int, had_leader: bool) -> None:
         if had_leader:  # the first leader that a new incarnation sees is not a change

@@ -144,7 +144,7 @@ class WalWriter:
         """Queue every batch that the replica applies from now on. Call this method before the replica runs."""
         self._replica, state = replica, replica.state
         self._previous_batch_at = time.monotonic()
-        state.on_applied = self._enqueue_batch
+        state.on_applied, state.on_repair_snapshot = self._enqueue_batch, self._checkpoints.request
 
     def _enqueue_batch(self, slot: int, batch: Batch, encoded: bytes) -> None:
         """Queue a batch that has just been applied."""

@@ -131,17 +131,23 @@ class Finding(Record, frozen=True):
     reason: str
 
 
+DIGEST, STATE, PROOF, SNAPSHOT = range(4)
+"""What an `Audit` is for: a routine digest; the state itself; a digest for a follower that may have diverged; a
+snapshot for a follower that has.
+"""
+
+
 class Audit(Record, frozen=True):
     """A leader's own request to log the digest of an actor's state, or the state itself, in the request's `Outcome`.
 
     Attributes:
         actor_id: the id of a pooled actor; empty for a stand-alone actor.
-        with_state: whether to log the state itself, which repairs a replica that has diverged.
+        wants: `DIGEST`, `PROOF`, `STATE` or `SNAPSHOT`.
         findings: the methods that made a replica diverge.
     """
 
     actor_id: str
-    with_state: bool = False
+    wants: int = DIGEST
     findings: tuple[Finding, ...] = ()
 
 

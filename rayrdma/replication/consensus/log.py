@@ -109,7 +109,7 @@ class Replica:
             first = MemorySet(-1, ())
         clock = clock if isinstance(clock, LogClock) else LogClock(clock, clock)
         self.state = ReplicaState(process, machine, self.snapshots, shape, clock, diverged, first, room, new_sessions)
-        self.requests = RequestQueue(shape, self.state.sessions.needs_own_slot)
+        self.requests = RequestQueue(shape, self.state.sessions.is_alone)
         self.highest_term_seen = life * COUNTS_PER_INCARNATION
         self.announced_memories = memories
         self._announce = tell
@@ -181,7 +181,10 @@ class Replica:
         """Propose the audits that become due while this replica leads. Never returns."""
         while True:
             await self.process.sleep(AUDIT_INTERVAL_MS)
-            if (audits := self.state.sessions.due_audits()) is None:
+            sessions = self.state.sessions
+            audits = sessions.due_audits(self.snapshots.covered(sessions.memories.memories))
+            self.state.release_visible()
+            if audits is None:
                 await self.state.advanced.next()
             for audit in audits or ():
                 self.submit(audit, discard_result)
@@ -264,6 +267,10 @@ class Replica:
             self.snapshots.observe_headers(memory, notes)
             if self.leader is not None:
                 self.leader.propose()
+                continue
+            if self.state.sessions.awaits_snapshot:
+                if self.snapshots.newest_slot(notes) > self.state.applied:
+                    await self.install(memory, notes)
                 continue
             commit = max(
                 (note for note in notes[PUBLISHED_COMMIT_OFFSET::NOTES_PER_PROCESS] if note is not None), default=0

@@ -35,21 +35,21 @@ class RequestQueue:
     """The requests that one replica has accepted but not yet applied.
 
     Args:
-        needs_own_slot: returns whether a request must not share a batch.
+        is_alone: returns whether a request must not share a batch.
     Attributes:
         waiting: the requests that have not been proposed yet, each with its size in bytes.
         proposed: the callbacks of the requests in the batch that is in flight, in the batch's order.
         batch_capacity_bytes: the capacity in bytes of a batch with several requests.
     """
 
-    def __init__(self, shape: LogShape, needs_own_slot: Callable[[Request], bool]) -> None:
+    def __init__(self, shape: LogShape, is_alone: Callable[[Request], bool]) -> None:
         self.waiting: deque[tuple[Request, int]] = deque()
         self.proposed: list[ResultCallback] = []
         self.batch_capacity_bytes = (shape.batch_bytes or shape.entry_bytes) - Entry.OVERHEAD_BYTES
         # The size limit for a request that has a slot to itself.
         self._max_request_bytes = shape.entry_bytes - Entry.OVERHEAD_BYTES
         self._shape = shape
-        self._needs_own_slot = needs_own_slot
+        self._is_alone = is_alone
         self._outcome_bytes = TYPICAL_OUTCOME_BYTES if shape.batch_bytes else 0
         # The callback of each queued request, by the request's `_identity`, which a retry shares.
         self._callbacks: dict[Any, ResultCallback] = {}
@@ -103,7 +103,7 @@ class RequestQueue:
         while waiting:
             request, size = waiting[0]
             size += self._outcome_bytes
-            if self._needs_own_slot(request):
+            if self._is_alone(request):
                 size = self.batch_capacity_bytes + 1
             if taken and size > free_bytes:
                 break

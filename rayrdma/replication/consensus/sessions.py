@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 import msgspec
@@ -141,6 +142,7 @@ class Sessions:
             ttls.
         current_time_ns: returns only the current log time, which is cheaper.
         size: the estimated size of the state machine in bytes: its last measured size plus the estimated growth since.
+        is_snapshot_due: whether the leader must take a full snapshot after this slot, for a follower that has diverged.
         clock_ns: the log time that commands have reached by sleeping or by reading the clock.
         unverified: the applied slots whose results must wait for a follower's agreement, with the actors that they
             changed.
@@ -160,7 +162,7 @@ class Sessions:
         self.current_moment: Callable[[], Moment] = lambda: Moment(self.time, 0, self.outages)
         self.current_time_ns: Callable[[], int] = lambda: self.time
         self.size = 0
-        self.clock_ns = 0
+        self.clock_ns, self.is_snapshot_due = 0, False
         self.unverified: dict[int, Sequence[str]] = {}
         self._max_sessions = most
         self._result_cache_bytes = room
@@ -273,8 +275,12 @@ class Sessions:
         """Apply an `Audit`."""
         return b""
 
-    def due_audits(self) -> Sequence[Audit] | None:
-        """Return the audits that a leader should propose now, or None if none can become due without a command."""
+    def due_audits(self, covered_slot: int = 0) -> Sequence[Audit] | None:
+        """Return the audits that a leader should propose now, or None if none can become due without a command.
+
+        Args:
+            covered_slot: the last slot that a snapshot covers on a majority of the memories.
+        """
         return None
 
     def receive_report(self, arguments: bytes) -> Sequence[Audit]:
@@ -291,6 +297,15 @@ class Sessions:
     def has_diverged(self) -> bool:
         """Whether this replica is known not to have reproduced a command."""
         return False
+
+    @property
+    def awaits_snapshot(self) -> bool:
+        """Whether this replica has diverged, and should apply nothing until it has installed a snapshot."""
+        return False
+
+    def working(self, task: str) -> AbstractContextManager[None]:
+        """Return a context for work that may take long, so that the other replicas do not suspect this one."""
+        return nullcontext()
 
     def extra_state(self) -> bytes:
         """Return what a subclass adds to a snapshot."""
@@ -314,6 +329,10 @@ class Sessions:
     def needs_own_slot(self, request: Request) -> bool:
         """Return whether a request cannot share a batch, because `prepare` must not execute it before it is decided."""
         return type(request) is Command and request.method == UPGRADE
+
+    def is_alone(self, request: Request) -> bool:
+        """Return whether the leader should propose a request in a batch of its own."""
+        return self.needs_own_slot(request)
 
     def prepare(self, slot: int, batch: Batch, limit: int) -> tuple[Batch, list[Any] | None]:
         """Return the batch that the leader should propose, and its results if this call has already executed it.

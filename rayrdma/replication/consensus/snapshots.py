@@ -195,6 +195,10 @@ class Snapshots:
         self.taker = note // NOTES_PER_PROCESS
         self.record_complete(memory, header.slot)
 
+    def newest_slot(self, notes: Sequence[Any]) -> int:
+        """Return the last slot in the newest snapshot on a memory, given the contents of its `NOTES` region."""
+        return _newest_header(notes)[0].slot
+
     async def read(self, memory: int, notes: Sequence[Any]) -> Snapshot | None:
         """Return the newest snapshot on a memory, or None if there is none or it is being overwritten."""
         header, note = _newest_header(notes)

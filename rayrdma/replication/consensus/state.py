@@ -63,6 +63,7 @@ class ReplicaState:
         snapshot_error: the error message of the last attempt to take a snapshot, or an empty string if it did not fail.
         on_applied: called with the slot, its batch and the encoded batch once it has been applied, before any client
             gets a result.
+        on_repair_snapshot: called after the leader has taken a snapshot for a follower that has diverged.
     """
 
     def __init__(
@@ -84,6 +85,7 @@ class ReplicaState:
         self.advanced = process.signal()
         self.snapshot_error = ""
         self.on_applied: Callable[[int, Batch, bytes], None] | None = None
+        self.on_repair_snapshot: Callable[[], None] = lambda: None
         self.sessions = new_sessions(
             machine,
             shape.sessions,
@@ -199,8 +201,11 @@ class ReplicaState:
         if len(batch.requests) == 2 and type(upgraded := batch.requests[1]) is Upgraded:
             if self.sessions.machine.digest() != upgraded.state:
                 self._diverged(slot)
-            self._batches.clear()  # force a full snapshot, so that a new replica need not run the old class version
-            self.take_snapshot()
+            self._take_full_snapshot()  # so that a new replica need not run the old class version
+        if self.sessions.is_snapshot_due:
+            self.sessions.is_snapshot_due = False
+            self._take_full_snapshot()
+            self.on_repair_snapshot()
         if self.on_applied is not None:
             self.on_applied(slot, batch, data)
         if self._held or self._after_commit:
@@ -231,10 +236,15 @@ class ReplicaState:
                 self.when_committed(self.take_snapshot)
             return
         try:
-            pieces = self.sessions.pieces()
+            with self.sessions.working("a snapshot"):
+                pieces = self.sessions.pieces()
             self.snapshots.take(self.applied, pieces)
         except UsageError as error:  # the state is too large, or contains a value that cannot be serialized
             self.snapshot_error = str(error)
+
+    def _take_full_snapshot(self) -> None:
+        self._batches.clear()
+        self.take_snapshot()
 
     def add_to_snapshot(self) -> bool:
         """Try to bring the latest snapshot up to date by appending batches. Return whether it is now up to date."""

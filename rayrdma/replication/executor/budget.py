@@ -25,5 +25,9 @@ class TimeBudget:
         try:
             yield
         finally:
-            unused_since = max(self.available_ns, time_ns - self._burst_ns * self._divisor)
-            self.available_ns = unused_since + (self._clock() - began) * self._divisor
+            self.charge(time_ns, self._clock() - began)
+
+    def charge(self, time_ns: int, duration_ns: int) -> None:
+        """Charge work that began at the log time ``time_ns``."""
+        unused_since = max(self.available_ns, time_ns - self._burst_ns * self._divisor)
+        self.available_ns = unused_since + duration_ns * self._divisor

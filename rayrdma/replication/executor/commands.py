@@ -15,8 +15,8 @@ from rayrdma.replication.state_machine.verifier import MethodNames
 
 MAX_AUTOMATIC_STATE_BYTES = 1 << 20
 """The state size below which a method that cannot be replayed is replicated by state without being declared."""
-MAX_DECLARED_STATE_BYTES = 16 << 20
-"""The state size from which a method with ``@rayrdma.by_state`` is refused."""
+MAX_LOGGED_STATE_BYTES = 16 << 20
+"""The size from which no state is put into the log. ``@rayrdma.by_state`` is refused, and repairs use snapshots."""
 
 Actors: TypeAlias = tuple[str, ...]
 """The ids of some actors of one log. A stand-alone actor has the empty id."""
@@ -32,12 +32,15 @@ class MethodInfo:
         is_read: whether the method is read-only, and is logged only to keep its order.
         calls: how many calls the leader has counted towards its next routine check.
         checks: how many calls the leader has checked against a savepoint.
+        changes_globals: whether a call has changed a global, which a trial would change again.
+        first_digest_ns: the log time of the first call whose outcome had a digest; 0 if there was none.
     """
 
-    __slots__ = ("calls", "checks", "is_read", "is_user_code", "method", "names")
+    __slots__ = ("calls", "changes_globals", "checks", "first_digest_ns", "is_read", "is_user_code", "method", "names")
 
     def __init__(self, method: str, names: MethodNames, is_user_code: bool, is_read: bool = False) -> None:
         self.method, self.names, self.is_read, self.calls, self.checks = method, names, is_read, 0, 0
+        self.changes_globals, self.first_digest_ns = False, 0
         self.is_user_code = is_user_code and bool(names)
 
 
@@ -53,9 +56,25 @@ def refusal(error: BaseException) -> Replaced:
     return Replaced(REFUSE, pack_refusal(error))
 
 
-def fatal_call_refusal(name: str, reason: str) -> Replaced:
+def fatal_call_refusal(name: str, reason: str, is_pooled: bool = False) -> Replaced:
     """Return the replacement for a call that has repeatedly killed or hung the leader."""
-    return refusal(UsageError(f"{name} was not executed, because it {reason}"))
+    return refusal(fatal_call_error(name, reason, is_pooled))
+
+
+def fatal_call_error(name: str, reason: str, is_pooled: bool) -> UsageError:
+    """Return the error for a call that has repeatedly killed or hung the leader."""
+    remedy = (
+        "; the actor stays in its pool because it is used in transactions, so fix the method or raise call_deadline="
+    )
+    return UsageError(f"{name} was aborted and changed nothing, because it {reason}{remedy if is_pooled else ''}")
+
+
+def too_large_for_state(info: MethodInfo) -> UsageError:
+    """Return the error for a method with ``@rayrdma.by_state`` whose actor is too large for that."""
+    return UsageError(
+        f"{info.names[0]} was not executed, because @rayrdma.by_state copies the state on every call, and it exceeds "
+        f"{MAX_LOGGED_STATE_BYTES >> 20} MB; do the nondeterministic work in the caller, and pass in its result"
+    )
 
 
 def not_executed(cls: type, method: str, error: UsageError) -> UsageError:
@@ -63,12 +82,12 @@ def not_executed(cls: type, method: str, error: UsageError) -> UsageError:
     return UsageError(f"{cls.__name__}.{method.removeprefix(OUTBOX_PREFIX)} was not executed, because {error}")
 
 
-def watch_class(cls: type) -> Callable[[], None]:
+def watch_class(cls: type, info: MethodInfo) -> Callable[[], None]:
     """Return a function that warns if a global has changed since, and raises UsageError if a class attribute has."""
     attributes, global_values = copy_class_attributes(cls), read_globals(cls)
 
     def check() -> None:
-        warn_if_globals_changed(cls, global_values)
+        info.changes_globals |= warn_if_globals_changed(cls, global_values)
         check_class_attributes_unchanged(attributes)
 
     return check

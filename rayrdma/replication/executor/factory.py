@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from rayrdma.replication.consensus.entries import MemorySet
-from rayrdma.replication.executor.executor import Executor, Host
+from rayrdma.replication.executor.auditor import Host
+from rayrdma.replication.executor.executor import Executor
 from rayrdma.replication.executor.pooled import PoolExecutor
 from rayrdma.replication.executor.stand_alone import StandAloneExecutor
 from rayrdma.replication.pools.pool_machine import Pool

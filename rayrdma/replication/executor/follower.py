@@ -37,10 +37,14 @@ class Report(Record, frozen=True):
     Attributes:
         slot: if there are no differences, the follower has reproduced the log up to this slot.
         differences: the actors for which the follower needs the leader's state, by actor id.
+        varying: the methods whose results differ between replicas although the states are equal.
+        paused_at: the slot after which the follower has stopped to wait for a snapshot; 0 if it has not.
     """
 
     slot: int
     differences: dict[str, Difference]
+    varying: tuple[MethodNames, ...] = ()
+    paused_at: int = 0
 
 
 class Follower(Sessions, ABC):
@@ -225,10 +229,11 @@ class Follower(Sessions, ABC):
     def has_diverged(self) -> bool:
         return bool(self.verifier.differences)
 
-    def report(self, after_slot: int) -> Report | None:
-        """Return what the leader must learn from this replica, which has already reported up to ``after_slot``."""
-        if self.verifier.differences or (self._awaited_slot > after_slot and not self._unchecked):
-            return Report(self._awaited_slot, dict(self.verifier.differences))
+    def report(self, previous: Report) -> Report | None:
+        """Return what the leader must learn from this replica, given its last report that had no differences."""
+        verifier, slot = self.verifier, previous.slot if self._unchecked else self._awaited_slot
+        if verifier.differences or slot > previous.slot or len(verifier.varying) > len(previous.varying):
+            return Report(slot, dict(verifier.differences), (*verifier.varying,), self._slot * self.awaits_snapshot)
         return None
 
     def extra_state(self) -> bytes:

@@ -132,7 +132,7 @@ class MemberChecks:
         self._saved = saved
         self.save_participant(member)
         # Copying the class attributes is slow, so they are compared only on a method's 1st, 2nd, 4th, 8th... call.
-        check_class = watch_class(member.use_modules()) if is_counted else None
+        check_class = watch_class(member.use_modules(), info) if is_counted else None
         spent_ns = pool.clock() - began
 
         def check(result: bytes) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
 from rayrdma.replication.consensus.interface import (
@@ -24,15 +24,17 @@ from rayrdma.replication.consensus.interface import (
     Moment,
     StateTooLarge,
 )
+from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.commands import (
     Actors,
     MethodInfo,
     Replaced,
+    fatal_call_error,
     fatal_call_refusal,
     is_power_of_two,
     refusal,
 )
-from rayrdma.replication.executor.executor import Executor, Host, Savepoint
+from rayrdma.replication.executor.executor import Executor, Savepoint
 from rayrdma.replication.executor.member_checks import TOO_LARGE_REASON, MemberChecks, missing_module_refusal
 from rayrdma.replication.pools.member_record import MemberRecord
 from rayrdma.replication.pools.member_table import EXECUTE_TIMEOUT_S, MAX_MEMBER_BYTES
@@ -141,7 +143,7 @@ class PoolExecutor(Executor):
         record = self._pool.records.get(actor)
         return None if record is None else not self._pool.classes[record.key].ready_made
 
-    def is_below(self, actors: Actors, max_bytes: int) -> bool:
+    def is_below(self, actors: Actors, max_bytes: int, is_exact: bool = False) -> bool:
         return sum(record.size for record in self._records(actors)) < max_bytes
 
     def take_participants(self) -> Actors:
@@ -258,7 +260,7 @@ class PoolExecutor(Executor):
             return False
         markers = self._pool.markers
         if markers.has_strikes and (reason := markers.fatal_call(f"{method}@{record.origin}", arguments)):
-            raise fatal_call_refusal(f"{call_name(record.kind, method)} of {record.name!r}", reason)
+            raise fatal_call_refusal(f"{call_name(record.kind, method)} of {record.name!r}", reason, is_pooled=True)
         return _is_declared(self._checks.load_for_call(record, method, arguments), method)
 
     def _full_error(self, arguments: bytes) -> StateTooLarge | None:
@@ -340,7 +342,7 @@ class PoolExecutor(Executor):
             and (reason := pool.markers.fatal_call(method, arguments))
             and record.has_transacted
         ):
-            return pack_exception(UsageError(f"{call_name(record.kind, called)} was not executed, because it {reason}"))
+            return pack_exception(fatal_call_error(call_name(record.kind, called), reason, is_pooled=True))
         calls = self._read_counts[record.key + called] = self._read_counts.get(record.key + called, 0) + 1
         refused_before = pool.refused_reads
         result = pool.read(method, arguments, is_power_of_two(calls) and record.size < MAX_DRY_RUN_READ_STATE_BYTES)

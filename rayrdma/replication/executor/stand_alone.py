@@ -2,15 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 import msgspec
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.entries import Batch, Command, CommandPart, MemorySet, Outcome, Request, Upgraded
+from rayrdma.replication.consensus.entries import (
+    Audit,
+    Batch,
+    Command,
+    CommandPart,
+    MemorySet,
+    Outcome,
+    Request,
+    Upgraded,
+)
 from rayrdma.replication.consensus.interface import (
     CLASS_VERSION,
     HUGE_SNAPSHOT_BYTES,
@@ -22,7 +31,9 @@ from rayrdma.replication.consensus.interface import (
     StateTooLarge,
 )
 from rayrdma.replication.consensus.sessions import Sessions, replaced
+from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.commands import (
+    MAX_LOGGED_STATE_BYTES,
     Actors,
     MethodInfo,
     Replaced,
@@ -30,9 +41,10 @@ from rayrdma.replication.executor.commands import (
     is_power_of_two,
     not_executed,
     refusal,
+    too_large_for_state,
     watch_class,
 )
-from rayrdma.replication.executor.executor import Executor, Host, Savepoint
+from rayrdma.replication.executor.executor import Executor, Savepoint
 from rayrdma.replication.executor.trial import reproduces
 from rayrdma.replication.pools.members import ExecutionMarkers, load_state, pack_loadable_state, pack_state
 from rayrdma.replication.serde.calls import (
@@ -141,14 +153,15 @@ class StandAloneExecutor(Executor):
     def sent_digest(self, actors: Actors) -> int:
         return self.machine.outbox.digest()
 
-    def is_below(self, actors: Actors, max_bytes: int) -> bool:
+    def is_below(self, actors: Actors, max_bytes: int, is_exact: bool = False) -> bool:
         if self.size < max_bytes:
             return True
         # The size is an estimate that grows with every call's arguments, so measure before giving up.
-        if max_bytes <= self._at_least[0] and self.time < self._at_least[1]:
+        if max_bytes <= self._at_least[0] and self.time < self._at_least[1] and not is_exact:
             return False
         with suppress(Exception):  # the next snapshot reports a state that cannot be pickled
             if is_smaller(self.machine.value, max_bytes):
+                self._at_least = 0, 0
                 return True
         self._at_least = max_bytes, self.time + RECHECK_INTERVAL_NS
         return False
@@ -181,6 +194,23 @@ class StandAloneExecutor(Executor):
     def restore_extra_state(self, data: bytes) -> None:
         super().restore_extra_state(data)
         self._methods, self._saved = {}, None
+
+    @property
+    def awaits_snapshot(self) -> bool:
+        difference = self.verifier.differences.get("")
+        return difference is not None and not difference.varying and not self.is_below(ITSELF, MAX_LOGGED_STATE_BYTES)
+
+    @contextmanager
+    def working(self, task: str) -> Iterator[None]:
+        self._markers.start_call("", task, 0.0)
+        try:
+            yield
+        finally:
+            self._markers.end_call()
+
+    def audit(self, request: Audit, slot: int) -> bytes:
+        with self.working("an audit"):
+            return super().audit(request, slot)
 
     def begin_term(self) -> None:
         super().begin_term()
@@ -260,7 +290,7 @@ class StandAloneExecutor(Executor):
         except UsageError as error:
             raise refusal(not_executed(cls, method, error)) from None
         self.machine.forget_calls()
-        check_class = watch_class(cls) if is_sampled else None
+        check_class = watch_class(cls, growth) if is_sampled else None
 
         def trial() -> bool:
             value = load_state(before.state, cls)
@@ -314,6 +344,8 @@ class StandAloneExecutor(Executor):
                 raise Replaced(REFUSE, pack((result,)))
             if after.size > max(before.size, limit):
                 raise refusal(StateTooLarge(after.size, limit))
+            if growth.is_declared and after.size >= MAX_LOGGED_STATE_BYTES:
+                raise refusal(too_large_for_state(growth))
         except Replaced:
             self._load(before)
             raise

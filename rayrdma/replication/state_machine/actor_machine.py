@@ -306,7 +306,8 @@ class ActorMachine:
             (version,), _ = load(arguments)
             value = self._convert_state(version, trial=True)
             self._prepared_upgrade = version, value
-            return digest(value) ^ self.outbox.digest()
+            cls: type = type(value)
+            return _digest_with_cached(value, cached_property_names(cls)) ^ self.outbox.digest()
         except CodeUnavailable:  # only this process cannot load the code, which is no reason to refuse the upgrade
             raise
         except Exception as error:
@@ -343,7 +344,7 @@ class ActorMachine:
             UsageError: a method has stored a value that cannot be copied. The message names the attribute.
         """
         try:
-            return digest(self.value) ^ self.outbox.digest()
+            return _digest_with_cached(self.value, self._cached_by_commands) ^ self.outbox.digest()
         except Exception:
             check_copyable(self.value)
             raise
@@ -385,6 +386,12 @@ class ActorMachine:
             raise UsageError(f"the snapshot holds a {type(value).__name__}, not a {name}; use a snapshot of this actor")
         self._set_state(value, version)
         self.outbox = Outbox(stored_outbox)
+
+
+def _digest_with_cached(value: Any, names: Iterable[str]) -> int:
+    """Return the digest of an instance, including these ``cached_property`` values, which commands may have changed."""
+    cached = [(name, value.__dict__[name]) for name in sorted(names) if name in getattr(value, "__dict__", ())]
+    return digest((value, cached) if cached else value)
 
 
 def lease_seconds_held(value: Any, moment: Moment) -> float:

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias
 
+from msgspec.structs import replace
+
 from rayrdma.model.regions import Record
 from rayrdma.replication.consensus.entries import Outcome
 from rayrdma.replication.state_machine.outcomes import StateDigester, compare_results, first_error, state_digest
@@ -26,11 +28,16 @@ class Difference(Record, frozen=True):
         text: which command differs, and how.
         slot: the command's slot in the log.
         suspects: the commands that ran since the actor's state last matched a digest. One of them is at fault.
+        varying: the methods that have returned other results, if nothing else differs and no digest has been compared
+            since. The state may then be right.
+        culprits: the methods that were in ``varying`` until the state turned out to differ.
     """
 
     text: str
     slot: int
     suspects: tuple[MethodNames, ...]
+    varying: tuple[MethodNames, ...] = ()
+    culprits: tuple[MethodNames, ...] = ()
 
 
 class Verifier:
@@ -77,17 +84,17 @@ class Verifier:
         if has_returned and names in self.varying:
             found = ""
         if is_comparable and stored.sent is not None and sent != stored.sent:
-            found = found or "sends different messages than it did originally"
+            found, has_returned = found or "sends different messages than it did originally", False
         if is_comparable and stored.state:
             if state_digest(state) != stored.state:
-                found = found or "produces a different state than it did originally"
+                found, has_returned = found or "produces a different state than it did originally", False
             else:
                 if found and has_returned:
                     self.varying[names] = None
-                self.reset(actors)
+                self._confirm(actors)
                 actors = ()
         if found:
-            self._add(f"replaying {describe()} {found}", slot, (*actors, *others), names)
+            self._add(f"replaying {describe()} {found}", slot, (*actors, *others), names, has_returned)
         return result_differs
 
     def check_digest(self, actor: str, stored: Outcome, state: StateDigester, slot: int) -> None:
@@ -95,7 +102,7 @@ class Verifier:
         if stored.format != FORMAT:
             return None
         if state_digest(state) == stored.state:
-            return self.reset((actor,))
+            return self._confirm((actor,))
         suspects = " or ".join([*dict.fromkeys(name for each in self._undigested.get(actor, ()) for name in each)][:5])
         self._add(f"replaying {suspects or 'a call'} produces a different state than it did originally", slot, (actor,))
 
@@ -104,10 +111,23 @@ class Verifier:
         undigested, self._undigested = self._undigested, {}
         return [*undigested]
 
-    def _add(self, text: str, slot: int, actors: Sequence[str], names: MethodNames = ()) -> None:
+    def _add(
+        self, text: str, slot: int, actors: Sequence[str], names: MethodNames = (), may_vary: bool = False
+    ) -> None:
         for actor in actors:
-            suspects = (*self._undigested.get(actor, ()),) or ((names,) if names else ())
-            self.differences.setdefault(actor, Difference(text, slot, suspects))
+            if (known := self.differences.get(actor)) is None:
+                suspects = (*self._undigested.get(actor, ()),) or ((names,) if names else ())
+                self.differences[actor] = Difference(text, slot, suspects, (names,) if may_vary else ())
+            elif known.varying and not may_vary:  # the methods that seemed to vary have changed the state
+                self.differences[actor] = replace(known, slot=slot, varying=(), culprits=known.varying)
+            elif known.varying and names not in known.varying:
+                self.differences[actor] = replace(known, varying=(*known.varying, names))
+
+    def _confirm(self, actors: Sequence[str]) -> None:
+        """Record that these actors match a digest, so that the results that differed were harmless."""
+        for difference in filter(None, map(self.differences.get, actors)):
+            self.varying |= dict.fromkeys(difference.varying)
+        self.reset(actors)
 
     def reset(self, actors: Iterable[str]) -> None:
         """Record that these actors have the leader's state, or no longer exist."""

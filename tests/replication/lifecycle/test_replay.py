@@ -13,9 +13,9 @@ from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import mutate
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
 from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT
-from rayrdma.replication.executor import executor, factory, follower, stand_alone
-from rayrdma.replication.executor.commands import MAX_AUTOMATIC_STATE_BYTES
-from rayrdma.replication.executor.executor import Host
+from rayrdma.replication.executor import auditor, executor, factory, follower, stand_alone
+from rayrdma.replication.executor.auditor import Host
+from rayrdma.replication.executor.commands import MAX_LOGGED_STATE_BYTES
 from rayrdma.replication.lifecycle import replay
 from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.state_machine import outcomes, verifier
@@ -24,7 +24,7 @@ from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Mess
 from tests.mutation import rejecting_missing_names
 
 LIBRARY = SimpleNamespace(function=None)
-LARGE_BYTES = 2 * MAX_AUTOMATIC_STATE_BYTES
+LARGE_BYTES = MAX_LOGGED_STATE_BYTES
 
 
 class Ledger:
@@ -102,7 +102,7 @@ def test_exactly_the_replays_that_differ_are_reported():
 
 @pytest.mark.parametrize("bug", read_patches(Path(__file__).with_name("replay.diff")), ids=lambda each: each.name)
 def test_a_mutant_is_caught(bug):
-    names = mutate(factory, bug.name, bug.edits, {}, [outcomes, verifier, follower, executor, stand_alone])
+    names = mutate(factory, bug.name, bug.edits, {}, [outcomes, verifier, follower, auditor, executor, stand_alone])
     with rejecting_missing_names(), pytest.raises(AssertionError, match=bug.told_by):
         check(names["create_sessions"])
 

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from rayrdma.replication.consensus.entries import Audit
-from rayrdma.replication.executor.executor import Host
+from rayrdma.replication.executor.auditor import Host
 from tests.replication.pool_members import LedActor
 from tests.replication.state_machine.test_actor_machine import Account
 
@@ -24,8 +24,9 @@ def test_a_method_that_reads_a_real_clock_is_named_by_its_trial():
     for call in ("put", 1), ("draw",), ("when",), ("clock",), ("put", 2):
         leader.ask(*call)
     assert warnings == [
-        "Account.clock leaves a different state when it is repeated on a copy; from now on only the leader runs it, "
-        "and each call replicates the state; @rayrdma.by_state declares that"
+        "Account.clock leaves a different state when it is repeated on a copy, so it depends on the order of a set, "
+        "on its process, or on a global that should be in self; from now on only the leader runs it, and each call "
+        "copies the state; add @rayrdma.by_state if that is right"
     ]
     follower = leader.follower()
     assert leader.machine.value.balance == 3, "a trial runs on a copy"

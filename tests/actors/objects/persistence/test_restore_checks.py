@@ -39,7 +39,7 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.consensus.serving import ReadCall
-from rayrdma.replication.executor import executor, stand_alone
+from rayrdma.replication.executor import auditor, stand_alone
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
 from rayrdma.replication.pools.members import pack_state
 from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, EMPTY_POOL_SNAPSHOT, TRANSACTION
@@ -134,7 +134,7 @@ class Cluster:
 @pytest.fixture(params=["stand-alone", "pooled"])
 def cluster(request, tmp_path, monkeypatch):
     monkeypatch.setattr(checkpoints, "IDLE_AFTER_S", 3_600)
-    monkeypatch.setattr(executor, "DIGEST_TIME_DIVISOR", 0)  # a busy machine must not skip digests
+    monkeypatch.setattr(auditor, "DIGEST_TIME_DIVISOR", 0)  # a busy machine must not skip digests
     monkeypatch.setattr("rayrdma.actors.objects.persistence.records.OWNER_HEARTBEAT_TIMEOUT_S", 0)
     monkeypatch.setenv(LIBRARY, "1")
     return Cluster(tmp_path / "storage", request.param == "pooled")

@@ -1,9 +1,12 @@
 """Ordinary Python in a replicated method either works across failovers and restores, or fails loudly."""
 
 import logging
+import random
 import time
 import uuid
-from functools import partial
+import warnings
+from functools import cached_property, partial
+from itertools import count
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -11,10 +14,13 @@ import ray
 
 import rayrdma
 from rayrdma import StateDiverged, UsageError
+from rayrdma.replication.state_machine.methods import by_state_methods
 from rayrdma.testing import SimulatedCluster
 
 PROCESS = time.perf_counter_ns()
 """A value that differs between simulated processes, because each imports this module."""
+IDS = count(1)
+HUGE = 17 << 20
 POOLS = pytest.mark.parametrize("pool", [None, "pool"], ids=["alone", "pooled"])
 pytestmark = pytest.mark.world
 
@@ -87,6 +93,31 @@ class Notes:
     def nap(self, seconds):
         time.sleep(seconds)
         return time.time()
+
+    def grow(self, size):
+        self.padding = bytes(size)
+
+    @rayrdma.by_state
+    def load(self, size):
+        self.padding = bytes(size)
+
+    def next_id(self):
+        return next(IDS)
+
+    def reseed(self):
+        random.seed(7)
+
+    @rayrdma.read
+    def sample(self):
+        return random.random()
+
+    @cached_property
+    def seen(self):
+        return []
+
+    def see(self):
+        self.seen.append(PROCESS)
+        return self.seen
 
     @rayrdma.read
     def get(self):
@@ -184,7 +215,7 @@ def test_large_states_do_not_fill_the_ring(cluster):
 
 
 def test_a_declared_method_is_refused_on_a_huge_state(cluster):
-    notes = create(None, "notes", 17 << 20)
+    notes = create(None, "notes", HUGE)
     with pytest.raises(UsageError, match=r"^Notes\.add_declared was not executed, because .* exceeds 16 MB; do the"):
         notes.add_declared()
     assert notes.get() == []
@@ -221,12 +252,108 @@ def test_a_rare_divergence_of_the_state_alone_is_found_by_an_audit_and_then_name
     assert_lasts(cluster, notes, notes.get())
 
 
-def test_a_large_state_is_repaired_with_a_warning(cluster, caplog):
-    notes = create(None, "notes", 2 << 20)
-    items = [notes.add_process()]
-    cluster.advance(3)
+@pytest.mark.parametrize("padding", [2 << 20, HUGE])
+def test_a_large_state_is_repaired_with_a_warning(cluster, caplog, padding):
+    notes = create(None, "notes", padding)
+    notes.add(0)
+    items, before = [0, notes.add_process()], notes.status().applied
+    cluster.advance(5)
+    status = notes.status()
     assert any("Notes.add_process is not deterministic" in each and "exceeds 1 MB" in each for each in caplog.messages)
+    assert status.whole
+    assert padding < HUGE or status.applied - before < 10, "a huge state must not go through the log"
     assert_lasts(cluster, notes, items)
+
+
+@POOLS
+def test_a_result_of_a_large_state_may_vary_too(cluster, pool):
+    notes = create(pool, "notes", 2 << 20)
+    assert notes.process() == notes.process()
+    assert_lasts(cluster, notes, [])
+
+
+def test_a_digest_shows_that_a_result_of_a_huge_state_only_varies(cluster):
+    notes = create(None, "notes", HUGE)
+    notes.process()
+    cluster.advance(3)
+    notes.process()
+    assert (notes.status().nondeterministic, notes.status().whole) == ({}, True)
+    cluster.kill_leader(notes)
+    assert notes.get() == []
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_verify_works_on_a_huge_state(replicas):
+    with SimulatedCluster() as cluster:
+        notes = create(None, "notes", HUGE, verify=True, replicas=replicas)
+        items = [notes.add(1), notes.add_process(), notes.add(2)]
+        cluster.advance(3)
+        cluster.restart()
+        assert notes.get() == items
+
+
+def test_outgrowing_the_replication_by_state_causes_a_warning(cluster, tmp_path, caplog):
+    notes = create()
+    notes.write(str(tmp_path / "file"), "a")
+    notes.grow(2 << 20)
+    for text in "bc":
+        notes.write(str(tmp_path / "file"), text)
+    assert sum("Notes.write opens a file; every replica runs it" in message for message in caplog.messages) == 1
+
+
+def test_a_declared_method_cannot_grow_the_state_beyond_its_limit(cluster):
+    notes = create()
+    with pytest.raises(UsageError, match="exceeds 16 MB"):
+        notes.load(HUGE)
+    notes.grow(HUGE)
+    with pytest.raises(UsageError, match="exceeds 16 MB"):
+        notes.load(0)
+    notes.grow(0)
+    notes.load(1)
+
+
+@POOLS
+def test_a_batch_holds_one_large_state(cluster, pool):
+    notes = create(pool, "notes", 10_000)
+    notes.add_declared()
+    before = notes.status().applied
+    ray.get([notes.add_declared.remote() for _ in range(20)])
+    assert notes.status().applied - before >= 20
+
+
+@POOLS
+def test_a_cached_property_that_a_command_changes_is_verified(cluster, pool):
+    notes = create(pool, verify=True)
+    notes.add(0)
+    cluster.advance(3)
+    seen = notes.see()
+    cluster.kill_leader(notes)
+    assert notes.see()[:1] == seen
+
+
+def test_an_override_of_a_declared_method_is_declared():
+    class Child(Notes):
+        def add_declared(self):
+            return super().add_declared()
+
+    assert by_state_methods(Child) == {"add_declared", "add_through_declared", "_fetch", "load"}
+
+
+@POOLS
+def test_a_global_counter_causes_a_warning_and_gets_no_trial(cluster, pool):
+    notes = create(pool)
+    with pytest.warns(UserWarning, match="changes the global IDS, which is not replicated; keep the value in self"):
+        assert [notes.next_id() for _ in range(3)] == [1, 2, 3]
+    with warnings.catch_warnings(action="ignore"):
+        cluster.kill_leader(notes)
+        assert notes.next_id() == 4
+
+
+def test_a_read_that_ignores_the_seed_causes_a_warning(cluster):
+    notes = create()
+    notes.reseed()
+    with pytest.warns(UserWarning, match="ignores the actor's seed for random"):
+        notes.sample()
 
 
 def test_all_actors_of_a_transaction_are_repaired(cluster):
@@ -272,6 +399,7 @@ def test_if_no_replica_can_reproduce_a_call_then_calls_fail_until_the_state_is_a
             call()
         assert str(acknowledged) in str(raised.value)
     assert "Notes.add_process" in notes.status().leader.trouble
+    assert not notes.status().whole
     rayrdma.accept_state(notes)
     (accepted,) = notes.get()
     assert accepted != acknowledged

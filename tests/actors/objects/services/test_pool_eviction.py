@@ -72,11 +72,13 @@ def test_an_object_that_kills_whoever_holds_it_keeps_its_state_and_kills_its_own
     neighbour, killer = (stored.options(name=name).remote(5) for name in ("neighbour", "killer"))
     killer.put(1)
     refused = partial(pytest.raises, rayrdma.UsageError)
-    with refused(match=r"^Account\.call of 'neighbour' was not executed, because it crashed its process twice"):
+    with refused(
+        match=r"^Account\.call of 'neighbour' was aborted and changed nothing, because it crashed its process twice"
+    ):
         neighbour.call.options(timeout=30)(killer.die_without, tmp_path / "mended")
     assert moved(neighbour, "killer") == "die_without crashed its process twice"
     assert neighbour.status().pool, "it is not the neighbour's fault"
-    with refused(match=r"^Account\.die_without was not executed, because it crashed its process twice"):
+    with refused(match=r"^Account\.die_without was aborted and changed nothing, because it crashed its process twice"):
         killer.die_without.options(timeout=30)(tmp_path / "mended")
     assert killer.put(1) == 7
     money = neighbour.get()

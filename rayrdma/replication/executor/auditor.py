@@ -1,0 +1,341 @@
+"""How a leader lets followers check their states, and repairs those that have diverged (rule E4 in `executor`).
+
+A digest of the state goes into a command's outcome if that is cheap, and otherwise into a later `Audit`. A follower
+that disagrees sends a `Report`. The leader then logs its state, or takes a snapshot if it is too large for the log.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Callable, Sequence
+from itertools import islice
+from typing import Any, NamedTuple
+
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.replication.consensus.entries import (
+    DIGEST,
+    PROOF,
+    SNAPSHOT,
+    STATE,
+    Audit,
+    Batch,
+    Finding,
+    MemorySet,
+    Outcome,
+)
+from rayrdma.replication.executor.budget import TimeBudget
+from rayrdma.replication.executor.commands import (
+    MAX_AUTOMATIC_STATE_BYTES,
+    MAX_LOGGED_STATE_BYTES,
+    Actors,
+    MethodInfo,
+    refusal,
+)
+from rayrdma.replication.executor.follower import Follower, read_report
+from rayrdma.replication.pools.members import ExecutionMarkers
+from rayrdma.replication.serde.values import dump
+from rayrdma.replication.state_machine.outcomes import state_digest
+from rayrdma.replication.state_machine.verifier import Difference
+from rayrdma.version import FORMAT
+
+MAX_CALL_DIGEST_BYTES = 1 << 16
+"""The state size below which a command's outcome gets a digest whenever the time budget allows it."""
+NEW_METHOD_NS = 1_000_000_000
+"""For how long a method's first calls get digests of a larger state too. They show whether its results only vary."""
+DIGEST_TIME_DIVISOR = 200
+"""The digests in outcomes, and those in audits, each take at most one part in this many of a leader's time."""
+CALL_DIGEST_BURST_NS, AUDIT_BURST_NS = 20_000_000, 200_000_000
+"""How much unused time can accumulate for each. It lets every call of a short burst get a digest."""
+COMMANDS_PER_LARGE_AUDIT = 1024
+"""How many commands change a large state or a primitive before it gets an audit."""
+MAX_AUDITS_AT_ONCE = 16
+REPAIR_TIME_DIVISOR, REPAIR_BURST_NS = 20, 1_000_000_000
+"""The caps on the time that a leader spends on digests, and on copies, of a large state for a follower that differs.
+"""
+SNAPSHOT_NS_PER_BYTE = 2
+"""The assumed cost of a snapshot, for that cap."""
+PROBATION_COMMANDS = 256
+"""How many commands each get a digest after a divergence with several suspects, so that the next one has only one."""
+FOLLOWER_WAIT_NS = 250_000_000
+"""How long a result waits for a follower, beyond twice its execution time, before the leader logs its state instead."""
+SUSPECT_SEPARATOR = " or "
+NO_FINDINGS: tuple[Finding, ...] = ()
+
+
+class StateDiverged(EnvironmentProblem):
+    """No replica can reproduce an acknowledged call, so the actor rejects calls until its state is accepted."""
+
+
+class Host(NamedTuple):
+    """What an executor needs from the process that runs it.
+
+    Attributes:
+        key: a secret for the random numbers of the commands that this replica executes first.
+        clock: returns a monotonic time in nanoseconds. Results never depend on it.
+        markers: where the attempts of a stand-alone actor are recorded. A pool has its own.
+        verify: whether a stand-alone actor has ``verify=True``.
+        on_diverged: called with the difference before this replica fails a call as a leader that has diverged. It may
+            raise, so that another replica leads.
+        warn: logs one line about a method that cannot be replayed.
+    """
+
+    key: bytes = b"\0"
+    clock: Callable[[], int] = lambda: 0
+    markers: ExecutionMarkers | None = None
+    verify: bool = False
+    on_diverged: Callable[[Difference], None] = lambda difference: None
+    warn: Callable[[str], None] = lambda message: None
+
+
+class Auditor(Follower):
+    """Sessions that, while they lead, log digests and states for the followers."""
+
+    may_verify = True
+    """False if `must_verify` is false for all actors."""
+    audits_primitives = True
+    """Whether a primitive gets an audit after `COMMANDS_PER_LARGE_AUDIT` commands, even outside transactions."""
+
+    def __init__(self, machine: Any, most: int, memories: MemorySet, room: int, tidy: int, host: Host) -> None:
+        super().__init__(machine, most, memories, room, tidy)
+        self._host, self.key = host, host.key
+        self._outcomes: list[Outcome | None] | None = None  # those of the batch that is being executed first
+        self._call_digests = TimeBudget(host.clock, DIGEST_TIME_DIVISOR, CALL_DIGEST_BURST_NS)
+        self._audit_digests = TimeBudget(host.clock, DIGEST_TIME_DIVISOR, AUDIT_BURST_NS)
+        self._repairs = TimeBudget(host.clock, REPAIR_TIME_DIVISOR, REPAIR_BURST_NS)
+        self._proofs = TimeBudget(host.clock, REPAIR_TIME_DIVISOR, REPAIR_BURST_NS)
+        self._unaudited: dict[str, int] = {}  # how many commands have changed each actor since its last digest
+        self._probation: dict[str, int] = {}  # how many more of an actor's commands get a digest
+        self._repaired_at: dict[str, int] = {}  # the slot of each actor's last repair
+        self._states_in_flight: list[str] = []  # the actors whose state the uncommitted batch carries
+        self._has_verifier = False  # whether a follower has reported since a result last waited for one in vain
+        self._follower_deadline_ns = 0
+        self._snapshot_slot = 0  # the slot of the last snapshot that was taken for the followers
+        self._warned: set[tuple[str, bool]] = set()
+
+    @abstractmethod
+    def export_state(self, actors: Actors) -> bytes:
+        """Return the serialized state of some actors, or empty bytes if it cannot be pickled."""
+
+    @abstractmethod
+    def is_below(self, actors: Actors, max_bytes: int, is_exact: bool = False) -> bool:
+        """Return whether the states of some actors together are smaller than ``max_bytes``.
+
+        Without ``is_exact``, a state that was found to be too large a moment ago need not be measured again.
+        """
+
+    @abstractmethod
+    def is_user_actor(self, actor: str) -> bool | None:
+        """Return whether an actor has a user's class, or None if it does not exist."""
+
+    def begin_term(self) -> None:
+        self._has_verifier = False
+
+    def apply(self, slot: int, batch: Batch) -> list[Any]:
+        if self.unverified and batch.key != self.key:  # another leader has replayed those slots, and continued
+            self.unverified = {}
+        return super().apply(slot, batch)
+
+    def _digest_after(self, info: MethodInfo, actors: Actors, is_transaction: bool, is_sampled: bool, time: int) -> int:
+        """Return the digest for the outcome of a command that has just run, or 0 to leave it to an audit."""
+        if not info.names:
+            return 0
+        digest = 0
+        if must_verify := self.may_verify and self.must_verify(actors):
+            self._await_follower(actors)
+        if self._probation and (left := self._probation.pop(actors[0], 0)):
+            self._probation |= {actors[0]: left - 1} if left > 1 else {}
+            is_sampled = True
+        if must_verify or (is_sampled and self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES)):
+            digest = state_digest(lambda: self.state_digest(actors, is_transaction))
+        elif time >= self._call_digests.available_ns and info.is_user_code:
+            with self._call_digests.spending(time):
+                is_new = time < (info.first_digest_ns or time) + NEW_METHOD_NS
+                if self.is_below(actors, MAX_LOGGED_STATE_BYTES if is_new else MAX_CALL_DIGEST_BYTES):
+                    digest = state_digest(lambda: self.state_digest(actors, is_transaction))
+        if digest and not info.first_digest_ns:
+            info.first_digest_ns = time
+        for actor in actors:
+            if digest:
+                self._unaudited.pop(actor, None)
+            elif info.is_user_code or self.audits_primitives or is_transaction:
+                self._unaudited[actor] = self._unaudited.get(actor, 0) + (
+                    COMMANDS_PER_LARGE_AUDIT if is_transaction else 1
+                )
+        return digest
+
+    def _await_follower(self, actors: Actors) -> None:
+        """Hold back the results of the current slot until a follower has reproduced it."""
+        if not self.unverified:
+            self._follower_deadline_ns, self._states_in_flight = 0, []
+        self.unverified[self._slot] = (*self.unverified.get(self._slot, ()), *actors)
+
+    def _log_state(self, actors: Actors) -> bytes:
+        """Return the state of some actors for an outcome, or empty bytes if it cannot be pickled."""
+        if state := self.export_state(actors):
+            self.verifier.reset(actors)
+            for actor in actors:
+                self._unaudited.pop(actor, None)
+            self._states_in_flight += actors if self.unverified else ()
+        return state
+
+    def _publish_state(self, actors: Actors, needs_snapshot: bool = False) -> bytes | None:
+        """Give the followers the state of some actors. Return it if it goes into the log, or None if that failed."""
+        if not needs_snapshot and (actors != ("",) or self.is_below(actors, MAX_LOGGED_STATE_BYTES)):
+            return self._log_state(actors) or None
+        self.is_snapshot_due, self._snapshot_slot = True, self._slot
+        self.verifier.reset(actors)
+        return b""
+
+    def _record_findings(self, findings: Sequence[Finding], is_small: bool) -> tuple[Finding, ...]:
+        """Record and log the findings that are new, and return those."""
+        new = tuple(finding for finding in findings if finding.method not in self.findings)
+        self._add_findings(new)
+        for finding in new:
+            self._warned -= {(finding.method, False), (finding.method, True)}
+            self._warn(finding, is_small)
+        return new
+
+    def _warn(self, finding: Finding, is_small: bool) -> None:
+        """Log a finding and its consequence, once. The consequence changes when the state outgrows the limit."""
+        if (finding.method, is_small) not in self._warned:
+            self._warned.add((finding.method, is_small))
+            self._host.warn(f"{finding.method} {finding.reason}; {_consequence(finding, is_small)}")
+
+    def divergence_error(self, actors: Actors) -> StateDiverged | None:
+        """Return the error with which this replica, as the leader, must fail a call to these actors, if any."""
+        for difference in filter(None, map(self.verifier.differences.get, actors)):
+            self._host.on_diverged(difference)
+            return StateDiverged(
+                f"the call was not executed, because no replica can reproduce an acknowledged call: {difference.text}; "
+                "give up that result and continue with rayrdma.accept_state(actor)"
+            )
+        return None
+
+    def _accept_state(self, actors: Actors) -> tuple[bytes, Outcome | None]:
+        result, difference = dump(None, "the result"), self.verifier.differences.get(actors[0])
+        findings = NO_FINDINGS
+        if difference is not None:
+            self._host.on_diverged(difference)
+            self._drop_doubtful_results()
+            is_small = self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES)
+            findings = self._record_findings(_findings_of(difference, is_small), is_small)
+        if (state := self._publish_state(actors)) is None:
+            raise refusal(UsageError("the state cannot be accepted, because it cannot be pickled; stop the actor"))
+        return result, Outcome(result, new_state=state, findings=findings)
+
+    def audit(self, request: Audit, slot: int) -> bytes:
+        if self._outcomes is None:
+            return super().audit(request, slot)
+        actor, outcome = request.actor_id, None
+        if actor not in self.verifier.differences and self.is_user_actor(actor) is not None:
+            if request.wants == DIGEST:
+                outcome = self._audit_digest(actor, self._audit_digests) if actor in self._unaudited else None
+            elif request.wants == PROOF:
+                outcome = self._audit_digest(actor, self._proofs)
+            else:
+                outcome = self._repair(request)
+        self._outcomes.append(outcome)
+        return b""
+
+    def _audit_digest(self, actor: str, budget: TimeBudget) -> Outcome | None:
+        if self.time < budget.available_ns:
+            return None
+        self._unaudited.pop(actor, None)
+        with budget.spending(self.time):
+            return Outcome(state=state_digest(lambda: self.state_digest((actor,), True)), format=FORMAT)
+
+    def _repair(self, request: Audit) -> Outcome:
+        actors = (request.actor_id,)
+        is_small = self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES)
+        findings = self._record_findings(request.findings, is_small)
+        if not (is_small or self.unverified) and self.time < self._repairs.available_ns:  # followers report again
+            return Outcome(findings=findings)
+        with self._repairs.spending(self.time):
+            state = self._publish_state(actors, request.wants == SNAPSHOT)
+        if self.is_snapshot_due:  # it is taken after the commit, so its time cannot be measured here
+            self._repairs.charge(self.time, self.size * SNAPSHOT_NS_PER_BYTE)
+        if state is not None:
+            self._repaired_at[request.actor_id] = self._slot
+            if is_small and any(SUSPECT_SEPARATOR in finding.method for finding in request.findings):
+                self._probation[request.actor_id] = PROBATION_COMMANDS
+        return Outcome(new_state=state or b"", findings=findings)
+
+    def due_audits(self, covered_slot: int = 0) -> Sequence[Audit] | None:
+        now, audits = self.current_moment().time_ns, []
+        for actor in self.verifier.take_undigested():  # the previous leader did not live to audit these
+            self._unaudited.setdefault(actor, 1)
+        if self.unverified and next(iter(self.unverified)) <= self._snapshot_slot <= covered_slot:
+            self._confirm(self._snapshot_slot)
+        if self.unverified and next(iter(self.unverified)) > self._snapshot_slot:
+            self._follower_deadline_ns = self._follower_deadline_ns or now + FOLLOWER_WAIT_NS + 2 * (now - self.time)
+            waiting = dict.fromkeys(actor for actors in self.unverified.values() for actor in actors)
+            if now >= self._follower_deadline_ns:
+                self._has_verifier = False
+                audits += [Audit(actor, STATE) for actor in waiting]
+        if now < self._audit_digests.available_ns:
+            return audits if self._unaudited or self.unverified else None
+        for actor, count in [*islice(self._unaudited.items(), 16 * MAX_AUDITS_AT_ONCE)]:
+            if len(audits) >= MAX_AUDITS_AT_ONCE:
+                break
+            if (is_user_actor := self.is_user_actor(actor)) is None or actor in self.verifier.differences:
+                del self._unaudited[actor]
+            elif count >= COMMANDS_PER_LARGE_AUDIT or (
+                is_user_actor and self.is_below((actor,), MAX_AUTOMATIC_STATE_BYTES)
+            ):
+                audits.append(Audit(actor))
+        return audits if audits or self.unverified else None
+
+    def receive_report(self, arguments: bytes) -> Sequence[Audit]:
+        report, audits = read_report(arguments), []
+        self.verifier.varying |= dict.fromkeys(report.varying)
+        if not report.differences and report.slot:
+            self._has_verifier = True
+            self._confirm(report.slot)
+        for actor, difference in report.differences.items():
+            repaired_at, is_small = self._repaired_at.get(actor, 0), self.is_below((actor,), MAX_AUTOMATIC_STATE_BYTES)
+            if self.divergence_error((actor,)) or max(difference.slot - 1, report.paused_at) < repaired_at:
+                continue
+            if difference.varying and not is_small:  # a digest is cheaper than a repair, and may show that none is due
+                audits.append(Audit(actor, PROOF))
+            else:
+                audits.append(Audit(actor, SNAPSHOT if report.paused_at else STATE, _findings_of(difference, is_small)))
+        return audits
+
+    def _confirm(self, last_slot: int) -> None:
+        """Stop holding back the results up to a slot."""
+        self.unverified = {slot: actors for slot, actors in self.unverified.items() if slot > last_slot}
+        self._follower_deadline_ns = 0
+
+    def on_commit(self, slot: int) -> None:
+        logged, self._states_in_flight = self._states_in_flight, []
+        for earlier, actors in [*self.unverified.items()]:
+            waiting = [actor for actor in actors if self.is_user_actor(actor) is not None]
+            if earlier < slot:
+                waiting = [actor for actor in waiting if actor not in logged]
+            self.unverified[earlier] = waiting
+            if not waiting:
+                del self.unverified[earlier]
+
+
+def _findings_of(difference: Difference, is_small: bool) -> tuple[Finding, ...]:
+    """Return a finding for each method of the command at fault, or a single one that lists all suspects.
+
+    A large state gets no probation to identify the method, so those whose results have differed are blamed.
+    """
+    reason = "is not deterministic, because a replica could not reproduce it"
+    suspects = difference.suspects if is_small else difference.culprits or difference.varying or difference.suspects
+    if len(suspects) == 1:
+        return tuple(Finding(name, reason) for name in dict.fromkeys(suspects[0]))
+    names = sorted({name for names in suspects for name in names})
+    return (Finding(SUSPECT_SEPARATOR.join(names), reason),) if names else ()
+
+
+def _consequence(finding: Finding, is_small: bool) -> str:
+    if not is_small:
+        return (
+            f"every replica runs it, because the state exceeds {MAX_AUTOMATIC_STATE_BYTES >> 20} MB; add "
+            f"@rayrdma.by_state (up to {MAX_LOGGED_STATE_BYTES >> 20} MB), or do that work in the caller"
+        )
+    if SUSPECT_SEPARATOR in finding.method:
+        return "the replica gets the leader's state, and the next divergence will show which method is at fault"
+    return "from now on only the leader runs it, and each call copies the state; add @rayrdma.by_state if that is right"
