@@ -124,8 +124,8 @@ class Program:
 
 
 def past_its_trials(method):
-    """Return calls of which only the last uses the method's source. That one gets neither a trial nor a savepoint."""
-    return *[(method, False)] * 5, (method, True)
+    """Return calls of which only the last uses the method's source. It gets no trial, savepoint or early digest."""
+    return (method, False), "settle", *[(method, False)] * 4, (method, True)
 
 
 def generate(seed):

@@ -72,7 +72,7 @@ def leader_of(cluster):
 def fatal_call(_):
     with SimulatedCluster():
         notes = create()
-        assert "Notes.crash was not executed" in str(outcome(notes.crash.options(timeout=8)))
+        assert "Notes.crash was aborted" in str(outcome(notes.crash.options(timeout=8)))
         assert notes.add(1) == 1
 
 
