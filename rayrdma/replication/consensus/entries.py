@@ -172,6 +172,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
         new_state: the serialized state after the command, which replicas install instead of executing the command.
         findings: the methods that this command has shown to be unfit for replay.
         clock_jumps: the command's `Moment.clock_jumps`.
+        snapshot_follows: whether the leader's state is too large for ``new_state``, and goes into a snapshot.
     """
 
     result: bytes = b""
@@ -185,6 +186,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     new_state: bytes = b""
     findings: tuple[Finding, ...] = ()
     clock_jumps: tuple[tuple[int, int], ...] = ()
+    snapshot_follows: bool = False
 
 
 class Batch(Record, frozen=True, omit_defaults=True):

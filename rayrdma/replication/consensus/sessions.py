@@ -290,6 +290,9 @@ class Sessions:
     def on_commit(self, slot: int) -> None:
         """Record that a batch that `prepare` executed has been decided."""
 
+    def on_installed(self, slot: int) -> None:
+        """Record that this replica has installed a snapshot that ends with this slot."""
+
     def begin_term(self) -> None:
         """Prepare for this replica to become the leader."""
 

@@ -264,6 +264,7 @@ class ReplicaState:
                 self.on_applied(slot, batch, data)
         self.clock.observe_leader_time(self.sessions.time)
         self.applied = snapshot.slot
+        self.sessions.on_installed(snapshot.slot)
         self._batches.clear()
         self.advanced.happens()
         self._run_waiting_callbacks()

@@ -110,6 +110,7 @@ class Auditor(Follower):
         self._has_verifier = False  # whether a follower has reported since a result last waited for one in vain
         self._follower_deadline_ns = 0
         self._snapshot_slot = 0  # the slot of the last snapshot that was taken for the followers
+        self._snapshot_deadline_ns = 0  # the log time at which it counts as failed
         self._warned: set[tuple[str, bool]] = set()
 
     @abstractmethod
@@ -120,7 +121,7 @@ class Auditor(Follower):
     def is_below(self, actors: Actors, max_bytes: int, is_exact: bool = False) -> bool:
         """Return whether the states of some actors together are smaller than ``max_bytes``.
 
-        Without ``is_exact``, a state that was found to be too large a moment ago need not be measured again.
+        Without ``is_exact``, the result may come from an estimate, or from an earlier measurement.
         """
 
     @abstractmethod
@@ -170,7 +171,7 @@ class Auditor(Follower):
         self.unverified[self._slot] = (*self.unverified.get(self._slot, ()), *actors)
 
     def _log_state(self, actors: Actors) -> bytes:
-        """Return the state of some actors for an outcome, or empty bytes if it cannot be pickled."""
+        """Return the state of some actors for an outcome, or empty bytes if it is unpicklable or too large."""
         if state := self.export_state(actors):
             self.verifier.reset(actors)
             for actor in actors:
@@ -180,9 +181,12 @@ class Auditor(Follower):
 
     def _publish_state(self, actors: Actors, needs_snapshot: bool = False) -> bytes | None:
         """Give the followers the state of some actors. Return it if it goes into the log, or None if that failed."""
-        if not needs_snapshot and (actors != ("",) or self.is_below(actors, MAX_LOGGED_STATE_BYTES)):
+        if not needs_snapshot and (actors != ("",) or self.is_below(actors, MAX_LOGGED_STATE_BYTES, is_exact=True)):
             return self._log_state(actors) or None
         self.is_snapshot_due, self._snapshot_slot = True, self._slot
+        self._snapshot_deadline_ns = (
+            self.time + REPAIR_BURST_NS + REPAIR_TIME_DIVISOR * self.size * SNAPSHOT_NS_PER_BYTE
+        )
         self.verifier.reset(actors)
         return b""
 
@@ -221,7 +225,7 @@ class Auditor(Follower):
             findings = self._record_findings(_findings_of(difference, is_small), is_small)
         if (state := self._publish_state(actors)) is None:
             raise refusal(UsageError("the state cannot be accepted, because it cannot be pickled; stop the actor"))
-        return result, Outcome(result, new_state=state, findings=findings)
+        return result, Outcome(result, new_state=state, findings=findings, snapshot_follows=not state)
 
     def audit(self, request: Audit, slot: int) -> bytes:
         if self._outcomes is None:
@@ -246,7 +250,7 @@ class Auditor(Follower):
 
     def _repair(self, request: Audit) -> Outcome:
         actors = (request.actor_id,)
-        is_small = self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES)
+        is_small = self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES, is_exact=True)
         findings = self._record_findings(request.findings, is_small)
         if not (is_small or self.unverified) and self.time < self._repairs.available_ns:  # followers report again
             return Outcome(findings=findings)
@@ -258,7 +262,7 @@ class Auditor(Follower):
             self._repaired_at[request.actor_id] = self._slot
             if is_small and any(SUSPECT_SEPARATOR in finding.method for finding in request.findings):
                 self._probation[request.actor_id] = PROBATION_COMMANDS
-        return Outcome(new_state=state or b"", findings=findings)
+        return Outcome(new_state=state or b"", findings=findings, snapshot_follows=state == b"")
 
     def due_audits(self, covered_slot: int = 0) -> Sequence[Audit] | None:
         now, audits = self.current_moment().time_ns, []
@@ -266,7 +270,7 @@ class Auditor(Follower):
             self._unaudited.setdefault(actor, 1)
         if self.unverified and next(iter(self.unverified)) <= self._snapshot_slot <= covered_slot:
             self._confirm(self._snapshot_slot)
-        if self.unverified and next(iter(self.unverified)) > self._snapshot_slot:
+        if self.unverified and (next(iter(self.unverified)) > self._snapshot_slot or now > self._snapshot_deadline_ns):
             self._follower_deadline_ns = self._follower_deadline_ns or now + FOLLOWER_WAIT_NS + 2 * (now - self.time)
             waiting = dict.fromkeys(actor for actors in self.unverified.values() for actor in actors)
             if now >= self._follower_deadline_ns:
@@ -295,7 +299,8 @@ class Auditor(Follower):
             repaired_at, is_small = self._repaired_at.get(actor, 0), self.is_below((actor,), MAX_AUTOMATIC_STATE_BYTES)
             if self.divergence_error((actor,)) or max(difference.slot - 1, report.paused_at) < repaired_at:
                 continue
-            if difference.varying and not is_small:  # a digest is cheaper than a repair, and may show that none is due
+            # A digest is cheaper than a repair, and may show that none is due.
+            if difference.varying and not (is_small or report.paused_at):
                 audits.append(Audit(actor, PROOF))
             else:
                 audits.append(Audit(actor, SNAPSHOT if report.paused_at else STATE, _findings_of(difference, is_small)))

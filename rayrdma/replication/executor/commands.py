@@ -32,7 +32,7 @@ class MethodInfo:
         is_read: whether the method is read-only, and is logged only to keep its order.
         calls: how many calls the leader has counted towards its next routine check.
         checks: how many calls the leader has checked against a savepoint.
-        changes_globals: whether a call has changed a global, which a trial would change again.
+        changes_globals: whether the last checked call changed a global, which a trial would change again.
         first_digest_ns: the log time of the first call whose outcome had a digest; 0 if there was none.
     """
 
@@ -87,7 +87,7 @@ def watch_class(cls: type, info: MethodInfo) -> Callable[[], None]:
     attributes, global_values = copy_class_attributes(cls), read_globals(cls)
 
     def check() -> None:
-        info.changes_globals |= warn_if_globals_changed(cls, global_values)
+        info.changes_globals = warn_if_globals_changed(cls, global_values)
         check_class_attributes_unchanged(attributes)
 
     return check

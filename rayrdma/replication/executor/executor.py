@@ -151,7 +151,8 @@ class Executor(Auditor):
         if call is None:
             return self.run(command), None
         info, addressed = call
-        if is_declared and not self.is_below(addressed, MAX_LOGGED_STATE_BYTES, is_exact=True):
+        limit = MAX_LOGGED_STATE_BYTES
+        if is_declared and not (self.is_below(addressed, limit) or self.is_below(addressed, limit, is_exact=True)):
             raise refusal(too_large_for_state(info))
         by_state = is_declared or ((bool(self.findings) or self.may_verify) and self._is_by_state(info, addressed))
         began = self._host.clock() if (savepoint := self.savepoint(info, addressed, command, by_state)) else 0

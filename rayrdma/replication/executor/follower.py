@@ -64,6 +64,7 @@ class Follower(Sessions, ABC):
         self._execution: Execution = machine.execution
         self._execution.log_time_ns = lambda: max(self.current_time_ns(), self.time, self.clock_ns)
         self._slot = 0
+        self._needs_snapshot: bool | None = None  # whether only a snapshot can repair this replica; None if unknown
         self._expected: Iterator[Outcome | None] | None = None
         # The checksums of large results whose bytes differ from the leader's. Their values may still be equal.
         self._doubtful: dict[int, None] = {}
@@ -119,7 +120,7 @@ class Follower(Sessions, ABC):
             self._adopt(stored)
             if call is not None and self.must_verify(call[1] + stored.actors):
                 self._awaited_slot = self._slot
-            if stored.new_state:
+            if stored.new_state or stored.snapshot_follows:
                 return stored.result
             if stored.clock_ns:
                 moment.clock_jumps.extend(stored.clock_jumps)
@@ -192,12 +193,15 @@ class Follower(Sessions, ABC):
         """Apply the parts of an outcome that do not depend on a replay."""
         if outcome.clock_ns > self.clock_ns:
             self.clock_ns = outcome.clock_ns
+        if outcome.snapshot_follows and self.verifier.differences:
+            self._needs_snapshot = True
         if outcome.findings:
             self._add_findings(outcome.findings)
         if outcome.new_state:
             actors = self.import_state(outcome.new_state)
             if any(actor in self.verifier.differences for actor in actors):
                 self._drop_doubtful_results()
+            self._needs_snapshot = None
             self.verifier.reset(actors)
             self._unchecked.difference_update(actors)
 
@@ -235,6 +239,9 @@ class Follower(Sessions, ABC):
         if verifier.differences or slot > previous.slot or len(verifier.varying) > len(previous.varying):
             return Report(slot, dict(verifier.differences), (*verifier.varying,), self._slot * self.awaits_snapshot)
         return None
+
+    def on_installed(self, slot: int) -> None:
+        self._slot, self._needs_snapshot = slot, None
 
     def extra_state(self) -> bytes:
         return ENCODE((self.clock_ns, self.findings, self.verifier.differences, [*self.verifier.varying]))

@@ -154,16 +154,18 @@ class StandAloneExecutor(Executor):
         return self.machine.outbox.digest()
 
     def is_below(self, actors: Actors, max_bytes: int, is_exact: bool = False) -> bool:
-        if self.size < max_bytes:
+        if self.size < max_bytes and not is_exact:
             return True
         # The size is an estimate that grows with every call's arguments, so measure before giving up.
         if max_bytes <= self._at_least[0] and self.time < self._at_least[1] and not is_exact:
             return False
-        with suppress(Exception):  # the next snapshot reports a state that cannot be pickled
+        try:
             if is_smaller(self.machine.value, max_bytes):
                 self._at_least = 0, 0
                 return True
-        self._at_least = max_bytes, self.time + RECHECK_INTERVAL_NS
+        except Exception:  # the next snapshot reports a state that cannot be pickled
+            return self.size < max_bytes
+        self._at_least, self.size = (max_bytes, self.time + RECHECK_INTERVAL_NS), max(self.size, max_bytes)
         return False
 
     def _save(self) -> SavedState:
@@ -184,6 +186,8 @@ class StandAloneExecutor(Executor):
             saved = self._saved or self._save()
         except UsageError:
             return b""
+        if saved.size >= MAX_LOGGED_STATE_BYTES:  # it has grown since it was last measured
+            return b""
         self.machine.forget_calls()
         return ENCODE(saved)
 
@@ -197,8 +201,13 @@ class StandAloneExecutor(Executor):
 
     @property
     def awaits_snapshot(self) -> bool:
-        difference = self.verifier.differences.get("")
-        return difference is not None and not difference.varying and not self.is_below(ITSELF, MAX_LOGGED_STATE_BYTES)
+        if (difference := self.verifier.differences.get("")) is None or (
+            difference.varying and not self._needs_snapshot
+        ):
+            return False
+        if self._needs_snapshot is None:
+            self._needs_snapshot = not self.is_below(ITSELF, MAX_LOGGED_STATE_BYTES, is_exact=True)
+        return self._needs_snapshot
 
     @contextmanager
     def working(self, task: str) -> Iterator[None]:

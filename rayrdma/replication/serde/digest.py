@@ -91,8 +91,12 @@ def cached_property_names(kind: type) -> frozenset[str]:
     return frozenset(str(member.attrname) for member in members if isinstance(member, cached_property))
 
 
-def decompose_part(part: Any) -> tuple[str, Any]:
-    """Return a type tag for a non-scalar value, and the list of values that it contains."""
+def decompose_part(part: Any, kept_cached: frozenset[str] = frozenset()) -> tuple[str, Any]:
+    """Return a type tag for a non-scalar value, and the list of values that it contains.
+
+    Args:
+        kept_cached: the ``cached_property`` values that count, if they are pickled.
+    """
     kind: type = type(part)
     if kind is dict:
         return "dict", [*part, *part.values()]
@@ -120,7 +124,7 @@ def decompose_part(part: Any) -> tuple[str, Any]:
     if isinstance(part, set | frozenset) and arguments == ([*part],):
         arguments = (frozenset(part),)
     if type(state) is dict and not (cached := cached_property_names(kind)).isdisjoint(state):
-        state = {name: value for name, value in state.items() if name not in cached}
+        state = {name: value for name, value in state.items() if name not in cached or name in kept_cached}
     if isinstance(part, BaseException):
         arguments = () if _is_own(kind) else arguments
         if type(state) is dict:

@@ -39,7 +39,7 @@ from rayrdma.replication.serde.calls import (
     pack_with_result,
     unpack,
 )
-from rayrdma.replication.serde.digest import cached_property_names, digest
+from rayrdma.replication.serde.digest import cached_property_names, decompose_part, digest
 from rayrdma.replication.serde.values import check_copyable, dump, load, load_snapshot
 from rayrdma.replication.state_machine.context import enter_context, forbidden_call_error, leave_context
 from rayrdma.replication.state_machine.dry_run import dry_run_read, pack_refusal
@@ -390,8 +390,9 @@ class ActorMachine:
 
 def _digest_with_cached(value: Any, names: Iterable[str]) -> int:
     """Return the digest of an instance, including these ``cached_property`` values, which commands may have changed."""
-    cached = [(name, value.__dict__[name]) for name in sorted(names) if name in getattr(value, "__dict__", ())]
-    return digest((value, cached) if cached else value)
+    if not (kept := frozenset(names)):
+        return digest(value)
+    return digest(value, lambda part: decompose_part(part, kept) if part is value else decompose_part(part))
 
 
 def lease_seconds_held(value: Any, moment: Moment) -> float:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Iterator
 from functools import lru_cache
+from itertools import compress
 from types import CodeType
 from typing import Any
 
@@ -48,16 +49,17 @@ def find_method(cls: type, method: str) -> Any:
 
 @lru_cache(maxsize=4096)
 def by_state_methods(cls: type) -> frozenset[str]:
-    """Return the names of a class's methods that have ``@rayrdma.by_state``, also in a base class, or that name one."""
-    members = [(name, each) for base in cls.__mro__ for name, each in _routines(base)]
-    marked = {
-        name for name, each in members if any(hasattr(part, BY_STATE_MARKER) for part in (each, inspect.unwrap(each)))
-    }
-    functions = [(name, inspect.unwrap(each)) for name, each in members if marked]
-    named = [(name, _names_in(each.__code__)) for name, each in functions if inspect.isfunction(each)]
-    while callers := {name for name, names in named if name not in marked and not marked.isdisjoint(names)}:
-        marked |= callers
-    return frozenset(marked)
+    """Return the names of a class's methods that have ``@rayrdma.by_state``, or whose code names one that has."""
+    members = [(name, each, inspect.unwrap(each)) for base in cls.__mro__ for name, each in _routines(base)]
+    is_marked = [hasattr(each, BY_STATE_MARKER) or hasattr(inner, BY_STATE_MARKER) for _, each, inner in members]
+    if not any(is_marked):
+        return frozenset()
+    named = [_names_in(inner.__code__) if inspect.isfunction(inner) else set() for _, _, inner in members]
+    names: set[str] = set()
+    while names != (names := {member[0] for member in compress(members, is_marked)}):  # also those of base classes
+        is_marked = [marked or not names.isdisjoint(used) for marked, used in zip(is_marked, named, strict=True)]
+    resolved = {member[0]: marked for member, marked in reversed([*zip(members, is_marked, strict=True)])}
+    return frozenset(compress(resolved, resolved.values()))
 
 
 def _routines(cls: type) -> Iterator[tuple[str, Any]]:

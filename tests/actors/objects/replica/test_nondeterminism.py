@@ -2,6 +2,7 @@
 
 import logging
 import random
+import threading
 import time
 import uuid
 import warnings
@@ -292,6 +293,45 @@ def test_verify_works_on_a_huge_state(replicas):
         assert notes.get() == items
 
 
+@pytest.mark.parametrize("padding", [0, 2 << 20])
+def test_a_state_that_has_just_become_huge_is_repaired_by_a_snapshot(cluster, padding):
+    notes = create(None, "notes", padding)
+    for size in *[padding] * 6, HUGE:
+        notes.grow(size)
+    items, before = [notes.add_process()], notes.status().applied
+    cluster.advance(5)
+    assert (notes.status().whole, notes.status().applied - before < 10) == (True, True)
+    assert_lasts(cluster, notes, items)
+
+
+def test_accepting_a_huge_state_is_no_call_of_a_method(cluster):
+    notes = create(None, "notes", HUGE)
+    notes.add(1)
+    rayrdma.accept_state(notes)
+    assert_lasts(cluster, notes, [1])
+
+
+class Cached(Notes):
+    @cached_property
+    def guard(self):
+        return threading.local()
+
+    def __getstate__(self):
+        return {name: value for name, value in vars(self).items() if name not in ("guard", "seen")}
+
+    def use_caches(self):
+        return self.add((self.guard is not None, len(self.seen)))
+
+
+@POOLS
+def test_a_cached_property_that_is_not_pickled_is_not_compared(cluster, pool):
+    notes = rayrdma.replicated(pool=pool)(Cached).options(name="notes").remote()
+    items = [notes.use_caches(), notes.use_caches(), notes.add_process()]
+    cluster.advance(2)
+    assert notes.status().nondeterministic.keys() == {"Cached.add_process"}
+    assert_lasts(cluster, notes, items)
+
+
 def test_outgrowing_the_replication_by_state_causes_a_warning(cluster, tmp_path, caplog):
     notes = create()
     notes.write(str(tmp_path / "file"), "a")
@@ -331,12 +371,15 @@ def test_a_cached_property_that_a_command_changes_is_verified(cluster, pool):
     assert notes.see()[:1] == seen
 
 
-def test_an_override_of_a_declared_method_is_declared():
+def test_an_override_is_declared_if_it_calls_the_declared_method():
     class Child(Notes):
         def add_declared(self):
             return super().add_declared()
 
-    assert by_state_methods(Child) == {"add_declared", "add_through_declared", "_fetch", "load"}
+        def load(self, size):
+            pass
+
+    assert by_state_methods(Child) == {"add_declared", "add_through_declared", "_fetch"}
 
 
 @POOLS
