@@ -23,7 +23,7 @@ def test_another_join_moves_the_actor_first(world, monkeypatch):
     ledger = rayrdma.replicated(ledger_class(0)).options(pool="pool").remote()
     monkeypatch.setattr(CallRouter, "wait_for_ray_calls", join_meanwhile)
     with ledger.join() as replica:
-        assert replica.history() == [("call", 1)]
+        assert [entry[:2] for entry in replica.history()] == [("call", 1)]
 
 
 def test_an_upgrade_through_ray_follows_the_move(world, monkeypatch):
@@ -73,4 +73,4 @@ def test_a_join_whose_read_finds_the_actor_back_in_its_pool(world, monkeypatch):
         replica.append(1)
     monkeypatch.setattr(CallRouter, "refresh_version", restore_as_pooled)
     with ledger.join() as replica:
-        assert replica.history() == [("call", 1)]
+        assert [entry[:2] for entry in replica.history()] == [("call", 1)]

@@ -10,13 +10,12 @@ from typing import Any
 
 import pytest
 import ray
-from ray.exceptions import ActorDiedError
 
 import rayrdma
 from rayrdma.actors.objects.api.decorator import Handle
 from rayrdma.actors.objects.replica.status import ReplicaStatus
 from rayrdma.actors.process import omega
-from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.calls import MethodError
 from tests.actors.leftovers import wait_for
 from tests.simulated import in_client
@@ -138,15 +137,12 @@ def test_whoever_leads_may_be_stopped_and_no_method_ends_it(store: Handle, clean
     assert set(map(len, answers)) == {600_000}
 
 
-def test_what_kills_all_its_replicas_can_be_stopped(clean_world: Any) -> None:
-    store = Store.remote()
-    (before,) = wait_for(lambda: [replica for replica in known(store) if replica.leads], "one that leads")
-    ended = store.end.remote()
-    # Every gateway dies again when it replays the call, so status() may never get a response.
-    wait_for(lambda: before.pid not in clean_world.kernel.processes, "its death")
+def test_a_call_that_kills_its_process_is_refused_and_the_actor_survives(clean_world: Any) -> None:
+    store = Store.remote(5)
+    with pytest.raises(UsageError, match=r"Store\.end was aborted and changed nothing, because it crashed its process"):
+        ray.get(store.end.remote())
+    assert store.size() == 5
     store.stop()
-    with pytest.raises((ActorDiedError, EnvironmentProblem)):
-        ray.get(ended)
 
 
 def known(store: Handle) -> list[ReplicaStatus]:
