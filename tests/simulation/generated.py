@@ -125,7 +125,7 @@ class Program:
 
 def past_its_trials(method):
     """Return calls of which only the last uses the method's source. It gets no trial, savepoint or early digest."""
-    return (method, False), "settle", *[(method, False)] * 4, (method, True)
+    return *[(method, False)] * 5, (method, True)
 
 
 def generate(seed):

@@ -40,8 +40,8 @@ from rayrdma.version import FORMAT
 
 MAX_CALL_DIGEST_BYTES = 1 << 16
 """The state size below which a command's outcome gets a digest whenever the time budget allows it."""
-NEW_METHOD_NS = 1_000_000_000
-"""For how long a method's first calls get digests of a larger state too. They show whether its results only vary."""
+EARLY_DIGESTS = 4
+"""How many of a method's first calls get digests of a larger state too. They show whether its results only vary."""
 DIGEST_TIME_DIVISOR = 200
 """The digests in outcomes, and those in audits, each take at most one part in this many of a leader's time."""
 CALL_DIGEST_BURST_NS, AUDIT_BURST_NS = 20_000_000, 200_000_000
@@ -150,11 +150,10 @@ class Auditor(Follower):
             digest = state_digest(lambda: self.state_digest(actors, is_transaction))
         elif time >= self._call_digests.available_ns and info.is_user_code:
             with self._call_digests.spending(time):
-                is_new = time < (info.first_digest_ns or time) + NEW_METHOD_NS
+                is_new = info.digests < EARLY_DIGESTS
                 if self.is_below(actors, MAX_LOGGED_STATE_BYTES if is_new else MAX_CALL_DIGEST_BYTES):
                     digest = state_digest(lambda: self.state_digest(actors, is_transaction))
-        if digest and not info.first_digest_ns:
-            info.first_digest_ns = time
+        info.digests += bool(digest)
         for actor in actors:
             if digest:
                 self._unaudited.pop(actor, None)

@@ -33,14 +33,14 @@ class MethodInfo:
         calls: how many calls the leader has counted towards its next routine check.
         checks: how many calls the leader has checked against a savepoint.
         changes_globals: whether the last checked call changed a global, which a trial would change again.
-        first_digest_ns: the log time of the first call whose outcome had a digest; 0 if there was none.
+        digests: how many calls have had a digest in their outcome.
     """
 
-    __slots__ = ("calls", "changes_globals", "checks", "first_digest_ns", "is_read", "is_user_code", "method", "names")
+    __slots__ = ("calls", "changes_globals", "checks", "digests", "is_read", "is_user_code", "method", "names")
 
     def __init__(self, method: str, names: MethodNames, is_user_code: bool, is_read: bool = False) -> None:
         self.method, self.names, self.is_read, self.calls, self.checks = method, names, is_read, 0, 0
-        self.changes_globals, self.first_digest_ns = False, 0
+        self.changes_globals, self.digests = False, 0
         self.is_user_code = is_user_code and bool(names)
 
 
