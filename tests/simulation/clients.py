@@ -12,6 +12,7 @@ from ray.exceptions import GetTimeoutError
 
 import rayrdma
 from rayrdma.actors.objects.persistence.backups import accept_replay
+from rayrdma.actors.objects.primitives import claims
 from rayrdma.actors.objects.spec.actor_spec import NotRestored
 from tests.simulation.actors import Refused, ledger_class, variant
 from tests.simulation.configuration import POOL
@@ -46,6 +47,7 @@ class Client:
         if self.configuration.stored:
             rayrdma.init(self.run.world.disk.path, flush_seconds=self.configuration.flush_seconds)
         self.work()
+        claims._wait_for_cleanups()  # as a real process does when it exits
         self.finished = True
         self.run.progress.wake_all()
         self.kernel.wait((), None, "the end of the run")
