@@ -1,12 +1,16 @@
 """A shop with a method that can be interrupted halfway, as by a signal."""
 
 import threading
+from collections import UserList
 from collections.abc import Callable
 
 from tests.actors.shop import Shop
 
-pending: list[Callable[[], BaseException] | None] = []
-"""An interrupt here is raised once, by the next `sell_two` on the main thread. None spares one execution."""
+pending: UserList[Callable[[], BaseException] | None] = UserList()
+"""An interrupt here is raised once, by the next `sell_two` on the main thread. None spares one execution.
+
+This is no plain list, because a method that changes a global list gets no trial.
+"""
 
 
 class InterruptedShop(Shop):

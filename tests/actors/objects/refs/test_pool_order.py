@@ -72,7 +72,7 @@ def test_the_order_survives_a_failover(simulated_cluster, actors):
 def test_a_call_does_not_wait_for_the_argument_of_a_call_to_another_actor(actors, nested):
     inner, outer = actors
     slow = rayrdma.replicated(Tally).remote()
-    slow.sleep.remote(0.2)
+    slow.sleep.remote(5)
     inner.add.remote()
     held_up = [inner.add.remote(slow.add.remote(10)), inner.add.remote()]
     assert NESTED_CALLS[nested](outer) == 2
