@@ -19,6 +19,14 @@ from tests.actors.leftovers import MARK, actors, describe_ray, processes, shared
 os.environ.update(RAY_worker_niceness="0")  # else workers stand still while other tests work, and pass for dead
 
 
+def _is_simulated(item: pytest.Item) -> bool:
+    return (
+        item.path.parent.name in ("testing", "simulation")
+        or not {"world", "simulated_cluster"}.isdisjoint(getattr(item, "fixturenames", ()))
+        or hasattr(getattr(item, "module", None), "SimulatedCluster")
+    )
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Mark the tests on the simulated world. Run them first, and live tests last.
@@ -27,8 +35,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     session ends, and no simulation runs beside it.
     """
     for item in items:
-        simulated = item.path.parent.name in ("testing", "simulation") or "world" in getattr(item, "fixturenames", ())
-        if simulated and not item.get_closest_marker("world"):  # a second marker would hide the module's arguments
+        if _is_simulated(item) and not item.get_closest_marker("world"):  # a second one would hide its arguments
             item.add_marker("world")
     items.sort(key=lambda item: (bool(item.get_closest_marker("live")), not item.get_closest_marker("world")))
 
