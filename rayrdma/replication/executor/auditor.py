@@ -112,6 +112,8 @@ class Auditor(Follower):
         self._snapshot_slot = 0  # the slot of the last snapshot that was taken for the followers
         self._snapshot_deadline_ns = 0  # the log time at which it counts as failed
         self._warned: set[tuple[str, bool]] = set()
+        # What `Host.on_diverged` has raised. A nested call makes it the method's result, so it is raised again.
+        self._step_down_error: Exception | None = None
 
     @abstractmethod
     def export_state(self, actors: Actors) -> bytes:
@@ -207,7 +209,11 @@ class Auditor(Follower):
     def divergence_error(self, actors: Actors) -> StateDiverged | None:
         """Return the error with which this replica, as the leader, must fail a call to these actors, if any."""
         for difference in filter(None, map(self.verifier.differences.get, actors)):
-            self._host.on_diverged(difference)
+            try:
+                self._host.on_diverged(difference)
+            except Exception as error:
+                self._step_down_error = error
+                raise
             return StateDiverged(
                 f"the call was not executed, because no replica can reproduce an acknowledged call: {difference.text}; "
                 "give up that result and continue with rayrdma.accept_state(actor)"

@@ -158,6 +158,8 @@ class Executor(Auditor):
         began = self._host.clock() if (savepoint := self.savepoint(info, addressed, command, by_state)) else 0
         execution.effect, execution.clock_ns, self._needs_state = "is replicated by state" if by_state else "", 0, False
         result = self.run(command)
+        if self._step_down_error is not None:
+            raise self._step_down_error
         if execution.unreproduced and (error := self._abandon_rollback()):
             raise refusal(error)
         effect, clock_ns, is_sampled = execution.effect, execution.clock_ns, False

@@ -346,6 +346,8 @@ class PoolExecutor(Executor):
         calls = self._read_counts[record.key + called] = self._read_counts.get(record.key + called, 0) + 1
         refused_before = pool.refused_reads
         result = pool.read(method, arguments, is_power_of_two(calls) and record.size < MAX_DRY_RUN_READ_STATE_BYTES)
+        if self._step_down_error is not None:
+            raise self._step_down_error
         # After a refusal, reset the call count so that the next call is checked too.
         if pool.refused_reads > refused_before:
             self._read_counts[record.key + called] = 0
