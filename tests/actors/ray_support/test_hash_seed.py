@@ -12,7 +12,7 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.objects.directory.create import leave_pool
-from rayrdma.actors.objects.persistence import backups, replay
+from rayrdma.actors.objects.persistence import backups, pool_replay, replay
 from rayrdma.actors.objects.persistence.records import read_description
 from rayrdma.actors.objects.refs import actor_ref
 from rayrdma.actors.ray_support.hash_seed import VARIABLE
@@ -46,13 +46,15 @@ def test_the_seed_survives_restarts_and_a_restore(world, pool):
     assert (tally.add(), seeds(world)) == (2, {seed})
     restart_cluster(world)
     world.linker.patch(
-        replay, "start_replay", lambda *args: replayed.append(os.environ[VARIABLE]) or start_replay(*args)
+        pool_replay if pool else replay,
+        "start_replay",
+        lambda *args: replayed.append(os.environ[VARIABLE]) or start_replay(*args),
     )
     assert not any(each.trouble for each in backups.list_stored_actors(str(world.disk.path)))
     assert Tally.options(name="tally", storage_path=world.disk.path, pool=pool, get_if_exists=True).remote().add() == 3
     time.sleep(1)
     assert seeds(world) == {seed}
-    assert pool or set(replayed) == {seed}
+    assert set(replayed) == {seed}
     create(world, "other")
     assert len(seeds(world, "other") - {seed, None}) == 1
 
