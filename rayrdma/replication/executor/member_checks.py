@@ -53,7 +53,6 @@ class MemberChecks:
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
         self._next_check_ns = 0  # the log time before which a call is checked only for a specific reason
-        self._call_counts: dict[MethodInfo, int] = {}
         # The records of the members that the running command has reached, from before it; None if it is not checked.
         self._saved: dict[str, MemberRecord] | None = None
 
