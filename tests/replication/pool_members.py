@@ -11,9 +11,9 @@ from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Ope
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.executor.factory import NO_HOST, create_sessions
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
-from rayrdma.replication.pools.members import pack_state
 from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, Pool
 from rayrdma.replication.serde.calls import pack, unpack
+from rayrdma.replication.serde.instance import pack_state
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.methods import READ_ONLY_MARKER
 

@@ -50,7 +50,7 @@ from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
 from rayrdma.replication.pools.member_table import MAX_MEMBER_BYTES
-from rayrdma.replication.pools.members import pack_initial_state
+from rayrdma.replication.serde.instance import pack_initial_state
 from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.serde.values import check_copyable, check_globals
 from rayrdma.replication.state_machine.context import forbid_call_in_method

@@ -17,7 +17,7 @@ from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import NO_STATE, CodeUnavailable
-from rayrdma.replication.pools.members import ExecutionMarkers
+from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine

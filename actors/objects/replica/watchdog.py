@@ -45,7 +45,7 @@ from rayrdma.actors.objects.replica.markers import (
 )
 from rayrdma.actors.process.omega import is_process_running
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.pools.members import ExecutionMarkers
+from rayrdma.replication.pools.markers import ExecutionMarkers
 
 SINGLE_NODE_CHECK_INTERVAL_S = 0.1
 """The interval between two checks by the watchdog of a single-node pool."""

@@ -32,7 +32,7 @@ from rayrdma.replication.executor.commands import (
     refusal,
 )
 from rayrdma.replication.executor.follower import Follower, read_report
-from rayrdma.replication.pools.members import ExecutionMarkers
+from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.outcomes import state_digest
 from rayrdma.replication.state_machine.verifier import Difference

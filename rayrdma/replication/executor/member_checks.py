@@ -24,9 +24,10 @@ from rayrdma.replication.executor.executor import Savepoint
 from rayrdma.replication.executor.trial import reproduces
 from rayrdma.replication.pools.member_record import MemberRecord, read_class, read_record
 from rayrdma.replication.pools.member_table import LOAD_MEMBER_TIMEOUT_S, MAX_MEMBER_BYTES, MISSING_IN_POOL_MARKER
-from rayrdma.replication.pools.members import Member, load_state
+from rayrdma.replication.pools.members import Member
 from rayrdma.replication.pools.pool_machine import START_MOVE, TRANSACTION, Pool
 from rayrdma.replication.serde.calls import largest_number, may_import, pack, raised_in
+from rayrdma.replication.serde.instance import load_state
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX

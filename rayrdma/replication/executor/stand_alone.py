@@ -46,7 +46,7 @@ from rayrdma.replication.executor.commands import (
 )
 from rayrdma.replication.executor.executor import Executor, Savepoint
 from rayrdma.replication.executor.trial import reproduces
-from rayrdma.replication.pools.members import ExecutionMarkers, load_state, pack_loadable_state, pack_state
+from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.calls import (
     INTEGER_SCAN_BYTES,
     NO_ARGUMENTS,
@@ -57,6 +57,7 @@ from rayrdma.replication.serde.calls import (
     raised_in,
     search_large_integer,
 )
+from rayrdma.replication.serde.instance import load_state, pack_loadable_state, pack_state
 from rayrdma.replication.serde.state import is_smaller
 from rayrdma.replication.serde.values import dump, load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine

@@ -15,12 +15,12 @@ from itertools import zip_longest
 
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
 from rayrdma.replication.consensus.interface import CLASS_VERSION, READ_MOMENT, REFUSE, UPGRADE, CodeUnavailable, Moment
+from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, read_class
 from rayrdma.replication.pools.members import (
     CALL_OVERHEAD_BYTES,
     REPICKLE_AFTER_BYTES,
     ClassLoader,
-    ExecutionMarkers,
     Member,
     MemberGroup,
     has_pooled_handle,

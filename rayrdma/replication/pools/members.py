@@ -3,8 +3,7 @@
 A member's *record* holds a pickle of its state, and the calls that it has executed since then are kept too. That is
 enough to roll back a transaction, and to snapshot the pool even if one member holds a value that cannot be pickled.
 
-``origin`` is a member's actor id. A *suspect* is a member that is due to be moved out of the pool, for example because
-its code has hung a process. The rules N1 to N3 are defined in `rayrdma.replication.pools.pool_machine`.
+``origin`` is a member's actor id. The rules N1 to N3 are defined in `rayrdma.replication.pools.pool_machine`.
 """
 
 from __future__ import annotations
@@ -13,21 +12,18 @@ import pickle
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from contextvars import ContextVar
-from functools import partial
-from typing import Any, Protocol, TypeAlias
+from typing import Protocol, TypeAlias
 
 from msgspec.structs import replace
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.consensus.interface import READ_MOMENT, CodeUnavailable, Moment
+from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key, read_class
-from rayrdma.replication.serde import pickling
 from rayrdma.replication.serde.calls import may_import
-from rayrdma.replication.serde.conversion import is_importable, missing_field_error
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.state import PICKLERS
-from rayrdma.replication.serde.values import check_copyable, dump_state, load, load_own
+from rayrdma.replication.serde.conversion import missing_field_error
+from rayrdma.replication.serde.instance import load_state, pack_loadable_state, pack_state
+from rayrdma.replication.serde.instance import own_class as own_class  # stored pickles refer to it in this module
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.outbox import Outbox, removed_positions
@@ -66,59 +62,6 @@ def not_in_pool_error(name: str) -> UsageError:
         f"{name!r} is not in the pool of this transaction: it was stopped, is stand-alone, or has another pool= or "
         "storage path (unnamed actors have none), as its status() shows; use rayrdma.send, which reaches any actor"
     )
-
-
-class ExecutionMarkers:
-    """Records which member's code is running, so that other processes know whom to blame for a hang or crash (N1).
-
-    This base class records nothing. On Ray, a subclass writes markers to shared memory, where a watchdog reads them.
-
-    Attributes:
-        suspects: the members that must no longer run in the pool: the reason, by actor id.
-        has_strikes: whether `fatal_call` may return a reason for any call.
-    """
-
-    def __init__(self) -> None:
-        self.suspects: dict[str, str] = {}
-        self.has_strikes = False
-
-    def start_call(
-        self, origin: str, method: str, seconds: float, arguments: bytes = b"", is_committed: bool = False
-    ) -> None:
-        """Record that a method starts. If it runs for longer than ``seconds``, unless 0, this process may be killed.
-
-        Args:
-            origin: the member's actor id; empty for a stand-alone actor.
-            is_committed: whether the call is replayed from the log, as opposed to a first execution or a read.
-        """
-
-    def set_nested_call(self, origin: str = "", method: str = "") -> None:
-        """Record that the running method calls another member's method. Empty arguments record that call's return."""
-
-    def end_call(self, has_completed: bool = True) -> None:
-        """Clear the marker. Only a call that has completed is cleared of the blame for an earlier death."""
-
-    def refresh_suspects(self) -> None:
-        """Update ``suspects`` from the markers that other processes have left behind."""
-
-    def fatal_call(self, method: str, arguments: bytes) -> str:
-        """Return why a call must be refused, such as "crashed its process twice"; empty if it may be executed.
-
-        In a pool, ``method`` has the form ``name@origin``.
-        """
-        return ""
-
-    def pardon(self, origin: str) -> None:
-        """Keep a member in the pool if it is a suspect only because of fatal calls. Those calls stay fatal."""
-        self.suspects.pop(origin, None)
-
-    def may_execute(self, origin: str) -> bool:
-        """Return whether this process may still execute a member's committed commands."""
-        return origin not in self.suspects
-
-    def mark_suspect(self, origin: str, why: str) -> None:
-        """Mark a member as a suspect, with a reason, so that this or any later leader moves it out of the pool."""
-        self.suspects[origin] = why
 
 
 class Member(ActorMachine):
@@ -456,72 +399,3 @@ class MemberGroup(ABC):
             raise
         self.commit(moment)
         return results
-
-
-_LOADING_CLASS: ContextVar[type] = ContextVar("the class of the state that is loaded")
-
-
-def own_class() -> type:
-    """Return the class of the member that is being loaded. Stored pickles call this instead of containing the class."""
-    return _LOADING_CLASS.get()
-
-
-class _OmitsMemberClass:
-    """A pickler mixin that writes `own_class` in place of the member's class.
-
-    Otherwise a class that is pickled by value would be repeated in every member's state.
-    """
-
-    def __init__(self, kind: type, file: Any, protocol: int) -> None:
-        super().__init__(file, protocol)  # type: ignore[call-arg]
-        self.kind = kind
-
-    def reducer_override(self, part: Any) -> Any:
-        if part is self.kind:
-            return own_class, ()
-        return super().reducer_override(part)  # type: ignore[misc]
-
-
-class _Pickler(_OmitsMemberClass, pickling.Pickler):
-    pass
-
-
-class _CloudPickler(_OmitsMemberClass, pickling.CloudPickler):
-    pass
-
-
-def pack_state(value: Any, is_strict: bool = False) -> bytes:
-    """Pickle a member's instance for its record. If that fails, raise a UsageError that names the attribute."""
-    kind = type(value)
-    picklers = PICKLERS if is_importable(kind) else (partial(_Pickler, kind), partial(_CloudPickler, kind))
-    return b"".join(dump_state(value, picklers, is_strict))
-
-
-def pack_loadable_state(value: Any) -> bytes:
-    """Pickle an instance as `pack_state` does, and check that it loads, or no replica could ever restore it."""
-    state = pack_state(value)
-    try:
-        load_state(state, type(value))
-    except Exception as error:
-        check_copyable(value)
-        raise UsageError(f"{type(value).__name__} cannot be copied to other replicas: {error}") from error
-    return state
-
-
-def pack_initial_state(value: Any) -> bytes:
-    """Pickle a new member's instance. Raise UsageError if it cannot be pickled, or if its copy differs."""
-    state = pack_state(value, is_strict=True)
-    with suppress(Exception):
-        if digest(load_state(state, type(value), load_own)) == digest(value):
-            return state
-    check_copyable(value)  # this slower check raises an error that names the attribute at fault
-    return state
-
-
-def load_state(state: bytes, kind: type, load: Callable[[bytes], Any] = load) -> Any:
-    """Load an instance that `pack_state` has pickled, given the member's class."""
-    token = _LOADING_CLASS.set(kind)
-    try:
-        return load(state)
-    finally:
-        _LOADING_CLASS.reset(token)

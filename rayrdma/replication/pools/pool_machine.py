@@ -34,9 +34,10 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE, CodeUnavailable, Moment
 from rayrdma.replication.consensus.outages import downtime_ns
+from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, read_class, read_record
 from rayrdma.replication.pools.member_table import MemberTable, NotHere
-from rayrdma.replication.pools.members import ClassLoader, ExecutionMarkers
+from rayrdma.replication.pools.members import ClassLoader
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack_exception, unpack
 from rayrdma.replication.serde.values import dump, load
 

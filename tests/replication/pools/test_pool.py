@@ -14,8 +14,8 @@ from rayrdma.actors.objects.primitives.lock_state import Leases
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Batch
 from rayrdma.replication.consensus.interface import UPGRADE, CodeUnavailable, StateTooLarge
-from rayrdma.replication.pools import members
 from rayrdma.replication.pools import pool_machine as pools
+from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_table import (
     COMMANDS_PER_MAINTENANCE,
     MAX_MEMBER_BYTES,
@@ -23,7 +23,7 @@ from rayrdma.replication.pools.member_table import (
     UNLOAD_AFTER_IDLE_NS,
     NotHere,
 )
-from rayrdma.replication.pools.members import POOLED_REF_MODULE, ExecutionMarkers
+from rayrdma.replication.pools.members import POOLED_REF_MODULE
 from rayrdma.replication.pools.pool_machine import (
     CLOSE_POOL,
     CREATE_MEMBER,
@@ -36,6 +36,7 @@ from rayrdma.replication.pools.pool_machine import (
     Chores,
     PoolFull,
 )
+from rayrdma.replication.serde import instance
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine.context import call_within_pool
 from tests.replication.pool_members import SECOND, Led, making, pooled, replica
@@ -225,7 +226,7 @@ def test_a_restore_pickles_no_member_of_a_users_class(led, monkeypatch):
     led.call(a, "put", 3)
     restoring, late = replica(), replica()
     restoring.machine.may_pickle = False
-    monkeypatch.setattr(members, "pack_state", None)
+    monkeypatch.setattr(instance, "dump_state", None)
     for slot, batch in enumerate(led.log, 1):
         restoring.apply(slot, batch)
     late.restore(restoring.snapshot())

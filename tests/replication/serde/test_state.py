@@ -13,9 +13,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.pools.members import load_state, pack_initial_state, pack_state
 from rayrdma.replication.serde.conversion import SerializedInstance, missing_field_error
 from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.instance import load_state, pack_initial_state, pack_state
 from rayrdma.replication.serde.state import dump_with_code, is_smaller
 from rayrdma.replication.serde.values import check_copyable, load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine

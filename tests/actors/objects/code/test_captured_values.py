@@ -175,7 +175,7 @@ def test_a_global_counts_that_changes_in_the_process_that_created_the_actor(tmp_
 
 
 LIVE_GLOBALS = """
-from rayrdma.replication.pools.members import pack_initial_state
+from rayrdma.replication.serde.instance import pack_initial_state
 from rayrdma.replication.serde.values import check_copyable
 
 FEE = 1

@@ -26,8 +26,8 @@ from rayrdma.actors.objects.spec.settings import POOL_KIND
 from rayrdma.cli import main
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.pools.member_record import MemberRecord, read_class
-from rayrdma.replication.pools.members import pack_state
 from rayrdma.replication.pools.pool_machine import Pool
+from rayrdma.replication.serde.instance import pack_state
 from rayrdma.storage.journal import StoredState
 from tests.actors.bank import Account
 from tests.actors.leftovers import wait_for

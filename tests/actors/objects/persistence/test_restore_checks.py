@@ -41,10 +41,10 @@ from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.executor import auditor, stand_alone
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
-from rayrdma.replication.pools.members import pack_state
 from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, EMPTY_POOL_SNAPSHOT, TRANSACTION
 from rayrdma.replication.serde import pickling
 from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.serde.instance import pack_state
 from rayrdma.storage import files as storage_files
 from rayrdma.storage.paths import actor_path_of
 from tests.actors.leftovers import wait_for

@@ -1,0 +1,60 @@
+"""The interface through which a replica records whose code it is running, for the processes that outlive it.
+
+``origin`` is a member's actor id. A *suspect* is a member that is due to be moved out of the pool, for example because
+its code has hung a process. Rule N1 is defined in `rayrdma.replication.pools.pool_machine`.
+"""
+
+from __future__ import annotations
+
+
+class ExecutionMarkers:
+    """Records which member's code is running, so that other processes know whom to blame for a hang or crash (N1).
+
+    This base class records nothing. On Ray, a subclass writes markers to shared memory, where a watchdog reads them.
+
+    Attributes:
+        suspects: the members that must no longer run in the pool: the reason, by actor id.
+        has_strikes: whether `fatal_call` may return a reason for any call.
+    """
+
+    def __init__(self) -> None:
+        self.suspects: dict[str, str] = {}
+        self.has_strikes = False
+
+    def start_call(
+        self, origin: str, method: str, seconds: float, arguments: bytes = b"", is_committed: bool = False
+    ) -> None:
+        """Record that a method starts. If it runs for longer than ``seconds``, unless 0, this process may be killed.
+
+        Args:
+            origin: the member's actor id; empty for a stand-alone actor.
+            is_committed: whether the call is replayed from the log, as opposed to a first execution or a read.
+        """
+
+    def set_nested_call(self, origin: str = "", method: str = "") -> None:
+        """Record that the running method calls another member's method. Empty arguments record that call's return."""
+
+    def end_call(self, has_completed: bool = True) -> None:
+        """Clear the marker. Only a call that has completed is cleared of the blame for an earlier death."""
+
+    def refresh_suspects(self) -> None:
+        """Update ``suspects`` from the markers that other processes have left behind."""
+
+    def fatal_call(self, method: str, arguments: bytes) -> str:
+        """Return why a call must be refused, such as "crashed its process twice"; empty if it may be executed.
+
+        In a pool, ``method`` has the form ``name@origin``.
+        """
+        return ""
+
+    def pardon(self, origin: str) -> None:
+        """Keep a member in the pool if it is a suspect only because of fatal calls. Those calls stay fatal."""
+        self.suspects.pop(origin, None)
+
+    def may_execute(self, origin: str) -> bool:
+        """Return whether this process may still execute a member's committed commands."""
+        return origin not in self.suspects
+
+    def mark_suspect(self, origin: str, why: str) -> None:
+        """Mark a member as a suspect, with a reason, so that this or any later leader moves it out of the pool."""
+        self.suspects[origin] = why

@@ -1,0 +1,84 @@
+"""Pickles an actor's instance without its class, for a pool's records, savepoints and states in the log."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import ContextVar
+from functools import partial
+from typing import Any
+
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.serde import pickling
+from rayrdma.replication.serde.conversion import is_importable
+from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.state import PICKLERS
+from rayrdma.replication.serde.values import check_copyable, dump_state, load, load_own
+
+_LOADING_CLASS: ContextVar[type] = ContextVar("the class of the state that is loaded")
+
+
+def own_class() -> type:
+    """Return the class of the instance that is being loaded. Stored pickles call this in place of the class."""
+    return _LOADING_CLASS.get()
+
+
+class _OmitsOwnClass:
+    """A pickler mixin that writes `own_class` in place of the instance's class.
+
+    Otherwise a class that is pickled by value would be repeated in every state.
+    """
+
+    def __init__(self, kind: type, file: Any, protocol: int) -> None:
+        super().__init__(file, protocol)  # type: ignore[call-arg]
+        self.kind = kind
+
+    def reducer_override(self, part: Any) -> Any:
+        if part is self.kind:
+            return own_class, ()
+        return super().reducer_override(part)  # type: ignore[misc]
+
+
+class _Pickler(_OmitsOwnClass, pickling.Pickler):
+    pass
+
+
+class _CloudPickler(_OmitsOwnClass, pickling.CloudPickler):
+    pass
+
+
+def pack_state(value: Any, is_strict: bool = False) -> bytes:
+    """Pickle an instance. If that fails, raise a UsageError that names the attribute."""
+    kind = type(value)
+    picklers = PICKLERS if is_importable(kind) else (partial(_Pickler, kind), partial(_CloudPickler, kind))
+    return b"".join(dump_state(value, picklers, is_strict))
+
+
+def pack_loadable_state(value: Any) -> bytes:
+    """Pickle an instance as `pack_state` does, and check that it loads, or no replica could ever restore it."""
+    state = pack_state(value)
+    try:
+        load_state(state, type(value))
+    except Exception as error:
+        check_copyable(value)
+        raise UsageError(f"{type(value).__name__} cannot be copied to other replicas: {error}") from error
+    return state
+
+
+def pack_initial_state(value: Any) -> bytes:
+    """Pickle a new actor's instance. Raise UsageError if it cannot be pickled, or if its copy differs."""
+    state = pack_state(value, is_strict=True)
+    with suppress(Exception):
+        if digest(load_state(state, type(value), load_own)) == digest(value):
+            return state
+    check_copyable(value)  # this slower check raises an error that names the attribute at fault
+    return state
+
+
+def load_state(state: bytes, kind: type, load: Callable[[bytes], Any] = load) -> Any:
+    """Load an instance that `pack_state` has pickled, given its class."""
+    token = _LOADING_CLASS.set(kind)
+    try:
+        return load(state)
+    finally:
+        _LOADING_CLASS.reset(token)
