@@ -17,6 +17,7 @@ from typing import Any
 
 from rayrdma.replication.serde.frames import is_frame, is_pandas
 from rayrdma.replication.serde.linked import Flattened
+from rayrdma.replication.serde.paths import path_to
 from rayrdma.replication.serde.pickling import CloudPickler, Pickler
 from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, warn_safely
 from rayrdma.replication.serde.shared_arrays import Blocks
@@ -40,6 +41,7 @@ class _Pass(dict[type, Reducer | None]):
         blocks: the shared memory that an earlier pass has found; None in the first pass.
     Attributes:
         arrays, pandas_objects: those that this pass has met.
+        losses: for each way in which a copy will differ, with its remedy, the first part that is affected.
     """
 
     def __init__(self, is_strict: bool, flattened: Flattened | None = None, blocks: Blocks | None = None) -> None:
@@ -47,6 +49,7 @@ class _Pass(dict[type, Reducer | None]):
         self.arrays: list[Any] = []
         self._storages: dict[tuple[int, int], TensorStorage] = {}
         self.pandas_objects: list[Any] = []
+        self.losses: dict[str, Any] = {}
 
     def __missing__(self, kind: type) -> Reducer | None:
         numpy = sys.modules.get("numpy")
@@ -70,7 +73,7 @@ class _Pass(dict[type, Reducer | None]):
         except LosesDetail as loss:
             if self._is_strict:
                 raise
-            warn_safely(f"a value in the state is not copied faithfully: {loss}; {loss.advice}")
+            self.losses.setdefault(f"{loss}; {loss.advice}", part)
             return NotImplemented
         if reduced is NotImplemented or type(storage := reduced[1][0]) is not TensorStorage or not storage.array.size:
             return reduced
@@ -154,6 +157,8 @@ def state_pieces(
                 raise
             advice = "link instances of a plain class instead of nesting lists, tuples or dicts"
             raise CannotKeep("it is nested too deeply", advice) from None
+    for loss, part in first.losses.items():
+        warn_safely(f"{path_to(part, value) or 'a value in the state'} is not copied faithfully: {loss}")
     if len(first.arrays) < 2:
         return pieces
     blocks = Blocks(first.arrays, first.pandas_objects)

@@ -6,7 +6,7 @@ import copyreg
 import dis
 import pickle
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from functools import _lru_cache_wrapper, cached_property, lru_cache
 from itertools import islice
 from types import CodeType, FunctionType
@@ -20,6 +20,7 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.replication.serde.conversion import is_importable
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.frames import is_pandas
+from rayrdma.replication.serde.paths import named_parts
 from rayrdma.replication.serde.pickling import Pickler, dumps, load_keeping_classes, load_repairing, recreate_exception
 from rayrdma.replication.serde.refusals import CannotKeep
 from rayrdma.replication.serde.state import PICKLERS, NewPickler, portable_pieces
@@ -207,18 +208,6 @@ def _copy_error(value: Any, is_strict: bool = False) -> CopyProblem | None:
     except Exception as error:
         return CopyProblem(str(error).rstrip("."))
     return None if is_equal else CopyProblem("the copy differs")
-
-
-def named_parts(name: str, value: Any) -> Iterator[tuple[str, Any]]:
-    """Yield each item and attribute of a value, with a path such as ``name['key']`` or ``name.attribute``."""
-    if isinstance(value, dict):
-        yield from ((f"{name}[{key!r}]", part) for key, part in value.items())
-    if isinstance(value, list | tuple):
-        yield from ((f"{name}[{index}]", part) for index, part in enumerate(value))
-    slots = (slot for cls in type(value).__mro__ for slot in getattr(cls, "__slots__", ()))
-    for attribute in [*slots, *getattr(value, "__dict__", ())]:
-        if hasattr(value, attribute):
-            yield f"{name}.{attribute}", getattr(value, attribute)
 
 
 _decode = msgspec.msgpack.Decoder().decode

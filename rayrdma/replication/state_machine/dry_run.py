@@ -12,7 +12,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import READ_MOMENT, StateMachine
 from rayrdma.replication.serde.calls import pack, pack_exception
 from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.values import named_parts
+from rayrdma.replication.serde.paths import named_parts
 from rayrdma.replication.state_machine.execution import Execution
 
 MAX_REFUSAL_BYTES = 1_000

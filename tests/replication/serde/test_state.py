@@ -400,9 +400,16 @@ def test_tensors_that_cannot_be_kept_are_refused_with_the_remedy(torch):
 def test_a_running_actor_keeps_such_a_tensor_with_a_warning(torch):
     machine = ActorMachine(State())
     machine.value.loss = torch.ones(1, requires_grad=True) * 2
-    with pytest.warns(UserWarning, match=r"^a value in the state is not copied faithfully: .*tensor.detach\(\)$"):
+    with pytest.warns(UserWarning, match=r"^State.loss is not copied faithfully: .*tensor.detach\(\)$"):
         machine.restore(machine.snapshot())
     assert machine.value.loss.tolist() == [2]
+
+
+def test_the_warning_names_the_first_of_many_such_tensors_once(torch):
+    state = State(history=[*range(100_000)], runs={"a": [torch.ones(1, device="meta") for _ in range(3)]})
+    with pytest.warns(UserWarning, match=r"^State.runs\['a'\]\[0\] is not copied faithfully: .* on meta; ") as caught:
+        pack_state(state)
+    assert len({str(warning.message) for warning in caught}) == 1
 
 
 @pytest.mark.filterwarnings("ignore:Sparse invariant checks")

@@ -1,0 +1,36 @@
+"""Names the parts of a value as a user would write them, such as ``Trainer.losses[3]``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any
+
+MAX_SEARCHED_PARTS, MAX_PARTS_PER_CONTAINER = 10_000, 1_000
+"""The maximum number of nested values among which `path_to` looks for a part: in all, and in one container."""
+
+
+def named_parts(name: str, value: Any) -> Iterator[tuple[str, Any]]:
+    """Yield each item and attribute of a value, with a path such as ``name['key']`` or ``name.attribute``."""
+    if isinstance(value, dict):
+        yield from ((f"{name}[{key!r}]", part) for key, part in value.items())
+    if isinstance(value, list | tuple):
+        yield from ((f"{name}[{index}]", part) for index, part in enumerate(value))
+    slots = (slot for cls in type(value).__mro__ for slot in getattr(cls, "__slots__", ()))
+    for attribute in [*slots, *getattr(value, "__dict__", ())]:
+        if hasattr(value, attribute):
+            yield f"{name}.{attribute}", getattr(value, attribute)
+
+
+def path_to(part: Any, value: Any) -> str:
+    """Return the shortest path from a value to one of its parts; empty if the search does not reach the part."""
+    found, seen = [(type(value).__name__, value)], {id(value)}
+    # Breadth-first: the loop appends to the list that the generator reads.
+    candidates = (each for path, inner in found for each in islice(named_parts(path, inner), MAX_PARTS_PER_CONTAINER))
+    for path, candidate in islice(candidates, MAX_SEARCHED_PARTS):
+        if candidate is part:
+            return path
+        if id(candidate) not in seen:
+            seen.add(id(candidate))
+            found.append((path, candidate))
+    return ""
