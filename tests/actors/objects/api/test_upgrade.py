@@ -184,7 +184,7 @@ def test_a_class_may_have_a_method_of_that_name(clean_world: Any) -> None:
 
 
 JOB = """
-import os, subprocess, sys
+import os, subprocess, sys, time
 import ray, rayrdma
 from rayrdma.version import VERSION
 
@@ -212,8 +212,10 @@ def processes(tally):
 
 if VERSION != "99.0":
     tally = Tally.options(name="tally").remote()
-    print(VERSION, tally.add(), tally.version(), flush=True)
+    while not tally.status().whole:  # a replica that is still starting would import the new version
+        time.sleep(0.05)
     before = processes(tally)
+    print(VERSION, tally.add(), tally.version(), flush=True)
     input()
     subprocess.run([sys.executable, *sys.argv], check=True)
     print(VERSION, tally.add(), tally.version(), before & processes(tally))
