@@ -49,8 +49,8 @@ from rayrdma.replication.state_machine.outcomes import outcome_of
 MAX_TRIAL_NS = 100_000_000
 """A call that took longer than this gets no trial, which would take as long again."""
 TRIAL_DIFFERS = (
-    "leaves a different state when it is repeated on a copy, so it depends on the order of a set, on its process, "
-    "or on a global that should be in self"
+    "leaves a different state when it is repeated on a copy, so it depends on the order of a set, on its process "
+    "(as perf_counter does), or on a global that should be in self"
 )
 MAX_SHARED_SLOT_STATE_BYTES = 1 << 12
 """A method that has logged a larger state than this gets a slot to itself, so that a batch never holds many states."""

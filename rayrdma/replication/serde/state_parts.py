@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 from _thread import RLock, allocate_lock
 from collections.abc import Callable
 from functools import cache
+from io import TextIOWrapper
 from typing import Any
 
 from rayrdma.replication.serde.frames import is_pandas, pandas_content
@@ -30,6 +32,8 @@ def reducer_for(kind: type) -> Reducer | None:
     condition, thread = _THREADING_TYPES
     if kind in LOCK_TYPES:
         return _reduce_lock
+    if kind is TextIOWrapper:
+        return _refuse_text_file
     if kind is condition:
         return _reduce_condition
     if issubclass(kind, thread) and all(getattr(kind, name) is getattr(thread, name) for name in _PICKLE_METHODS):
@@ -54,6 +58,16 @@ def _reduce_condition(condition: Any) -> Any:
     if condition._waiters:
         raise CannotKeep("a thread waits for it", "give the actor a Condition of its own")
     return type(condition), (condition._lock,)
+
+
+def _refuse_text_file(file: Any) -> Any:
+    """Report a file that cloudpickle would replace by a ``StringIO``. It rejects other files itself."""
+    if file not in (sys.stdout, sys.stderr) and not file.closed and file.readable():
+        raise LosesDetail(
+            "it is an open file, and its copies hold only the text that it has now",
+            "store its path and position, and open it in the method that reads it",
+        )
+    return NotImplemented
 
 
 def _refuse_thread(thread: Any) -> Any:

@@ -405,6 +405,13 @@ def test_a_running_actor_keeps_such_a_tensor_with_a_warning(torch):
     assert machine.value.loss.tolist() == [2]
 
 
+def test_a_text_file_that_is_open_for_reading_does_not_silently_become_a_copy_of_its_text():
+    with open(__file__) as file:
+        assert refusal(kept=file).startswith("State.kept cannot be copied to other replicas: it is an open file")
+        with pytest.warns(UserWarning, match=r"^State.kept is not copied faithfully: it is an open file, .*; store"):
+            pack_state(State(kept=file))
+
+
 def test_the_warning_names_the_first_of_many_such_tensors_once(torch):
     state = State(history=[*range(100_000)], runs={"a": [torch.ones(1, device="meta") for _ in range(3)]})
     with pytest.warns(UserWarning, match=r"^State.runs\['a'\]\[0\] is not copied faithfully: .* on meta; ") as caught:
