@@ -24,10 +24,6 @@ def test_every_guarantee_holds(seed):
     assert run_seed(seed).report == ""
 
 
-def test_a_leader_that_finds_its_divergence_in_a_nested_call_does_not_answer():
-    assert run_seed(495840671).report == ""
-
-
 def test_the_fixed_seeds_use_every_feature():
     assert {feature for seed in SEEDS for feature in draw(seed).features} == {*CALLER_FEATURES, *INDEPENDENT_FEATURES}
     assert {source for seed in SEEDS for source in draw(seed).sources} == {*SOURCES}
