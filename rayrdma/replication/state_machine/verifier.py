@@ -53,10 +53,20 @@ class Verifier:
         self.varying: dict[MethodNames, None] = {}
         self._undigested: dict[str, dict[MethodNames, None]] = {}
 
-    def record_call(self, actors: Iterable[str], names: MethodNames) -> None:
-        """Record that a command has run on some actors, which makes it a suspect until their next digest."""
+    def record_call(self, actors: Sequence[str], names: MethodNames) -> None:
+        """Record that a command has run on some actors, which makes it a suspect until their next digest.
+
+        A transaction can carry a difference from one actor to the others, so they all get each other's suspects.
+        """
+        if len(actors) > 1:
+            suspects = dict.fromkeys(each for actor in actors for each in self._suspects(actor))
+            self._undigested |= {actor: suspects.copy() for actor in actors}
         for actor in actors:
             self._undigested.setdefault(actor, {})[names] = None
+
+    def _suspects(self, actor: str) -> tuple[MethodNames, ...]:
+        known = self.differences.get(actor)
+        return *(known.suspects if known else ()), *self._undigested.get(actor, ())
 
     def check(
         self,

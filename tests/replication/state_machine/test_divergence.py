@@ -6,8 +6,12 @@ import subprocess
 import sys
 from pathlib import Path
 
-from rayrdma.replication.consensus.entries import Audit
+import pytest
+
+from rayrdma.replication.consensus.entries import Audit, Outcome
 from rayrdma.replication.executor.auditor import Host
+from rayrdma.replication.state_machine.verifier import Verifier
+from rayrdma.version import FORMAT
 from tests.replication.pool_members import LedActor
 from tests.replication.state_machine.test_actor_machine import Account
 
@@ -86,3 +90,15 @@ def test_a_method_that_differs_between_processes_is_named():
     log = run(LEAD, "1")
     assert pickle.loads(run(FOLLOW, "1", log)) == []
     assert pickle.loads(run(FOLLOW, "2", log)) == [f"replaying Account.spread {DIFFERS}"]
+
+
+@pytest.mark.parametrize("is_known", [False, True], ids=["undetected", "detected"])
+def test_a_transaction_is_not_the_only_suspect_for_a_difference_that_it_spreads(is_known):
+    verifier, faulty, transfer = Verifier(), ("Account.clock",), ("Account.move",)
+    verifier.record_call(["a"], faulty)
+    if is_known:
+        verifier.check_digest("a", Outcome(state=1, format=FORMAT), lambda: 2, 1)
+        verifier.take_undigested()
+    verifier.record_call(["a", "b"], transfer)
+    verifier.check_digest("b", Outcome(state=1, format=FORMAT), lambda: 2, 2)
+    assert verifier.differences["b"].suspects == (faulty, transfer)
