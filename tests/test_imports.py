@@ -145,7 +145,7 @@ def test_what_the_simulator_runs_does_no_io() -> None:
     allowed = {
         "replication/state_machine/context.py": {"time"},  # of now(), for classes that are tested by themselves
         "replication/serde/pickling.py": {"io"},  # BytesIO
-        "replication/serde/state_parts.py": {"threading"},  # to recognize a state's conditions and threads
+        "replication/serde/state_parts.py": {"io", "threading"},  # to recognize files, conditions and threads
     }
     journal = "storage/journal", "storage/epochs.py", "storage/file_names.py", "storage/operations.py"
     for path in MODULES:

@@ -85,6 +85,38 @@ def test_a_method_that_changes_a_global_causes_a_warning(simulated_cluster, recw
         getattr(keeper, method)()
 
 
+MISSING = object()
+
+
+class Slot:
+    def __init__(self):
+        self.value = MISSING
+
+    def is_empty(self):
+        return self.value is MISSING
+
+    def count(self, seen=[]):  # noqa: B006
+        seen.append(1)
+        return len(seen)
+
+
+@each_kind
+def test_a_sentinel_survives_a_failover_and_a_restore(simulated_cluster, pool):
+    slot = rayrdma.replicated(pool=pool)(Slot).options(name="slot").remote()
+    assert slot.is_empty()
+    simulated_cluster.kill_leader(slot)
+    assert slot.is_empty()
+    simulated_cluster.restart()
+    assert slot.is_empty()
+
+
+@each_kind
+def test_a_method_that_changes_a_default_argument_causes_a_warning_and_gets_no_trial(simulated_cluster, pool):
+    slot = rayrdma.replicated(pool=pool)(Slot).remote()
+    with pytest.warns(UserWarning, match="^a method of Slot changes the default of seen in Slot.count, .* in self"):
+        assert [slot.count() for _ in range(4)] == [1, 2, 3, 4]
+
+
 class Bucket:
     def __init__(self, start):
         self.tokens, self.path = [], PurePath("tokens")

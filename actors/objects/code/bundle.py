@@ -32,8 +32,8 @@ from rayrdma.actors.objects.code.captured_values import captured_digest, dumps_c
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.interface import CodeUnavailable
-from rayrdma.replication.serde.conversion import is_importable
 from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.pickling import is_importable
 from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.serde.values import MSGPACK_TYPES
 

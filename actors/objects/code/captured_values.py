@@ -16,10 +16,10 @@ from typing import Any, TypeVar
 import cloudpickle
 
 from rayrdma.replication.serde import pickling
-from rayrdma.replication.serde.conversion import is_importable
 from rayrdma.replication.serde.digest import decompose_part, digest
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
 from rayrdma.replication.serde.linked import HEAP_TYPE
+from rayrdma.replication.serde.pickling import is_importable
 from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.serde.values import used_globals
 

@@ -7,7 +7,6 @@ such as enums and dataclasses, get the new versions of their classes too.
 from __future__ import annotations
 
 import pickle
-import sys
 from collections.abc import Iterator
 from contextvars import ContextVar
 from dataclasses import fields, is_dataclass
@@ -18,7 +17,7 @@ from typing import Any
 from weakref import WeakSet
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.serde.pickling import CloudPickler
+from rayrdma.replication.serde.pickling import CloudPickler, is_importable
 from rayrdma.replication.serde.state import state_pieces
 
 
@@ -95,7 +94,7 @@ class _Writer(CloudPickler):
     """A pickler that writes non-importable classes as indexes into ``classes``. Index 0 is the actor's class."""
 
     def __init__(self, classes: list[type], file: Any, protocol: int) -> None:
-        self.classes = classes
+        self.classes, self.omitted_class = classes, classes[0]
         super().__init__(file, protocol)
 
     def reducer_override(self, part: Any) -> Any:
@@ -108,14 +107,6 @@ class _Writer(CloudPickler):
 
 def _class(place: int) -> type:
     return _CLASSES.get()[place]
-
-
-def is_importable(kind: type | FunctionType) -> bool:
-    """Return whether a class or function can be imported by its name, so that it need not be pickled by value."""
-    found: Any = sys.modules.get(kind.__module__) if kind.__module__ != "__main__" else None
-    for name in kind.__qualname__.split("."):
-        found = getattr(found, name, None)
-    return found is kind
 
 
 def _referenced_names(kind: type) -> Iterator[tuple[str, Any]]:

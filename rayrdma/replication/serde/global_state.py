@@ -59,6 +59,8 @@ def _globals_of(kind: type) -> list[tuple[Mapping[str, Any], str, str]]:
         found |= {(id(owner), name): (vars(owner), name, f"{owner.__name__}.{name}") for name in generators}
     for function in functions:  # the loop appends the functions that they call
         namespace = function.__globals__
+        for name, default in _mutable_defaults(function).items():
+            found[id(function), name] = {name: default}, name, f"the default of {name} in {function.__qualname__}"
         for name in _names_in(function.__code__):
             value = namespace.get(name)
             found[id(namespace), name] = namespace, name, f"the global {name}"
@@ -72,6 +74,13 @@ def _globals_of(kind: type) -> list[tuple[Mapping[str, Any], str, str]]:
                     (id(value), each): (vars(value), each, f"{name}.{each}") for each in attributes if each[0] != "_"
                 }
     return [*found.values()]
+
+
+def _mutable_defaults(function: FunctionType) -> dict[str, Any]:
+    code, values = function.__code__, function.__defaults__ or ()
+    names = code.co_varnames[: code.co_argcount]
+    defaults = dict(zip(reversed(names), reversed(values), strict=False)) | (function.__kwdefaults__ or {})
+    return {name: value for name, value in defaults.items() if isinstance(value, _CONTAINERS) and _may_be_state(name)}
 
 
 def _generator_state(value: Any) -> object:

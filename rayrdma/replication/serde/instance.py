@@ -10,8 +10,8 @@ from typing import Any
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde import pickling
-from rayrdma.replication.serde.conversion import is_importable
 from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.pickling import is_importable
 from rayrdma.replication.serde.state import PICKLERS
 from rayrdma.replication.serde.values import check_copyable, dump_state, load, load_own
 
@@ -31,10 +31,10 @@ class _OmitsOwnClass:
 
     def __init__(self, kind: type, file: Any, protocol: int) -> None:
         super().__init__(file, protocol)  # type: ignore[call-arg]
-        self.kind = kind
+        self.omitted_class = kind
 
     def reducer_override(self, part: Any) -> Any:
-        if part is self.kind:
+        if part is self.omitted_class:
             return own_class, ()
         return super().reducer_override(part)  # type: ignore[misc]
 

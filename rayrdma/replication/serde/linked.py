@@ -69,12 +69,13 @@ class Flattened:
     """A value whose links are pickled apart from their attributes. It loads as the value itself.
 
     Attributes:
+        value: the value that is pickled.
         deferred_types: the types of the links, and of their owners if those may read them in ``__setstate__``. Only
             their tall instances are deferred, so a short part never refers to an empty link, except in a cycle.
     """
 
     def __init__(self, value: Any) -> None:
-        self._value, self._is_complete = value, False
+        self.value, self._is_complete = value, False
         self._states: list[tuple[Any, Any]] = []
         self._shells: dict[int, Any] = {}
         self._heights, tall = _measure_heights(value)
@@ -86,7 +87,7 @@ class Flattened:
     def collect(self, dump: Callable[[Any], None]) -> None:
         """Find all links, with the ``dump`` method of a pickler that uses `reduce` and discards its output."""
         done = 0
-        dump(self._value)
+        dump(self.value)
         while pending := self._states[done:]:
             done += len(pending)
             dump(pending)
@@ -119,7 +120,7 @@ class Flattened:
         return self._shells.get(id(instance), NotImplemented)
 
     def __reduce__(self) -> Any:
-        return after_links, (_Links(self._states), self._value)
+        return after_links, (_Links(self._states), self.value)
 
 
 class _Links:

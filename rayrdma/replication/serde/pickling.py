@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import copyreg
 import pickle
+import sys
 from collections.abc import Callable, Mapping
 from io import BytesIO
 from types import FunctionType
@@ -49,8 +50,9 @@ class Pickler(pickle.Pickler):
     reducers: Mapping[type, Callable[[Any], Any] | None] | None = None
 
     def reducer_override(self, part: Any) -> Any:
-        if self.reducers is not None and (reduce := self.reducers[type(part)]) is not None:
-            return reduce(part)
+        reduce = None if self.reducers is None else self.reducers[type(part)]
+        if reduce is not None and (reduced := reduce(part)) is not NotImplemented:
+            return reduced
         if type(part) in METHOD_TYPES:
             return reduce_generator_function(part)
         return _reduce_exception(part) if isinstance(part, BaseException) else NotImplemented
@@ -62,11 +64,20 @@ class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
     reducers: Mapping[type, Callable[[Any], Any] | None] | None = None
 
     def reducer_override(self, part: Any) -> Any:
-        if self.reducers is not None and (reduce := self.reducers[type(part)]) is not None:
-            return reduce(part)
+        reduce = None if self.reducers is None else self.reducers[type(part)]
+        if reduce is not None and (reduced := reduce(part)) is not NotImplemented:
+            return reduced
         if type(part) in METHOD_TYPES:
             return reduce_generator_function(part)
         return _reduce_exception(part) if isinstance(part, BaseException) else super().reducer_override(part)
+
+
+def is_importable(kind: type | FunctionType) -> bool:
+    """Return whether a class or function can be imported by its name, so that it need not be pickled by value."""
+    found: Any = sys.modules.get(kind.__module__) if kind.__module__ != "__main__" else None
+    for name in kind.__qualname__.split("."):
+        found = getattr(found, name, None)
+    return found is kind
 
 
 def dumps(value: Any, protocol: int = pickle.HIGHEST_PROTOCOL, pickler: Any = CloudPickler) -> bytes:

@@ -20,8 +20,21 @@ from rayrdma.replication.serde.linked import Flattened
 from rayrdma.replication.serde.paths import path_to
 from rayrdma.replication.serde.pickling import CloudPickler, Pickler
 from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, warn_safely
+from rayrdma.replication.serde.sentinels import (
+    Name,
+    is_compared_by_identity,
+    may_be_sentinel,
+    names_by_id,
+    reduce_sentinel,
+)
 from rayrdma.replication.serde.shared_arrays import Blocks
-from rayrdma.replication.serde.state_parts import Reducer, reducer_for
+from rayrdma.replication.serde.state_parts import (
+    Reducer,
+    drops_attributes,
+    rebound_variables,
+    reduce_with_attributes,
+    reducer_for,
+)
 from rayrdma.replication.serde.tensors import TensorStorage, new_storage
 
 NewPickler = Callable[[Any, int], Any]
@@ -40,6 +53,8 @@ class _Pass(dict[type, Reducer | None]):
         is_strict: whether to raise `LosesDetail`, instead of warning.
         blocks: the shared memory that an earlier pass has found; None in the first pass.
     Attributes:
+        instance: the state that is pickled; None if a class is.
+        actor_class: the class whose sentinels are pickled by name.
         arrays, pandas_objects: those that this pass has met.
         losses: for each way in which a copy will differ, with its remedy, the first part that is affected.
     """
@@ -50,6 +65,10 @@ class _Pass(dict[type, Reducer | None]):
         self._storages: dict[tuple[int, int], TensorStorage] = {}
         self.pandas_objects: list[Any] = []
         self.losses: dict[str, Any] = {}
+        self.actor_class: type = object
+        self.instance: Any = None
+        self._names: dict[int, Name] | None = None
+        self._closures: dict[int, FunctionType] = {}  # the first function that has each cell, by the cell's id
 
     def __missing__(self, kind: type) -> Reducer | None:
         numpy = sys.modules.get("numpy")
@@ -64,6 +83,12 @@ class _Pass(dict[type, Reducer | None]):
             reducer = self._reduce_pandas
         elif self._flattened is not None and kind in self._flattened.deferred_types:
             reducer = self._flattened.reduce
+        elif kind is FunctionType:
+            reducer = self._check_closure
+        elif drops_attributes(kind):
+            reducer = reduce_with_attributes
+        elif kind is not self.actor_class and may_be_sentinel(kind):
+            reducer = self._reduce_sentinel
         self[kind] = reducer
         return reducer
 
@@ -80,6 +105,30 @@ class _Pass(dict[type, Reducer | None]):
         # Tensors with the same storage must refer to one object, which pickle then writes only once.
         storage = self._storages.setdefault((storage.address, storage.array.size), storage)
         return reduced[0], (storage, *reduced[1][1:])
+
+    def _reduce_sentinel(self, part: Any) -> Any:
+        if part.__getstate__() is not None:
+            return NotImplemented
+        if self._names is None:
+            self._names = names_by_id(self.actor_class)
+        if (name := self._names.get(id(part))) is None:
+            return NotImplemented
+        if type(part) is object:
+            return reduce_sentinel(part, name, self.actor_class)
+        # It may get attributes later, so the copies of a state in one process must not share it. Without a path, it is
+        # only in the code of a script's class.
+        if is_compared_by_identity(self.actor_class, name[1]) and path_to(part, self.instance):
+            loss = f"it is {name[1]}, but its copy is another object; to compare with `is`, define {name[1]} = object()"
+            self.losses.setdefault(loss, part)
+        return NotImplemented
+
+    def _check_closure(self, function: FunctionType) -> Any:
+        for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+            other = self._closures.setdefault(id(cell), function)
+            if other is not function and name in rebound_variables(function) | rebound_variables(other):
+                loss = f"it shares the nonlocal variable {name} with another function, but its copy has its own"
+                self.losses.setdefault(f"{loss}; keep that value in self", function)
+        return NotImplemented
 
     def _reduce_storage(self, storage: TensorStorage) -> Any:
         return new_storage, (storage.array, self._blocks is not None and self._blocks.find(storage.array) is not None)
@@ -117,7 +166,11 @@ def _write(value: Any, new_pickler: NewPickler, reducers: _Pass, max_bytes: floa
         # Later commands could change a mutable buffer, so copy it. This does not copy a bytes object.
         pieces.append(piece.raw().tobytes() if type(piece) is pickle.PickleBuffer else bytes(piece))
 
-    _pickler(new_pickler, write, reducers).dump(value)
+    pickler = _pickler(new_pickler, write, reducers)
+    root = value.value if isinstance(value, Flattened) else value
+    reducers.instance, cls = (None, root) if isinstance(root, type) else (root, type(root))
+    reducers.actor_class = getattr(pickler, "omitted_class", cls)
+    pickler.dump(value)
     return pieces
 
 

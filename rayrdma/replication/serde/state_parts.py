@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import dis
 import sys
 import threading
 from _thread import RLock, allocate_lock
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from functools import cache
 from io import TextIOWrapper
+from types import FunctionType
 from typing import Any
 
 from rayrdma.replication.serde.frames import is_pandas, pandas_content
@@ -72,6 +75,25 @@ def _refuse_text_file(file: Any) -> Any:
 
 def _refuse_thread(thread: Any) -> Any:
     raise CannotKeep("it is a thread", "schedule background work with rayrdma.send(self.method, every=seconds)")
+
+
+def drops_attributes(kind: type) -> bool:
+    """Return whether a class inherits a ``__reduce__`` that omits the attributes of an instance."""
+    return issubclass(kind, dict) and any(
+        kind is not base and all(getattr(kind, name) is getattr(base, name) for name in _PICKLE_METHODS)
+        for base in (Counter, defaultdict)
+    )
+
+
+def reduce_with_attributes(part: Any) -> Any:
+    """Reduce an instance of a class for which `drops_attributes` is true."""
+    reduced = part.__reduce__()
+    return *reduced[:2], part.__getstate__(), *reduced[3:]
+
+
+def rebound_variables(function: FunctionType) -> set[str]:
+    """Return the closure variables to which a function assigns."""
+    return {step.argval for step in dis.get_instructions(function) if step.opname in ("STORE_DEREF", "DELETE_DEREF")}
 
 
 def kept_content(part: Any) -> list[Any] | None:

@@ -17,11 +17,17 @@ import msgspec
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.serde.conversion import is_importable
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.frames import is_pandas
 from rayrdma.replication.serde.paths import named_parts
-from rayrdma.replication.serde.pickling import Pickler, dumps, load_keeping_classes, load_repairing, recreate_exception
+from rayrdma.replication.serde.pickling import (
+    Pickler,
+    dumps,
+    is_importable,
+    load_keeping_classes,
+    load_repairing,
+    recreate_exception,
+)
 from rayrdma.replication.serde.refusals import CannotKeep
 from rayrdma.replication.serde.state import PICKLERS, NewPickler, portable_pieces
 from rayrdma.replication.serde.state_parts import reducer_for
