@@ -12,7 +12,8 @@ from rayrdma.model.errors import UsageError
 Node = Mapping[str, Any]
 """One entry of `ray.nodes()`."""
 ReachabilityProbe = Callable[[Node], bool]
-PER_NODE_KEYS = ("memory", "object_store_memory", "ray.io/node-id")
+NODE_ID_LABEL = "ray.io/node-id"
+PER_NODE_KEYS = ("memory", "object_store_memory", NODE_ID_LABEL)
 """Resources and labels that error messages omit, because their values differ on every node."""
 
 

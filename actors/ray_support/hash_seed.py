@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 import secrets
+from collections.abc import Mapping
 from typing import Any
 
 import ray
@@ -24,9 +25,9 @@ WORKER_SEED_KEY, RANDOM_SEED_KEY = "hash seed of workers", "hash seed of actors"
 """The keys in Ray's key-value store of the seed that the cluster was started with, and of the one to use without it."""
 
 
-def default_hash_seed() -> str:
-    """Return the seed for a new actor: that of the job, the cluster or this process, or else a random one."""
-    if seed := _inherited_seed() or _fixed(os.environ.get(VARIABLE)):
+def default_hash_seed(env_vars: Mapping[str, str] | None = None) -> str:
+    """Return the seed for a new actor: that in its own variables, of the job, cluster or process, or a random one."""
+    if seed := _fixed((env_vars or {}).get(VARIABLE)) or _inherited_seed() or _fixed(os.environ.get(VARIABLE)):
         return seed
     _internal_kv_put(RANDOM_SEED_KEY, str(int(secrets.token_hex(4), 16)).encode(), False, namespace=NAMESPACE)
     return str(_internal_kv_get(RANDOM_SEED_KEY, namespace=NAMESPACE).decode())

@@ -49,6 +49,8 @@ to a dead Ray actor stay in the outbox.
 """
 DRAINING_NODES = "ray._private.state.state.get_draining_nodes"
 """If Ray lacks this name, a replicated actor stays on a draining node until the node is lost."""
+FREE_RESOURCES = "ray._private.state.available_resources_per_node"
+"""If Ray lacks this name, creating an actor that reserves resources waits until they are free on the chosen nodes."""
 GLOBAL_WORKER = "ray._private.worker.global_worker"
 """If Ray lacks this name, a driver that runs as root while Ray runs as another user makes its calls over TCP and cannot
 join an actor. Also, a program that started Ray takes no snapshots when it exits.
@@ -119,6 +121,11 @@ def is_called_by_ray_remote() -> bool:
     for _ in range(3):  # skip this function, its caller, and Ray's `is_cython`
         frame = frame.f_back if frame is not None else None
     return frame is not None and frame.f_code is code
+
+
+def free_resources_by_node() -> dict[str, dict[str, float]] | None:
+    """Return the free resources of each node by its id, or None if the installed Ray cannot report them."""
+    return None if (report := find(FREE_RESOURCES)) is None else dict(report())
 
 
 def raylet_socket() -> str | None:

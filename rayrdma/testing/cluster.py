@@ -139,7 +139,7 @@ class SimulatedCluster:
         self._replicas.check_agreement()
         deadline = kernel.now + LEADER_TIMEOUT_S
         while kernel.now < deadline:
-            if (leader := handle.status().leader) is not None and leader.pid in kernel.processes:
+            if (leader := Handle.status(handle).leader) is not None and leader.pid in kernel.processes:
                 return kernel.kill(kernel.processes[leader.pid])
             kernel.sleep(LEADER_POLL_S)
         raise UsageError(f"{handle!r} has no leader outside the test's own process; leave the joined replica first")

@@ -31,21 +31,20 @@ from ray.actor import ActorClass
 # Stored pickles refer to `Handle` and `Method` through this module, so it must keep exporting both.
 from rayrdma.actors.objects.api.handle import Handle as Handle
 from rayrdma.actors.objects.api.handle import Method as Method
-from rayrdma.actors.objects.api.replicated_class import (
-    ReplicatedClass,
-    check_not_function,
+from rayrdma.actors.objects.api.options import (
     check_pool,
+    check_ray_keywords,
     pool_argument,
     validated_call_deadline,
     validated_ttl,
     validated_verify,
 )
+from rayrdma.actors.objects.api.replicated_class import ReplicatedClass, check_not_function
 from rayrdma.actors.objects.persistence.storage_config import check_seconds_options
-from rayrdma.actors.objects.spec.arguments import reject_ray_options
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
 from rayrdma.actors.objects.spec.settings import Settings
 from rayrdma.model.errors import UsageError, require_integer
-from rayrdma.replication.state_machine.methods import BY_STATE_MARKER, READ_ONLY_MARKER
+from rayrdma.replication.state_machine.methods import BY_STATE_MARKER, READ_ONLY_MARKER, function_of
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -71,8 +70,8 @@ def replicated(
     pool: str | None = None,
     verify: bool = False,
     call_deadline: float | None = None,
+    **ray_options: Any,
 ) -> Callable[[type], ReplicatedClass]: ...
-@reject_ray_options("@rayrdma.replicated", name="Pass it when you create the actor: Class.options(name=...).remote()")
 def replicated(
     replicas: int | type = 3,
     memories: int = 3,
@@ -90,6 +89,7 @@ def replicated(
     pool: str | None = None,
     verify: bool = False,
     call_deadline: float | None = None,
+    **ray_options: Any,
 ) -> Callable[[type], ReplicatedClass] | ReplicatedClass:
     """Turn a class into a replicated actor class. Use as ``@replicated`` or ``@replicated(replicas=5)``.
 
@@ -129,15 +129,17 @@ def replicated(
         call_deadline: the seconds for which a call may run in a pool, where it delays the pool's other actors. An actor
             that exceeds it is moved out of the pool. If the actor has taken part in a transaction, it stays, and the
             call fails. None means 2 seconds. Requires ``pool``, here or in ``options``.
+        **ray_options: the options of a Ray actor, such as ``num_cpus``, ``runtime_env`` or ``lifetime``. The guide
+            "Migrating from @ray.remote" says what each one does.
     Returns:
         A `ReplicatedClass`, or a decorator that returns one if no class was passed.
     Raises:
-        UsageError: an option is invalid; ``pool`` is combined with ``replicas``, ``memories``, ``machines``,
-            ``resources`` or ``labels``; the class also has ``@ray.remote``; or a public method cannot be replicated,
-            such as a property, a generator or an async method.
+        UsageError: an option is invalid or cannot be honoured; ``pool`` is combined with an option for the actor's own
+            processes, such as ``replicas`` or ``num_cpus``; the class also has ``@ray.remote``; or a public method is
+            async.
     """
-    if isinstance(replicas, type | ActorClass):
-        return replicated()(replicas)
+    check_ray_keywords(replicated, ray_options, "name", "namespace", "get_if_exists")
+    cls, replicas = (replicas, 3) if isinstance(replicas, type | ActorClass) else (None, replicas)
     check_not_function(replicas)
     if not (isinstance(replicas, int) and isinstance(memories, int) and min(replicas, memories) > 0):
         raise UsageError(
@@ -164,7 +166,11 @@ def replicated(
     )
     pool = pool_argument(pool, shares)
     check_pool(pool, settings)
-    return lambda kind: ReplicatedClass(kind, settings, storage_path, pool=pool)
+
+    def decorate(kind: Any) -> ReplicatedClass:
+        return ReplicatedClass(kind, settings, storage_path, pool=pool)._with_defaults(ray_options)
+
+    return decorate if cls is None else decorate(cls)
 
 
 def _reject_parentheses(decorator: F) -> F:
@@ -217,10 +223,11 @@ def by_state(method: T) -> T:
 def _mark(method: T, marker: str) -> T:
     """Set a marker on a method, and return the method. Raise UsageError if it already has the other marker."""
     other = BY_STATE_MARKER if marker == READ_ONLY_MARKER else READ_ONLY_MARKER
-    if getattr(method, other, False):
+    function = function_of(method)
+    if getattr(function, other, False):
         raise UsageError(
-            f"{getattr(method, '__qualname__', 'a method')} has both @rayrdma.read and @rayrdma.by_state. "
+            f"{getattr(function, '__qualname__', 'a method')} has both @rayrdma.read and @rayrdma.by_state. "
             "Keep @rayrdma.by_state if it changes the state, and @rayrdma.read otherwise."
         )
-    setattr(method, marker, True)
+    setattr(function, marker, True)
     return method

@@ -14,25 +14,32 @@ import math
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, cast
+from zlib import crc32
 
 import ray
 from ray.exceptions import GetTimeoutError
 
 from rayrdma.actors.objects.api.joined import Joined, join_actor
+from rayrdma.actors.objects.api.precedence import unless_the_actor_has_it
 from rayrdma.actors.objects.api.subscriptions import watch
 from rayrdma.actors.objects.api.upgrade import upgrade_actor
+from rayrdma.actors.objects.code.class_inspection import check_method_options
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.lookup import NamedActor, find_or_restore
+from rayrdma.actors.objects.directory.ray_proxy import publish_proxy, withdraw_proxy
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, can_restore
 from rayrdma.actors.objects.node.shared_credentials import share_credentials
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import MoveFailed, require_here
+from rayrdma.actors.objects.refs.ray_calls import Results
 from rayrdma.actors.objects.replica.status import Status
-from rayrdma.actors.objects.spec.arguments import pack_checked_arguments, reject_ray_options
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec
+from rayrdma.actors.objects.spec.arguments import pack_checked_arguments
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR, check_actor_name
+from rayrdma.actors.objects.spec.ray_options import check_call_options
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.state_machine.context import forbid_in_method, in_replicated_method
+from rayrdma.replication.state_machine.context import forbid_in_method, in_released_command, in_replicated_method
 from rayrdma.storage.journal import Moved
 
 LOCATE_BEFORE_STOP_TIMEOUT_S = 2.0
@@ -42,34 +49,56 @@ LOCATE_BEFORE_STOP_TIMEOUT_S = 2.0
 class Handle:
     """A reference to a replicated actor, returned by ``Class.remote()`` and `get_actor`.
 
-    The actor's public methods are attributes of the handle: ``inventory.add("apple", 3)``. A handle can be pickled and
-    sent to other tasks, actors and processes.
-    """
+    The actor's methods are attributes of the handle: ``inventory.add("apple", 3)``. Accessing one of its properties
+    calls the actor and returns the value. A handle can be pickled and sent to other tasks, actors and processes. Two
+    handles are equal if they refer to the same actor.
 
-    # A public attribute of this class would hide a user's method of the same name. `RESERVED_NAMES` lists the names
-    # that replicated classes therefore cannot use.
+    If the actor's class has its own ``join``, ``status``, ``stop`` or ``upgrade``, the handle calls that one. Reach the
+    method below through the class then, as in ``rayrdma.Handle.stop(inventory)``.
+    """
 
     def __init__(self, info: ActorRef) -> None:
         self._router = CallRouter(info)
-        # The actor's own `upgrade` method takes precedence. Users can still call Handle.upgrade(handle, cls).
-        if "upgrade" in info.spec.reads:
-            vars(self)["upgrade"] = Method(self, "upgrade")
 
     @property
     def _info(self) -> ActorRef:
         """The actor's last known location."""
         return self._router.ref
 
-    def __getattr__(self, method: str) -> Method:
-        if method not in self._info.spec.reads and not method.startswith("_"):
+    @property
+    def _spec(self) -> ActorSpec:
+        return self._router.ref.spec
+
+    @property
+    def _origin(self) -> str:
+        """The actor id. For a pooled actor, this avoids loading the reference to its pool."""
+        return self._info.method_suffix[1:] or self._spec.origin
+
+    @property
+    def __ray_terminate__(self) -> Termination:
+        return Termination(self)
+
+    def __getattr__(self, method: str) -> Any:
+        if method not in self._spec.reads and not method.startswith("_"):
             # An upgrade may have added the method. A replicated method cannot check that, so accept the name.
             if in_replicated_method():
                 return Method(self, method)
             self._router.refresh_version()
         # Called for its side effect: an unknown method raises an AttributeError that lists the known ones.
-        self._info.spec.is_read_only(method)
+        self._spec.is_read_only(method)
+        if self._spec.is_property(method):
+            return Method(self, method)()
         found = vars(self)[method] = Method(self, method)  # cached, so the next lookup skips __getattr__
         return found
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Handle):
+            return NotImplemented
+        # Released versions compared handles by identity, and their stored calls must replay as before.
+        return self is other or (self._origin == other._origin and not in_released_command())
+
+    def __hash__(self) -> int:
+        return crc32(self._origin.encode())
 
     def __dir__(self) -> list[str]:
         return sorted({*super().__dir__(), *self._info.spec.reads})
@@ -85,6 +114,7 @@ class Handle:
     def __repr__(self) -> str:
         return f"<replicated {self._info.spec.kind} {self._info.name!r}>"
 
+    @unless_the_actor_has_it
     def join(self, leads: bool = False) -> Joined:
         """Run an additional replica of the actor in this process, for low-latency calls.
 
@@ -103,6 +133,7 @@ class Handle:
         """
         return join_actor(self._router, leads)
 
+    @unless_the_actor_has_it
     def upgrade(self, kind: Any = None, timeout: float = 60.0) -> None:
         """Switch all replicas to a new version of the actor's class, and keep the state.
 
@@ -125,11 +156,13 @@ class Handle:
         """
         upgrade_actor(self._router, kind, timeout)
 
+    @unless_the_actor_has_it
     def status(self) -> Status:
         """Return the actor's `Status`: its leader, each replica's progress, and the nodes that it runs on."""
         status = self._router.with_recovery(lambda router: router.ref.status(), repeatable=True)
         return status.with_local_failures(self._info.spec.origin)
 
+    @unless_the_actor_has_it
     def stop(self) -> None:
         """Stop the actor and delete its state, also from storage.
 
@@ -147,6 +180,22 @@ class Handle:
             with contextlib.suppress(*ACTOR_GONE_ERRORS, Moved, MoveFailed, GetTimeoutError):
                 router = router.locate(LOCATE_BEFORE_STOP_TIMEOUT_S)
         router.ref.stop()
+        withdraw_proxy(router.ref)
+
+
+class Termination:
+    """Ray's ``actor.__ray_terminate__``."""
+
+    def __init__(self, handle: Handle) -> None:
+        self._handle = handle
+
+    def remote(self) -> ray.ObjectRef:
+        """Wait for the handle's calls in flight, stop the actor, and return an ObjectRef of None."""
+        forbid_in_method("stop an actor")
+        with contextlib.suppress(*ACTOR_GONE_ERRORS):
+            self._handle.__ray_ready__()
+        Handle.stop(self._handle)
+        return ray.put(None)
 
 
 class Method:
@@ -156,6 +205,8 @@ class Method:
     exception. `call_async` and `remote` do not block.
     """
 
+    _num_returns: int | None = None
+
     def __init__(self, handle: Handle, name: str) -> None:
         self._handle, self._name = handle, name
         self._timeout: float | None = None
@@ -164,8 +215,9 @@ class Method:
     def __repr__(self) -> str:
         return f"<method {self._name} of {self._handle!r}>"
 
-    @reject_ray_options("a replicated method")
-    def options(self, *, timeout: float | None = None, stale: bool = False) -> Method:
+    def options(
+        self, *, timeout: float | None = None, stale: bool = False, num_returns: int | None = None, **ray_options: Any
+    ) -> Method:
         """Return a copy of this method with call options, as in ``inventory.count.options(stale=True)("apple")``.
 
         Args:
@@ -176,13 +228,19 @@ class Method:
             stale: if True, the nearest replica serves the read from its own state, without contacting the leader. That
                 state is normally milliseconds old, but can be older if the other replicas are lost. `remote` ignores
                 this option.
+            num_returns: how many ObjectRefs `remote` returns, as with Ray. None takes that from ``@ray.method``.
+            **ray_options: the other options of a Ray actor's method. They have no effect.
         Raises:
-            UsageError: ``stale`` is True and the method is not marked with ``@rayrdma.read``.
+            UsageError: ``stale`` is True and the method is not marked with ``@rayrdma.read``, or an option of Ray
+                cannot be honoured.
         """
+        if ray_options or num_returns is not None:
+            check_call_options(ray_options)
+            check_method_options(self._name, num_returns, ray_options.get("retry_exceptions"))
         if stale and not self._handle._info.spec.is_read_only(self._name):
             raise UsageError(f"stale=True needs a read-only method. Mark {self._name} with @rayrdma.read.")
         method = copy.copy(self)
-        method._timeout, method._stale = timeout, stale
+        method._timeout, method._stale, method._num_returns = timeout, stale, num_returns
         return method
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
@@ -242,16 +300,23 @@ class Method:
         info, current = self._handle._router.with_recovery(read, repeatable=True)
         return watch(info, call, current, callback)
 
-    def remote(self, *args: Any, **kwargs: Any) -> ray.ObjectRef:
+    def remote(self, *args: Any, **kwargs: Any) -> Any:
         """Submit the call through Ray without waiting for it, as with a Ray actor's method.
 
         Args:
             *args: positional arguments for the method. An ObjectRef is replaced by its value.
             **kwargs: keyword arguments for the method.
         Returns:
-            An ObjectRef of the method's result.
+            An ObjectRef of the method's result. If ``num_returns`` is above 1, a list with one for each item of the
+            result; if it is 0, None.
         """
-        return self._handle._router.submit(self._name, args, kwargs)
+        router, count = self._handle._router, self._num_returns
+        if count is None:
+            count = dict(router.ref.spec.returns).get(self._name, 1)
+        if count == 1:
+            return router.submit(self._name, args, kwargs)
+        router.submit(self._name, args, kwargs, results := Results(count))
+        return results.refs or None
 
 
 def get_actor(
@@ -282,4 +347,7 @@ def get_actor(
         return cast(Handle, NamedActor(name if namespace is None else f"{namespace}{NAMESPACE_SEPARATOR}{name}"))
     # An actor that is already running may need new storage credentials after a key rotation.
     share_credentials(storage_path)
-    return Handle(find_or_restore(name, namespace, storage_path, take_over))
+    ref = find_or_restore(name, namespace, storage_path, take_over)
+    if ref.spec.namespace:  # otherwise every job would start a proxy, in its own anonymous namespace
+        publish_proxy(ref)
+    return Handle(ref)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from rayrdma.actors.objects.api.precedence import unless_the_actor_has_it
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.placement_dialers import RelocatingDialer
 from rayrdma.actors.objects.client.session_pool import SessionPool
@@ -61,7 +62,7 @@ class Joined:
         self._callers = SessionPool(name, self._dialer, replica.calls if is_running else None, spec.birth)
         self._checked_at, self._rejoin_lock = 0.0, threading.RLock()
 
-    def __getattr__(self, method: str) -> Callable[..., Any]:
+    def __getattr__(self, method: str) -> Any:
         reads, repeatable = self._spec.skips_log(method), self._spec.is_read_only(method)
 
         def call(*args: Any, **kwargs: Any) -> Any:
@@ -82,8 +83,10 @@ class Joined:
                 return call_stored(*args, **kwargs)
             return result(answer)
 
-        # Cached, so that the next lookup skips __getattr__.
-        found = self.__dict__[method] = call if self._rejoin is None else call_stored
+        found = call if self._rejoin is None else call_stored
+        if self._spec.is_property(method):
+            return found()
+        self.__dict__[method] = found  # cached, so that the next lookup skips __getattr__
         return found
 
     def _rejoin_if_lost(self) -> None:
@@ -101,6 +104,7 @@ class Joined:
                 self._replica, self._callers = new._replica, new._callers
             self._checked_at = time.monotonic()
 
+    @unless_the_actor_has_it
     def status(self) -> ReplicaStatus:
         """Return the `ReplicaStatus` of the replica in this process, including whether it leads and its progress."""
         if self._rejoin is not None:

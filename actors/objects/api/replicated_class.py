@@ -5,27 +5,37 @@ from __future__ import annotations
 import copy
 import inspect
 import logging
-import math
 import secrets
+import sys
 import uuid
+from collections.abc import Mapping
 from dataclasses import replace
 from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgspec
+import ray
 from ray.actor import ActorClass
 
 from rayrdma.actors.objects.api.handle import Handle
-from rayrdma.actors.objects.code.bundle import bundle_class, user_modules_in
-from rayrdma.actors.objects.code.class_inspection import methods_of
+from rayrdma.actors.objects.api.options import (
+    check_pool,
+    check_ray_keywords,
+    pool_argument,
+    pool_conflict_error,
+    validated_call_deadline,
+    validated_ttl,
+    validated_verify,
+)
+from rayrdma.actors.objects.code.bundle import ClassCode, bundle_class, user_modules_in
+from rayrdma.actors.objects.code.class_inspection import methods_of, returns_of
 from rayrdma.actors.objects.code.constructor import construct
 from rayrdma.actors.objects.code.reference_check import check_no_transient_refs
 from rayrdma.actors.objects.directory.create import (
     NewMember,
     accept_existing,
     check_name_not_reserved,
-    check_pool_name,
     create_pooled,
     create_stand_alone,
     find_in_known_pool,
@@ -33,17 +43,20 @@ from rayrdma.actors.objects.directory.create import (
 from rayrdma.actors.objects.directory.lookup import build_actor_spec
 from rayrdma.actors.objects.directory.namespaces import resolve_namespace
 from rayrdma.actors.objects.directory.ray_client import run_in_cluster
+from rayrdma.actors.objects.directory.ray_proxy import check_ray_name_is_free, publish_proxy
 from rayrdma.actors.objects.node.shared_credentials import hide_credentials
-from rayrdma.actors.objects.persistence.pool_replay import DEFAULT_SETTINGS
 from rayrdma.actors.objects.persistence.storage_config import check_seconds_options, check_storage_path, resolve_storage
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS
-from rayrdma.actors.objects.spec.actor_spec import Storage
-from rayrdma.actors.objects.spec.arguments import reject_ray_options
+from rayrdma.actors.objects.refs.ray_calls import get_result
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.actors.objects.spec.limits import shape_for, state_capacity_bytes
 from rayrdma.actors.objects.spec.names import check_actor_name, full_name
+from rayrdma.actors.objects.spec.ray_options import NodeAffinity, apply_ray_options, node_affinity
 from rayrdma.actors.objects.spec.settings import Settings
+from rayrdma.actors.ray_support.nodes import first_nodes
 from rayrdma.actors.ray_support.ray_private import is_called_by_ray_remote
+from rayrdma.clusters.needs import NODE_ID_LABEL
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.process_state import per_process
@@ -57,8 +70,6 @@ from rayrdma.replication.state_machine.context import forbid_call_in_method
 
 logger = logging.getLogger(__name__)
 
-STANDALONE_OPTIONS = "replicas", "memories", "machines", "resources", "labels"
-"""The options that configure an actor's own processes. A pooled actor has none, so they conflict with ``pool=``."""
 SMALL_STATE_BYTES = 1 << 16
 """An initial state below this size is accepted without checking how much memory the node has free."""
 _warned_classes: set[type] = per_process(set)
@@ -68,6 +79,9 @@ _warned_classes: set[type] = per_process(set)
 class ReplicatedClass:
     """A class decorated with `replicated`. Call `remote` to create an actor, as with a Ray actor class.
 
+    Otherwise it stands for the undecorated class: it has that class's attributes, and can be a base class or the second
+    argument of ``isinstance``.
+
     Attributes:
         label: identifies the class, by default as ``module.QualifiedName``. With ``get_if_exists=True``, an existing
             actor is returned only if it has the same label.
@@ -76,6 +90,10 @@ class ReplicatedClass:
     """
 
     __wrapped__: type
+    _affinity: NodeAffinity | None = None
+    # The decorator's values, for an `options` call that gives only a name.
+    _default_get_if_exists = False
+    _default_namespace: str | None = None
 
     def __init__(
         self,
@@ -105,25 +123,39 @@ class ReplicatedClass:
         name = self._kind.__name__
         raise TypeError(f"{name} is a replicated actor class and cannot be instantiated directly. Use {name}.remote().")
 
-    def __mro_entries__(self, bases: tuple[Any, ...]) -> NoReturn:
-        """Raise TypeError. Python calls this method when a class statement lists this object as a base."""
-        raise TypeError(
-            f"cannot inherit from {self._kind.__name__}, which is decorated with @rayrdma.replicated. "
-            "Move its methods to an undecorated base class, and inherit from that."
-        )
+    def __mro_entries__(self, bases: tuple[Any, ...]) -> tuple[type]:
+        """Return the undecorated class. Python calls this method when a class statement lists this object as a base."""
+        return (self._kind,)
+
+    def __instancecheck__(self, instance: object) -> bool:
+        return isinstance(instance, self._kind)
+
+    def __subclasscheck__(self, cls: type) -> bool:
+        return issubclass(cls, self._kind)
 
     if not TYPE_CHECKING:  # type checkers would otherwise accept any attribute
 
-        def __getattr__(self, name: str) -> type:
+        def __getattribute__(self, name: str) -> Any:
+            if _belongs_to_user_class(self, name):
+                return getattr(vars(self)["_kind"], name)
+            return object.__getattribute__(self, name)
+
+        def __setattr__(self, name: str, value: Any) -> None:
+            if _belongs_to_user_class(self, name):
+                return setattr(vars(self)["_kind"], name, value)
+            return object.__setattr__(self, name, value)
+
+        def __getattr__(self, name: str) -> Any:
             if name == "__wrapped__":  # a property would make `inspect` unwrap ReplicatedClass itself
                 return self._kind
+            if name in ("__name__", "__qualname__"):
+                return getattr(self._kind, name)
             # Give a clear error for ``@ray.remote`` on top of ``@replicated``. Ray offers no hook for that, but it
             # looks for `__func__` before it rejects an argument that is not a class.
             if name == "__func__" and is_called_by_ray_remote():
                 raise _ray_remote_error(self._kind.__name__)
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
 
-    @reject_ray_options("a replicated class")
     def options(
         self,
         *,
@@ -138,6 +170,8 @@ class ReplicatedClass:
         shares: str | None = None,
         verify: bool | None = None,
         call_deadline: float | None = None,
+        resources: Mapping[str, float] | None = None,
+        **ray_options: Any,
     ) -> ReplicatedClass:
         """Return a copy of this class with different options, as in ``Class.options(name="x").remote()``.
 
@@ -145,9 +179,8 @@ class ReplicatedClass:
             name: the name under which any job in the namespace can find the actor. None keeps a name from an earlier
                 ``options`` call. An actor without a name gets a generated one and is not stored.
             get_if_exists: if True and the name is taken, `remote` returns the existing actor instead of raising
-                ValueError. Ignored unless ``name`` is passed in the same call.
-            namespace: the namespace of ``name``. None means this job's Ray namespace. Ignored unless ``name`` is passed
-                in the same call.
+                ValueError.
+            namespace: the namespace of ``name``. None means the one given to `replicated`, or this job's Ray namespace.
             storage_path: the directory or bucket in which to store the actor. An empty string turns storage off. None
                 keeps the value given to `replicated`.
             flush_seconds: how many seconds of acknowledged calls may be lost if the whole cluster is lost. None keeps
@@ -161,30 +194,51 @@ class ReplicatedClass:
             verify: whether a call is acknowledged only after a follower has reproduced it. None keeps the value given
                 to `replicated`.
             call_deadline: the seconds for which a call may run in a pool. None keeps the value given to `replicated`.
+            resources: Ray resources that a node must have. None keeps the value given to `replicated`.
+            **ray_options: the options of a Ray actor, such as ``num_cpus``, ``runtime_env`` or ``lifetime``.
         Raises:
             UsageError: an option is invalid, the name is reserved for rayrdma, or ``pool`` conflicts with an option of
                 `replicated` that needs a stand-alone actor.
         """
+        check_ray_keywords(ReplicatedClass.options, ray_options)
         check_seconds_options(flush_seconds=flush_seconds, keep=keep)
         configured = copy.copy(self)
         if name is not None:
-            check_actor_name(name, namespace)
-            check_name_not_reserved(name)
-            configured._name, configured._get_if_exists, configured._namespace = name, get_if_exists, namespace
+            configured._name = name
+            configured._get_if_exists, configured._namespace = self._default_get_if_exists, self._default_namespace
+        configured._get_if_exists = get_if_exists or configured._get_if_exists
+        configured._namespace = configured._namespace if namespace is None else namespace
+        if name is not None or configured._name:
+            check_actor_name(configured._name, configured._namespace)
+            check_name_not_reserved(configured._name)
         if (pool := pool_argument(pool, shares)) is not None:
-            check_pool(pool, self._settings)
             configured._shares = pool
+        if ray_options.get("scheduling_strategy") is not None:
+            configured._affinity = node_affinity(ray_options["scheduling_strategy"])
         if storage_path is not None:
             configured._storage_path = hide_credentials(storage_path)
         given = {
             "flush_seconds": flush_seconds,
             "keep": keep,
+            "resources": None if resources is None else dict(resources),
             "ttl": validated_ttl(ttl) or None,
             "verify": None if verify is None else validated_verify(verify),
             "call_deadline": validated_call_deadline(call_deadline) or None,
         }
         given = {option: value for option, value in given.items() if value is not None}
-        configured._settings = msgspec.structs.replace(self._settings, **given)
+        configured._settings = apply_ray_options(msgspec.structs.replace(self._settings, **given), ray_options)
+        check_pool(configured._shares, configured._settings)
+        if configured._shares is not None and configured._affinity is not None:
+            raise pool_conflict_error("scheduling_strategy")
+        return configured
+
+    def _with_defaults(self, options: Mapping[str, Any]) -> ReplicatedClass:
+        """Return a copy of this class with the options of Ray that were passed to the decorator."""
+        configured = self.options(**options)
+        configured._default_get_if_exists, configured._default_namespace = (
+            configured._get_if_exists,
+            configured._namespace,
+        )
         return configured
 
     def remote(self, *args: Any, **kwargs: Any) -> Handle:
@@ -194,7 +248,8 @@ class ReplicatedClass:
         cluster ends.
 
         Args:
-            *args: positional arguments for the class's constructor, which runs in the calling process.
+            *args: positional arguments for the class's constructor, which runs in the calling process. An ObjectRef
+                is replaced by its value.
             **kwargs: keyword arguments for the constructor.
         Raises:
             UsageError: the initial state cannot be pickled, holds a reference that may not last (such as an ObjectRef),
@@ -217,17 +272,35 @@ class ReplicatedClass:
         if self._shares and name and (known := find_in_known_pool(self._shares, full_name(space or "", name), storage)):
             ref = accept_existing(known, self.label, storage, self._get_if_exists)
             return self._make_handle(ref, _describe_for_pool(self._kind, b"", self.ready_made)[2])
-        value = construct(self._kind, args, kwargs)
+        if self._settings.ray.is_detached and name and not self._shares:
+            check_ray_name_is_free(full_name(space or "", name))
+        args, kwargs = tuple(map(_resolved, args)), {key: _resolved(each) for key, each in kwargs.items()}
+        value = construct(self._kind, args, kwargs, self._settings.ray.env_vars)
         if self._shares and (handle := self._create_in_pool(self._shares, value, space, name, storage)) is not None:
             return handle
         check_copyable(value, is_strict=True)
         name = name or f"{self._kind.__name__}-{uuid.uuid4().hex[:8]}"
         first = self._validated_state(value, dump_with_code(value), storage)
         code = bundle_class(self._kind, self._reads, value)
-        spec = build_actor_spec(self.label, first, code, self._settings, storage, space)
-        return self._make_handle(
-            run_in_cluster(create_stand_alone, name, spec, self._get_if_exists, self._storage_path == ""), code.version
-        )
+        spec = self._build_spec(first, code, storage, space)
+        ref = run_in_cluster(create_stand_alone, name, spec, self._get_if_exists, self._storage_path == "")
+        publish_proxy(ref)
+        return self._make_handle(ref, code.version)
+
+    def _build_spec(self, first: bytes, code: ClassCode, storage: Storage | None, space: str | None) -> ActorSpec:
+        """Return the spec of a stand-alone actor, with the node of its ``scheduling_strategy`` first."""
+        settings, affinity = self._settings, self._affinity
+        if affinity is not None and not affinity.is_soft:
+            if (settings.machines or 1) > 1:
+                raise UsageError("an actor that is pinned to one node cannot have machines= above 1. Pass soft=True.")
+            if affinity.node_id not in run_in_cluster(first_nodes):
+                raise UsageError(f"scheduling_strategy names the node {affinity.node_id}, which is not available.")
+            labels = settings.labels | {NODE_ID_LABEL: affinity.node_id}
+            settings = msgspec.structs.replace(settings, labels=labels)
+        spec = build_actor_spec(self.label, first, code, settings, storage, space)
+        if affinity is None or affinity.node_id not in run_in_cluster(first_nodes, None, spec.needs):
+            return spec
+        return replace(spec, machines=(*dict.fromkeys((affinity.node_id, *spec.machines)),)[: len(spec.machines)])
 
     def _validated_state(self, value: Any, first: bytes, storage: Storage | None) -> bytes:
         """Return ``first``, the pickle of the initial state ``value``, after validating it.
@@ -284,7 +357,7 @@ class ReplicatedClass:
         # methods. Use this process's table.
         if info.spec.present.version == version:
             if info.spec.reads != self._reads:
-                info.spec = replace(info.spec, reads=self._reads)
+                info.spec = replace(info.spec, reads=self._reads, returns=returns_of(self._kind))
         elif info.spec.present.version and self._kind not in _warned_classes:
             _warned_classes.add(self._kind)
             logger.warning(
@@ -293,6 +366,20 @@ class ReplicatedClass:
                 info.name, self._kind.__name__, self._kind.__name__,
             )  # fmt: skip
         return Handle(info)
+
+
+def _belongs_to_user_class(decorated: ReplicatedClass, name: str) -> bool:
+    """Return whether an attribute that is being read or set on a decorated class is one of the undecorated class."""
+    if name in ("options", "remote") or (name.startswith("__") and name.endswith("__")):
+        return False
+    own = object.__getattribute__(decorated, "__dict__")
+    if "_kind" not in own or str(sys._getframe(2).f_globals.get("__name__")).startswith("rayrdma."):
+        return False
+    return hasattr(own["_kind"], name) or not (name in own or hasattr(ReplicatedClass, name))
+
+
+def _resolved(argument: Any) -> Any:
+    return get_result(argument) if isinstance(argument, ray.ObjectRef) else argument
 
 
 def _describe_for_pool(kind: type, state: bytes, ready_made: bool) -> tuple[str, bytes, str]:
@@ -322,57 +409,8 @@ def _pooled_class(kind: type, packed: bytes, others: tuple[str, ...], ready_made
         others: the names of additional modules to ship.
     """
     code = bundle_class(kind, methods_of(kind), others=others)
-    encoded = ENCODE(PooledClass(ENCODE(code), code.version, code.methods, ready_made))
+    encoded = ENCODE(PooledClass(ENCODE(code), code.version, code.methods, ready_made, code.returns))
     return pooled_class_key(encoded), encoded, code.version
-
-
-def validated_ttl(ttl: float | None) -> float:
-    """Return ``ttl`` in seconds, or 0 for None. Raise UsageError if it is not a positive number."""
-    return _positive_seconds("ttl", ttl, "Omit it if the actor must not expire.")
-
-
-def validated_call_deadline(call_deadline: float | None) -> float:
-    """Return ``call_deadline`` in seconds, or 0 for None. Raise UsageError if it is not a positive number."""
-    return _positive_seconds("call_deadline", call_deadline, "For calls without a time limit, omit it and pool=.")
-
-
-def _positive_seconds(option: str, value: float | None, advice: str) -> float:
-    if value is not None and (isinstance(value, bool) or not (isinstance(value, int | float) and 0 < value < math.inf)):
-        raise UsageError(f"{option} must be a positive number of seconds, not {value!r}. {advice}")
-    return float(value or 0)
-
-
-def validated_verify(verify: bool) -> bool:
-    """Return ``verify``. Raise UsageError if it is not a bool."""
-    if not isinstance(verify, bool):
-        raise UsageError(f"verify must be True or False, not {verify!r:.80}.")
-    return verify
-
-
-def pool_argument(pool: str | None, shares: str | None) -> str | None:
-    """Return the pool name that was passed as ``pool=`` or as its former name ``shares=``, or None if neither was."""
-    if pool is not None and shares is not None:
-        check_same_pool(pool, shares)
-    return shares if pool is None else pool
-
-
-def check_same_pool(pool: str | None, shares: str | None) -> None:
-    """Raise UsageError if ``pool=`` and its former name ``shares=``, which were both passed, have different values."""
-    if pool != shares:
-        raise UsageError(f"pool={pool!r:.80} conflicts with shares={shares!r:.80}, its former name. Remove shares=.")
-
-
-def check_pool(pool: str | None, settings: Settings) -> None:
-    """Raise UsageError if the pool name is invalid, or if the settings require a stand-alone actor."""
-    check_pool_name(pool)
-    for option in STANDALONE_OPTIONS:
-        if pool is not None and getattr(settings, option) != getattr(DEFAULT_SETTINGS, option):
-            raise pool_conflict_error(option)
-
-
-def pool_conflict_error(option: str) -> UsageError:
-    """Return the error for an actor that is given both a pool and one of the options in `STANDALONE_OPTIONS`."""
-    return UsageError(f"{option}= applies only to a stand-alone actor and cannot be used with pool=. Remove {option}=.")
 
 
 def _ray_remote_error(class_name: str) -> UsageError:

@@ -49,7 +49,8 @@ def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
     cls = cls if isinstance(cls, type) else getattr(cls, "_kind", cls)
     if not isinstance(cls, type):
         raise UsageError(f"upgrade() takes the new version of the class, not {cls!r}")
-    if not (methods := methods_of(cls)):
+    methods = methods_of(cls)
+    if all(name.startswith("_") and name != "__call__" for name in methods):
         raise UsageError(f"{cls.__name__} has no public method, so {ref.name!r} could no longer be called. Add one.")
     attempt = partial(_upgrade_class, cls, methods, timeout)
     if not ref.spec.is_pool:
@@ -77,7 +78,7 @@ def _upgrade_class(cls: type, methods: dict[str, bool], timeout: float, router: 
     version = ENCODE(code)
     # For a pooled actor, the pool's leader does the dry run itself, on a separate copy of the actor's state.
     if isinstance(ref, PooledRef):
-        version = ENCODE(PooledClass(version, code.version, methods))
+        version = ENCODE(PooledClass(version, code.version, methods, returns=code.returns))
     else:
         gateways = gateways_of(ref.name)
         state = next(filter(None, (_dry_run_step(gateway.snapshot.remote()) for gateway in gateways.values())), None)

@@ -29,6 +29,7 @@ import cloudpickle
 import msgspec
 
 from rayrdma.actors.objects.code.captured_values import captured_digest, dumps_current, with_content_class_id
+from rayrdma.actors.objects.code.class_inspection import Returns, returns_of
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.interface import CodeUnavailable
@@ -63,13 +64,14 @@ class ClassCode(Record, frozen=True):
     Attributes:
         version: a hash that is equal for equal code. Comments, docstrings and line numbers do not affect it.
         kind: the class, pickled with cloudpickle: by name if a module exports it, and otherwise by value.
-        methods: maps each public method's name to whether the method is read-only.
+        methods: maps each method's name to whether the method is read-only.
         packed: the bundled modules, encoded and compressed. `modules` decodes them.
         captured: a digest of the code and values in ``kind``; empty if the class is pickled by name, or was stored by
             an older release (storage format 3). Unlike ``version``, it may differ between runs of one program, so only
             an upgrade compares it.
         migration: a digest of the source of the class's ``migrate`` method; None in storage format 3.
         migrates: whether the upgrade to this version calls ``migrate``, which converts the previous version's state.
+        returns: the members that handles treat specially.
     """
 
     version: str
@@ -79,6 +81,7 @@ class ClassCode(Record, frozen=True):
     captured: str = ""
     migration: bytes | None = None
     migrates: bool = True
+    returns: Returns = ()
 
     @property
     def modules(self) -> dict[str, ModuleSource]:
@@ -100,7 +103,7 @@ def bundle_class(
     """Bundle a class as this process has loaded it, together with the user's modules that it needs.
 
     Args:
-        methods: maps each public method's name to whether the method is read-only.
+        methods: maps each method's name to whether the method is read-only.
         value: an instance of the class. The modules of the values in it are bundled too.
         others: the names of more modules that the actor may need.
         current: whether to pickle a script's class with the present values of its globals (see `dumps_current`).
@@ -122,7 +125,7 @@ def bundle_class(
     # is an initial instance, keep the id: that instance's pickle has the old id, and must load as this class.
     if value is None:
         packed = with_content_class_id(cls, packed, sources)
-    return ClassCode(version, packed, dict(methods), sources, captured, _migration_digest(cls))
+    return ClassCode(version, packed, dict(methods), sources, captured, _migration_digest(cls), True, returns_of(cls))
 
 
 def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) -> ClassCode | None:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from enum import Enum
 from gc import get_referents
 from itertools import chain, islice
 from logging import Logger
+from os import environ
 from threading import enumerate as running_threads
 from traceback import walk_stack
 from types import FrameType, FunctionType, ModuleType
@@ -22,10 +25,30 @@ MAX_SEARCHED_PARTS = 10_000
 _NOT_STATE = (*MSGPACK_TYPES, type, ModuleType, FrameType, Logger, Enum)
 
 
-def construct(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-    """Return a new instance. Raise UsageError if a new thread refers to it or to one of its attributes."""
+@contextmanager
+def _environment(variables: Mapping[str, str]) -> Iterator[None]:
+    previous = {name: environ.get(name) for name in variables}
+    environ.update(variables)
+    try:
+        yield
+    finally:
+        for name, value in previous.items():
+            if value is None:
+                environ.pop(name, None)
+            else:
+                environ[name] = value
+
+
+def construct(
+    cls: type, args: tuple[Any, ...], kwargs: dict[str, Any], env_vars: Mapping[str, str] | None = None
+) -> Any:
+    """Return a new instance. Raise UsageError if a new thread refers to it or to one of its attributes.
+
+    Args:
+        env_vars: the actor's environment variables, which this process has while the constructor runs.
+    """
     before = running_threads()
-    with constructing() as instances:
+    with _environment(env_vars or {}), constructing() as instances:
         instances.append(value := cls(*args, **kwargs))
     for thread in running_threads():
         if thread not in before and _refers_to(thread, _mutable_parts(value)):

@@ -10,9 +10,10 @@ from threading import Thread
 from typing import Any
 
 import ray
+from ray.runtime_context import RuntimeContext
 
 from rayrdma.actors.ray_support import ray_private
-from rayrdma.replication.state_machine.context import forbid_call_in_method, in_replicated_method
+from rayrdma.replication.state_machine.context import forbid_call_in_method, forbid_in_method, in_replicated_method
 
 GUARDED_RAY_FUNCTIONS = "get", "put", "wait", "get_actor", "kill", "cancel"
 """Ray's functions that have a side effect, or a result that could differ between replicas."""
@@ -29,6 +30,9 @@ def install_ray_guard() -> None:
     for path in ray_private.SUBMITTERS:
         if submit := ray_private.find(path):
             ray_private.replace(path, _guarded(submit))
+    ray.actor.exit_actor = _refused(ray.actor.exit_actor, "call ray.actor.exit_actor")
+    current_actor = _refused(vars(RuntimeContext)["current_actor"].fget, "use Ray's current_actor")
+    RuntimeContext.current_actor = property(current_actor)
     Thread.start = _with_context(Thread.start)  # type: ignore[assignment, method-assign]
 
 
@@ -37,6 +41,17 @@ def _guarded(call: Callable[..., Any]) -> Callable[..., Any]:
     def checked(*args: Any, **kwargs: Any) -> Any:
         forbid_call_in_method("Ray")
         return call(*args, **kwargs)
+
+    return checked
+
+
+def _refused(call: Callable[..., Any], what: str) -> Callable[..., Any]:
+    """Wrap a function of Ray that would act on the replica's own Ray actor, and not on the replicated one."""
+
+    @wraps(call)
+    def checked(*args: Any) -> Any:
+        forbid_in_method(what)
+        return call(*args)
 
     return checked
 

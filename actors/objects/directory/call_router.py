@@ -36,7 +36,7 @@ from rayrdma.actors.objects.directory.recovery import (
 )
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pool_order import pool_order
-from rayrdma.actors.objects.refs.ray_calls import HandleCalls, get_result, has_object_refs
+from rayrdma.actors.objects.refs.ray_calls import ONE_RESULT, HandleCalls, Results, get_result, has_object_refs
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import CLASS_VERSION
@@ -187,7 +187,9 @@ class CallRouter:
 
         return await self.with_recovery_async(attempt, self.ref.spec.is_read_only(method))
 
-    def submit(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> ray.ObjectRef:
+    def submit(
+        self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], results: Results = ONE_RESULT
+    ) -> ray.ObjectRef:
         """Submit a call through Ray, and return an ObjectRef of its result."""
         forbid_call_in_method()
         if ray_calls.pending:
@@ -200,7 +202,7 @@ class CallRouter:
             if can_restore(router.ref):
                 router.probe_if_idle()
                 router.ref.gateways.check_alive()
-            return router.remote_calls.call_in_order(method, args, kwargs)
+            return router.remote_calls.call_in_order(method, args, kwargs, None, results)
 
         # Safe to repeat, because an attempt that raises has sent nothing.
         return self.with_recovery(attempt, repeatable=True)

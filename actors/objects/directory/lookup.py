@@ -224,7 +224,7 @@ def build_actor_spec(
     kind: str, first: bytes, code: ClassCode, settings: Settings, storage: Storage | None, namespace: str | None
 ) -> ActorSpec:
     """Choose nodes for a new actor, and return its spec."""
-    needs = Needs(settings.resources, settings.labels)
+    needs = Needs(settings.ray.resources | settings.resources, settings.labels)
     return ActorSpec(
         kind,
         code.methods,
@@ -242,6 +242,8 @@ def build_actor_spec(
         ttl=settings.ttl,
         job=this_job(),
         verify=settings.verify,
+        returns=code.returns,
+        ray=settings.ray,
     )
 
 

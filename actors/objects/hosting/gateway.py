@@ -146,6 +146,10 @@ class Gateway:
         self._watchdog: PoolWatchdog | None = None
         self._stalled_sessions: set[int] = set()
 
+    def __repr__(self) -> str:
+        """Return the name that Ray shows in its dashboard, and before the lines that this process prints."""
+        return self._spec.kind.rpartition(".")[2] if "_spec" in vars(self) else type(self).__name__
+
     @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def describe(
         self, format: int, with_initial_state: bool = False

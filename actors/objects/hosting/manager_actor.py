@@ -40,6 +40,7 @@ from rayrdma.actors.objects.hosting.gateway import (
 )
 from rayrdma.actors.objects.hosting.placement import MemoryPlacement, stop_helper_actors
 from rayrdma.actors.objects.hosting.replica_actor import assign_replicas, release_free_heap, start_replica_actors
+from rayrdma.actors.objects.hosting.reservation import replica_resources
 from rayrdma.actors.objects.hosting.spec_store import SpecKey, delete_spec, load_spec
 from rayrdma.actors.objects.hosting.ttl import CREATION_GRACE_S, TTL_RETRY_DELAY_S, check_ttl
 from rayrdma.actors.objects.node.errors import (
@@ -297,7 +298,7 @@ class ActorManager(Gateway):
         }
         self._replica_assignment = assign_replicas(self._name, self._spec, nodes, this_node_id())
         with self._creating():
-            start_replica_actors(self._name, self._replica_assignment, self._directory)
+            start_replica_actors(self._name, self._replica_assignment, self._directory, **replica_resources(self._spec))
 
     @contextlib.contextmanager
     def _creating(self) -> Iterator[None]:

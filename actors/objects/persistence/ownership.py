@@ -184,6 +184,7 @@ def _spec_for_epoch(spec: ActorSpec, storage: Storage, epoch: int, first_snapsho
         code=first_snapshot.code,
         present=first_snapshot.code,
         reads=first_snapshot.code.methods,
+        returns=first_snapshot.code.returns,
         storage=storage,
         origin=first_snapshot.origin,
     )

@@ -30,7 +30,7 @@ import ray
 from rayrdma.actors.objects.api.call_targets import ActorWrapper
 from rayrdma.actors.objects.api.decorator import replicated
 from rayrdma.actors.objects.api.handle import Handle
-from rayrdma.actors.objects.api.replicated_class import STANDALONE_OPTIONS, check_same_pool, pool_conflict_error
+from rayrdma.actors.objects.api.options import STANDALONE_OPTIONS, check_same_pool, pool_conflict_error
 from rayrdma.actors.objects.directory.create import DEFAULT_POOL
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, is_final
 from rayrdma.actors.objects.node.errors import ActorStopped

@@ -26,6 +26,7 @@ from ray.exceptions import (
     RayActorError,
     RayError,
     RayTaskError,
+    RuntimeEnvSetupError,
 )
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
@@ -36,6 +37,12 @@ from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.hosting.manager_actor import ObjectManagerActor
 from rayrdma.actors.objects.hosting.placement import NO_MANAGER, SHUTDOWN_TIMEOUT_S, stop_helper_actors
 from rayrdma.actors.objects.hosting.replica_actor import assign_replicas, start_replica_actors
+from rayrdma.actors.objects.hosting.reservation import (
+    environment_options,
+    manager_resources,
+    nodes_with_free_resources,
+    replica_resources,
+)
 from rayrdma.actors.objects.hosting.spec_store import delete_spec, store_spec
 from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone
 from rayrdma.actors.objects.node.log_directory import LogDirectory
@@ -51,7 +58,7 @@ from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, NotRestored, spec_from_response
 from rayrdma.actors.objects.spec.names import full_name
-from rayrdma.actors.ray_support.hash_seed import default_hash_seed, hash_seed_options
+from rayrdma.actors.ray_support.hash_seed import default_hash_seed
 from rayrdma.actors.ray_support.head import get, head
 from rayrdma.actors.ray_support.nodes import (
     NAMESPACE,
@@ -352,6 +359,8 @@ def create_actor(
     if is_new and get_if_exists and (existing := find_global_actor(short_name, running)) is not None:
         return require_class(existing, spec.kind)
     spec = _with_hash_seed(spec, is_new)
+    if is_new:
+        spec = replace(spec, machines=nodes_with_free_resources(spec))
     for attempts_left in reversed(range(CREATION_ATTEMPTS)):
         # Ray actors that a predecessor of this name has left behind would be adopted, but serve another log.
         if is_new and any(each.startswith(f"{name}/") for each in running):
@@ -406,7 +415,7 @@ def _with_hash_seed(spec: ActorSpec, is_new: bool) -> ActorSpec:
         if is_new:
             raise NotRestored(str(error)) from error
         stored = ""
-    return replace(spec, hash_seed=stored or spec.hash_seed or default_hash_seed())
+    return replace(spec, hash_seed=stored or spec.hash_seed or default_hash_seed(spec.ray.env_vars))
 
 
 def _check_no_firewall(ref: ActorRef) -> None:
@@ -434,12 +443,13 @@ def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_e
     Args:
         is_new: whether the name was free a moment ago. Only then does the manager's death stop its Ray actors.
     """
-    seed_options = hash_seed_options(spec.hash_seed)
-    options = pinned_actor_options(spec.machines[0]) | {"get_if_exists": get_if_exists} | seed_options
+    environment = environment_options(spec)
+    options = pinned_actor_options(spec.machines[0]) | {"get_if_exists": get_if_exists} | environment
     # Use soft affinity, so that Ray restarts the manager on another node if this one is lost.
     if len(spec.machines) > 1:
         # Ray ignores the strategy when it first places an actor that requests no resources. So request one byte.
         options |= {"scheduling_strategy": NodeAffinitySchedulingStrategy(spec.machines[0], soft=True), "memory": 1}
+    options |= manager_resources(spec)
     try:
         manager = ObjectManagerActor.options(name=name, **options).remote(name, store_spec(spec), directory)
     except ValueError as error:
@@ -447,7 +457,7 @@ def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_e
     # Start the replicas in parallel with the manager. With storage the manager starts them, as a restore may fail.
     if is_new and spec.storage is None:
         assignment = assign_replicas(name, spec, dict(enumerate(spec.machines)), spec.machines[0])
-        start_replica_actors(name, assignment, directory, **seed_options)
+        start_replica_actors(name, assignment, directory, **environment, **replica_resources(spec))
     try:
         return _ref_from_gateways(name, GatewaySelector(name, manager))
     except (RayActorError, ActorUnschedulableError):
@@ -461,6 +471,10 @@ def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_e
         stop_helper_actors(name, manager)
         ray.kill(manager)
         raise
+    except RuntimeEnvSetupError as error:
+        stop_helper_actors(name, manager)
+        cause = str(error).strip().rpartition("\n")[2]
+        raise UsageError(f"Ray cannot set up the runtime_env of {name!r}: {cause}; correct it") from error
 
 
 def _wait_for_free_name(name: str, manager: Any) -> bool:

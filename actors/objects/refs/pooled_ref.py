@@ -27,7 +27,14 @@ from rayrdma.actors.objects.persistence.pool_replay import is_stored
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector
 from rayrdma.actors.objects.refs.pool_order import pool_order
-from rayrdma.actors.objects.refs.ray_calls import HandleCalls, RemoteCalls, get_result, has_object_refs
+from rayrdma.actors.objects.refs.ray_calls import (
+    ONE_RESULT,
+    HandleCalls,
+    RemoteCalls,
+    Results,
+    get_result,
+    has_object_refs,
+)
 from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.model.cached import cached_property
@@ -243,12 +250,19 @@ class PooledCalls(HandleCalls):
         self._last_call: tuple[RemoteCalls, ray.ObjectRef] | None = None
         self._location_checked_at = -math.inf
 
-    def call(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> ray.ObjectRef:
+    def call(
+        self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], results: Results = ONE_RESULT
+    ) -> ray.ObjectRef:
         """Submit a call that executes after this handle's calls in flight, and return an ObjectRef of its result."""
-        return self._send(self._choose_session(args, kwargs), method, args, kwargs)
+        return self._send(self._choose_session(args, kwargs), method, args, kwargs, results)
 
     def call_in_order(
-        self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: float | None = None
+        self,
+        method: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        timeout: float | None = None,
+        results: Results = ONE_RESULT,
     ) -> ray.ObjectRef:
         """Submit a call that also executes after this thread's calls to the pool's other actors.
 
@@ -258,7 +272,7 @@ class PooledCalls(HandleCalls):
         calls = self._choose_session(args, kwargs)
         pool_order.wait(self._ref.log, timeout, calls)
         try:
-            return self._send(calls, method, args, kwargs)
+            return self._send(calls, method, args, kwargs, results)
         finally:
             pool_order.record(self._ref.log, calls)
 
@@ -273,8 +287,10 @@ class PooledCalls(HandleCalls):
             pool.retire(calls)
         return calls
 
-    def _send(self, calls: RemoteCalls, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> ray.ObjectRef:
-        result_ref = calls.call(method + self._ref.method_suffix, args, kwargs)
+    def _send(
+        self, calls: RemoteCalls, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], results: Results
+    ) -> ray.ObjectRef:
+        result_ref = calls.call(method + self._ref.method_suffix, args, kwargs, results)
         self._last_call = calls, result_ref
         return result_ref
 

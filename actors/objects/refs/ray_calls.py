@@ -96,6 +96,28 @@ class InFlightCall(NamedTuple):
     until: float
 
 
+class Results:
+    """The ObjectRefs of one call, for Ray's ``num_returns``.
+
+    Attributes:
+        refs: the call's ObjectRefs, once it has been submitted. It stays empty unless there are several.
+    """
+
+    def __init__(self, count: int) -> None:
+        self._count = count
+        self.refs: list[ray.ObjectRef] = []
+
+    def submit(self, gateway_method: Any, *args: Any, **kwargs: Any) -> ray.ObjectRef:
+        """Call a gateway, and return the first ObjectRef. All of them are resolved together."""
+        if self._count <= 1:
+            return gateway_method.remote(*args, **kwargs)
+        self.refs = gateway_method.options(num_returns=self._count).remote(*args, **kwargs)
+        return self.refs[0]
+
+
+ONE_RESULT = Results(1)
+
+
 class CallTarget(Protocol):
     """The parts of an `ActorRef` that a session uses."""
 
@@ -114,13 +136,20 @@ class HandleCalls(Protocol):
     @property
     def any_in_flight(self) -> bool: ...
 
-    def call(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> ray.ObjectRef: ...
+    def call(
+        self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], results: Results = ONE_RESULT
+    ) -> ray.ObjectRef: ...
 
     def call_in_order(
-        self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: float | None = None
+        self,
+        method: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        timeout: float | None = None,
+        results: Results = ONE_RESULT,
     ) -> ray.ObjectRef:
         """Submit a call with `call`, because no call to another actor has to precede it."""
-        return self.call(method, args, kwargs)
+        return self.call(method, args, kwargs, results)
 
     def wait_for_pool(self) -> None:
         """Return at once, because none of the calls goes to a pool."""
@@ -158,14 +187,16 @@ class RemoteCalls(HandleCalls):
         self._last_unordered = 0  # the sequence number of the last call that may reach the log late or never
         self._last_with_references = 0  # the sequence number of the last call that waits for an ObjectRef
 
-    def call(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> ray.ObjectRef:
+    def call(
+        self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], results: Results = ONE_RESULT
+    ) -> ray.ObjectRef:
         """Submit a method call, and return an ObjectRef of its result.
 
         Raises:
             UsageError: this process was forked from one that is connected to Ray, so it cannot use Ray.
         """
         if held_by_this_thread(self._lock):
-            return self._reentrant_calls.call(method, args, kwargs)
+            return self._reentrant_calls.call(method, args, kwargs, results)
         after_pause = time.monotonic() > self._last_call_at + BATCH_GAP_S
         forks.require_ray()
         ray_args: tuple[Any, ...] = (*args, *kwargs.values())
@@ -181,7 +212,9 @@ class RemoteCalls(HandleCalls):
             self._forget_disconnected(gateways.connection)
             if self._ref.spec.skips_log(method) and not self._any_unfinished():
                 # Not `Gateway.call`, whose only thread may be held by a later command that waits for this read.
-                self._read = gateway.call_in_turn.remote(ENCODE((ReadCall(method, arguments), names)), *ray_args)
+                self._read = results.submit(
+                    gateway.call_in_turn, ENCODE((ReadCall(method, arguments), names)), *ray_args
+                )
                 self._read_has_references = has_references
                 return gateways.cancel_on_head_loss(self._read)
             follows_read = self._is_reading()
@@ -201,13 +234,15 @@ class RemoteCalls(HandleCalls):
                 if waits:
                     self._last_with_references = command.number
                 if follows_read:
-                    result_ref = gateway.call_in_turn.remote(ENCODE((command, names)), *ray_args, after=[self._read])
+                    result_ref = results.submit(
+                        gateway.call_in_turn, ENCODE((command, names)), *ray_args, after=[self._read]
+                    )
                     if not has_references:  # if an argument fails, this command never waits, so the next one must
                         self._read = None
                 elif callers is None or command.done_below <= self._last_unordered:
-                    result_ref = gateway.call_in_turn.remote(ENCODE((command, names)), *ray_args)
+                    result_ref = results.submit(gateway.call_in_turn, ENCODE((command, names)), *ray_args)
                 else:
-                    result_ref = gateway.call.remote(ENCODE((command, names)))
+                    result_ref = results.submit(gateway.call, ENCODE((command, names)))
                     self._unsent_batch.append(command)
                     if len(self._unsent_batch) == MAX_BATCHED_CALLS or after_pause:
                         batch, self._unsent_batch = self._unsent_batch, []

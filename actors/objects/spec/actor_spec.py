@@ -11,14 +11,16 @@ from typing import Any
 import msgspec
 
 from rayrdma.actors.objects.code.bundle import NO_CODE, ClassCode, read_code
+from rayrdma.actors.objects.code.class_inspection import GENERATOR, PROPERTY, Returns
 from rayrdma.actors.objects.spec.arguments import pack_checked_arguments
-from rayrdma.actors.objects.spec.settings import POOL_KIND, Settings
+from rayrdma.actors.objects.spec.settings import NO_RAY_SETTINGS, POOL_KIND, RaySettings, Settings
 from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Region
 from rayrdma.replication.consensus.entries import LogShape
 from rayrdma.replication.consensus.interface import ACCEPT_STATE, CLASS_VERSION, UPGRADE
 from rayrdma.replication.pools.pool_machine import POOL_READS, MemberFacts
+from rayrdma.replication.state_machine.methods import RAY_METHODS
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.storage.paths import display_path, sibling_actor_path
 from rayrdma.version import FORMAT, VERSION
@@ -81,7 +83,7 @@ class ActorSpec:
 
     Attributes:
         kind: the name of the actor's class.
-        reads: maps each public method's name to whether the method is read-only.
+        reads: maps each method's name to whether the method is read-only.
         first: the actor's initial state, pickled with cloudpickle.
         replicas: the number of replicas that run in their own Ray actors.
         memories: the number of copies of the log.
@@ -105,6 +107,8 @@ class ActorSpec:
         first_time_ns: the log time of the initial state if a move created this instance; otherwise 0.
         verify: whether a call is acknowledged only after a follower has reproduced it.
         hash_seed: the PYTHONHASHSEED of the actor's Ray processes; empty if each has its own.
+        returns: the members of the class that handles treat specially.
+        ray: the options of the actor's Ray processes.
     """
 
     kind: str
@@ -131,6 +135,8 @@ class ActorSpec:
     first_time_ns: int = 0
     verify: bool = False
     hash_seed: str = ""
+    returns: Returns = ()
+    ray: RaySettings = NO_RAY_SETTINGS
 
     @property
     def is_pool(self) -> bool:
@@ -156,6 +162,7 @@ class ActorSpec:
             self,
             kind=facts.kind,
             reads=facts.methods,
+            returns=facts.returns,
             shape=msgspec.structs.replace(self.shape, state_bytes=facts.state_bytes),
             present=msgspec.structs.replace(NO_CODE, version=facts.version),
             storage=storage,
@@ -177,7 +184,7 @@ class ActorSpec:
         if not version:
             return self
         code = read_code(version)
-        return replace(self, reads=code.methods, present=code)
+        return replace(self, reads=code.methods, returns=code.returns, present=code)
 
     def pack(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
         """Return the arguments of a call, serialized for the log.
@@ -203,12 +210,22 @@ class ActorSpec:
             AttributeError: the actor has no such method.
         """
         if method not in self.reads:
-            if method in (UPGRADE, ACCEPT_STATE, CLASS_VERSION) or method.startswith(OUTBOX_PREFIX):
+            if method in (UPGRADE, ACCEPT_STATE, CLASS_VERSION, *RAY_METHODS) or method.startswith(OUTBOX_PREFIX):
                 return method == CLASS_VERSION
             if self.is_primitive and not method.startswith("_"):
                 return False  # an older release may have stored the primitive before it had this method
-            raise AttributeError(f"{self.kind} has no method {method!r}; it has {', '.join(self.reads)}")
+            if (method, GENERATOR) in self.returns:
+                raise AttributeError(
+                    f"{self.kind}.{method} is a generator, which a handle cannot call; return a list instead of "
+                    "using yield"
+                )
+            public = (name for name in self.reads if not name.startswith("_"))
+            raise AttributeError(f"{self.kind} has no method {method!r}; it has {', '.join(public)}")
         return self.reads[method]
+
+    def is_property(self, name: str) -> bool:
+        """Return whether a member of the class is a property, which a handle evaluates when it is accessed."""
+        return (name, PROPERTY) in self.returns
 
     def skips_log(self, method: str) -> bool:
         """Return whether a call to a method is served as a read, without an entry in the log.

@@ -2,10 +2,43 @@
 
 from __future__ import annotations
 
+import json
+
 from rayrdma.model.regions import Record
 
 POOL_KIND = "pool"
 """The class label (`ActorSpec.kind`) of a pool. It is part of the storage format."""
+
+
+class RaySettings(Record, frozen=True):
+    """The options of a Ray actor that affect the processes of a replicated actor.
+
+    Attributes:
+        num_cpus: the CPUs that the actor reserves once, on the node of its preferred leader.
+        num_gpus, memory: the GPUs, and the bytes of memory, that each replica reserves.
+        runtime_env: the runtime environment of the replicas as JSON; empty if there is none.
+        is_detached: whether ``ray.get_actor`` finds the actor.
+    """
+
+    num_cpus: float = 0.0
+    num_gpus: float = 0.0
+    memory: float = 0.0
+    runtime_env: str = ""
+    is_detached: bool = False
+
+    @property
+    def resources(self) -> dict[str, float]:
+        """The reserved amounts that are not 0, by Ray's resource names."""
+        amounts = {"CPU": self.num_cpus, "GPU": self.num_gpus, "memory": self.memory}
+        return {name: amount for name, amount in amounts.items() if amount}
+
+    @property
+    def env_vars(self) -> dict[str, str]:
+        """The environment variables in the runtime environment."""
+        return dict(json.loads(self.runtime_env or "{}").get("env_vars") or {})
+
+
+NO_RAY_SETTINGS = RaySettings()
 
 
 class Settings(Record, frozen=True):
@@ -24,6 +57,7 @@ class Settings(Record, frozen=True):
         ttl: seconds after its last call at which the actor stops; 0 means never.
         verify: whether a call is acknowledged only after a follower has reproduced it.
         call_deadline: the seconds for which a call may run while the actor is in a pool; 0 means the default.
+        ray: the options that come from Ray.
     """
 
     replicas: int
@@ -38,3 +72,4 @@ class Settings(Record, frozen=True):
     ttl: float = 0.0
     verify: bool = False
     call_deadline: float = 0.0
+    ray: RaySettings = NO_RAY_SETTINGS

@@ -63,7 +63,7 @@ from rayrdma.replication.serde.values import dump, load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.replication.state_machine.dry_run import pack_refusal
-from rayrdma.replication.state_machine.methods import READ_ONLY_MARKER, by_state_methods
+from rayrdma.replication.state_machine.methods import by_state_methods, is_marked_read_only
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, read_command
 from rayrdma.replication.state_machine.outcomes import call_name, method_names
@@ -94,7 +94,7 @@ class Growth(MethodInfo):
     __slots__ = ("bytes_per_call", "is_declared", "number", "total_bytes", "vetted_until_ns")
 
     def __init__(self, cls: type, method: str) -> None:
-        is_read = hasattr(getattr(cls, method, None), READ_ONLY_MARKER)
+        is_read = is_marked_read_only(cls, method)
         super().__init__(method, method_names(cls.__name__, method), not cls.__module__.startswith("rayrdma."), is_read)
         self.bytes_per_call = self.total_bytes = self.number = 0
         self.vetted_until_ns: float = 0

@@ -17,14 +17,16 @@ class PooledClass(Record, frozen=True):
     Attributes:
         code: the encoded code bundle, from which a process loads the class.
         version: a fingerprint that is equal for equal code.
-        methods: the public method names, each mapped to whether the method is read-only.
+        methods: the method names, each mapped to whether the method is read-only.
         ready_made: whether the class is a built-in primitive, such as a Dict, whose methods are known to be fast.
+        returns: the methods that handles treat specially. The pool only passes this on to them.
     """
 
     code: bytes
     version: str
     methods: dict[str, bool]
     ready_made: bool = False
+    returns: tuple[tuple[str, int], ...] = ()
 
 
 class MemberRecord(msgspec.Struct, array_like=True, gc=False):

@@ -84,6 +84,7 @@ class MemberFacts(Record, frozen=True):
     size: int
     version: str
     methods: dict[str, bool]
+    returns: tuple[tuple[str, int], ...] = ()
 
 
 class Departure(Record, frozen=True):
@@ -299,7 +300,7 @@ class Pool(MemberTable):
         """Return the metadata that clients get about a member."""
         pooled = self.classes[record.key]
         known = record.name, record.origin, record.kind, record.namespace, record.state_bytes, record.ttl
-        return MemberFacts(*known, record.size, pooled.version, pooled.methods)
+        return MemberFacts(*known, record.size, pooled.version, pooled.methods, pooled.returns)
 
     def _find(self, name: str, short: str) -> bytes | bool:
         """Look up a member by its full name, or by ``short``, the name without a namespace, if all namespaces see it.

@@ -120,6 +120,12 @@ def in_replicated_method() -> bool:
     return _CONTEXT.get(None) is not None
 
 
+def in_released_command() -> bool:
+    """Return whether this thread is replaying a command that an earlier release has stored (rule E6)."""
+    context = _CONTEXT.get(None)
+    return context is not None and context.moment is not READ_MOMENT and not context.moment.key
+
+
 def call_within_pool(name: str, origin: str, method: str, arguments: bytes) -> bytes:
     """Call another actor from the running replicated method, and return the packed result.
 

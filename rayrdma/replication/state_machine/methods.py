@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from itertools import compress
 from types import CodeType
@@ -19,6 +19,15 @@ BY_STATE_MARKER = "_rayrdma_by_state"
 SUSPENDING_FUNCTION_TESTS = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
 """Predicates that detect functions that can suspend. Those cannot be commands, because other commands would interleave.
 """
+CALLABLE_SPECIAL_METHODS = frozenset(
+    {"__call__", "__len__", "__contains__", "__getitem__", "__setitem__", "__delitem__"}
+)
+"""The special methods that a handle offers. Pickle, copy and debuggers look others up on the handle itself."""
+RAY_METHODS: dict[str, Callable[..., Any]] = {
+    "__ray_ready__": lambda self: True,
+    "__ray_call__": lambda self, fn, /, *args, **kwargs: fn(self, *args, **kwargs),
+}
+"""The methods that Ray adds to every actor. They are commands, so stored logs have their names."""
 
 
 class NoLongerReadOnly(RayrdmaError, RuntimeError):
@@ -35,16 +44,33 @@ def is_command(member: Any) -> bool:
     return inspect.isroutine(member) and not any(suspends(member) for suspends in SUSPENDING_FUNCTION_TESTS)
 
 
+def function_of(member: Any) -> Any:
+    """Return the getter of a property, and any other class attribute itself."""
+    return member.fget if isinstance(member, property) else member
+
+
+def is_callable_name(name: str) -> bool:
+    """Return whether a method of this name can be called through a handle."""
+    return not (name.startswith("__") and name.endswith("__")) or name in CALLABLE_SPECIAL_METHODS
+
+
+def is_marked_read_only(cls: type, method: str) -> bool:
+    """Return whether a method or property of a class has ``@rayrdma.read``."""
+    return bool(getattr(function_of(inspect.getattr_static(cls, method, None)), READ_ONLY_MARKER, False))
+
+
 @lru_cache(maxsize=4096)
 def find_method(cls: type, method: str) -> Any:
-    """Return a public method of a class, unbound. Raise AttributeError if there is none that can be replicated."""
-    if method.startswith("_") or not is_command(getattr(cls, method, None)):
-        available = [name for name in dir(cls) if not name.startswith("_") and is_command(getattr(cls, name))]
+    """Return a method of a class, or a property's getter, unbound. Raise AttributeError if it cannot be replicated."""
+    if method in RAY_METHODS:
+        return RAY_METHODS[method]
+    if not (is_callable_name(method) and is_command(function_of(getattr(cls, method, None)))):
+        available = [name for name in dir(cls) if not name.startswith("_") and is_command(getattr(cls, name, None))]
         raise AttributeError(
             f"{cls.__name__} has no method {method!r} that can be replicated; it has "
-            f"{', '.join(available) or 'none'} (a method must be public, and neither async nor a generator)"
+            f"{', '.join(available) or 'none'} (a method must be neither async nor a generator)"
         )
-    return inspect.getattr_static(cls, method)
+    return function_of(inspect.getattr_static(cls, method))
 
 
 @lru_cache(maxsize=4096)
@@ -63,7 +89,7 @@ def by_state_methods(cls: type) -> frozenset[str]:
 
 
 def _routines(cls: type) -> Iterator[tuple[str, Any]]:
-    return ((name, each) for name, each in vars(cls).items() if inspect.isroutine(each))
+    return ((name, each) for name, member in vars(cls).items() if inspect.isroutine(each := function_of(member)))
 
 
 def _names_in(code: CodeType) -> set[str]:
@@ -75,7 +101,5 @@ def check_read_only(value: Any, method: str) -> None:
 
     A handle from before an upgrade may still call the method as a read, which would change the state outside the log.
     """
-    if method not in (CLASS_VERSION, REFUSE) and not getattr(
-        inspect.getattr_static(value, method, None), READ_ONLY_MARKER, False
-    ):
+    if method not in (CLASS_VERSION, REFUSE) and not is_marked_read_only(type(value), method):
         raise NoLongerReadOnly(method)

@@ -18,8 +18,10 @@ from ray.util import metrics
 from ray.util.client import ray as ray_client
 
 from rayrdma.actors.objects.code.ray_guard import install_ray_guard
+from rayrdma.actors.objects.directory.ray_proxy import check_ray_name_is_free, publish_proxy, withdraw_proxy
 from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.ray_support.hash_seed import read_worker_seed
+from rayrdma.clusters.needs import NODE_ID_LABEL
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.state_machine.context import forbid_call_in_method
 from rayrdma.testing.world import ray_handles, ray_objects
@@ -31,6 +33,8 @@ from rayrdma.testing.world.ray_handles import SimulatedActorClass, SimulatedActo
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef
 
 RAYLET_PORT = 6380
+UNLIMITED_AMOUNT = 2.0**60
+"""How many CPUs, GPUs and bytes of memory a simulated node has, so that it can host any class."""
 REFUSED_FUNCTIONS = (
     *("shutdown", "get_actor", "kill", "nodes", "cluster_resources", "available_resources"),
     "get_runtime_context",
@@ -104,8 +108,8 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
                 "Alive": node.alive,
                 "NodeManagerAddress": node.node.address,
                 "NodeManagerPort": RAYLET_PORT,
-                "Resources": {"CPU": 1.0},
-                "Labels": {},
+                "Resources": dict.fromkeys(("CPU", "GPU", "memory"), UNLIMITED_AMOUNT),
+                "Labels": {NODE_ID_LABEL: node.id},
             }
             for node in current_worker(kernel).request().nodes
         ]
@@ -139,6 +143,9 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
         ray_private.REMOTE_DECORATOR: ray_private.find(ray_private.REMOTE_DECORATOR),
     }
     linker.substitute(ray_private.find, private_names.get)
+    # The user's code cannot call ray.get_actor here, so a detached actor needs no proxy.
+    for function in publish_proxy, withdraw_proxy, check_ray_name_is_free:
+        linker.substitute(function, lambda _: None)
     # These two patch the real Ray once per interpreter, so they must not run now. The simulated functions have their
     # own guard, and never start a cluster.
     linker.substitute(install_ray_guard, lambda: None)

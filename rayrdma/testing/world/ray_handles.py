@@ -16,7 +16,8 @@ from rayrdma.testing.world.ray_tasks import DEFAULT_GROUP, Arguments, Task
 
 SIMULATED_OPTIONS = frozenset(
     {"name", "namespace", "lifetime", "get_if_exists", "scheduling_strategy", "max_restarts", "max_task_retries"}
-    | {"concurrency_groups", "allow_out_of_order_execution", "num_cpus", "memory", "enable_task_events", "runtime_env"}
+    | {"concurrency_groups", "allow_out_of_order_execution", "enable_task_events", "runtime_env"}
+    | {"num_cpus", "num_gpus", "memory"}
 )
 """The actor options that are implemented, or that have no effect because simulated nodes never run out of resources."""
 
@@ -76,13 +77,13 @@ class SimulatedActorHandle:
 class SimulatedActorMethod:
     """``ray.actor.ActorMethod``. It honours the options that ``@ray.method`` has left on the function."""
 
-    def __init__(self, actor: Actor, name: str, max_task_retries: int | None = None) -> None:
-        self._actor, self._name, self._max_task_retries = actor, name, max_task_retries
+    def __init__(self, actor: Actor, name: str, max_task_retries: int | None = None, num_returns: int = 1) -> None:
+        self._actor, self._name, self._max_task_retries, self._num_returns = actor, name, max_task_retries, num_returns
 
-    def options(self, *, max_task_retries: int) -> SimulatedActorMethod:
-        return SimulatedActorMethod(self._actor, self._name, max_task_retries)
+    def options(self, *, max_task_retries: int | None = None, num_returns: int = 1) -> SimulatedActorMethod:
+        return SimulatedActorMethod(self._actor, self._name, max_task_retries, num_returns)
 
-    def remote(self, *args: Any, **kwargs: Any) -> SimulatedObjectRef:
+    def remote(self, *args: Any, **kwargs: Any) -> Any:
         forbid_call_in_method("Ray")
         actor, kernel = self._actor, self._actor.store.kernel
         kernel.checkpoint()
@@ -101,7 +102,7 @@ class SimulatedActorMethod:
             result=SimulatedObjectRef(kernel, f"{actor.name}.{self._name}"),
         )
         actor.submit(task)
-        return task.result
+        return task.result if self._num_returns == 1 else task.result.split(self._num_returns)
 
 
 def get_actor(kernel: Kernel, name: str, namespace: str | None = None) -> SimulatedActorHandle:

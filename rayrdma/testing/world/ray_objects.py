@@ -67,6 +67,25 @@ class SimulatedObjectRef(ray.ObjectRef):  # type: ignore[misc]
         else:
             self._callbacks.append(callback)
 
+    def split(self, count: int) -> list[SimulatedObjectRef]:
+        """Return a reference to each item of the value, as for ``num_returns``."""
+        parts = [SimulatedObjectRef(self._kernel, self.description) for _ in range(count)]
+
+        def resolve(part: SimulatedObjectRef, index: int) -> None:
+            if self.failed:
+                return part.resolve(self._data, failed=True)
+            try:
+                if len(items := tuple(cloudpickle.loads(self._data))) != count:
+                    raise ValueError(f"Task returned {len(items)} objects, but num_returns={count}.")
+            except Exception as error:
+                return part.fail(error)
+            return part.resolve(cloudpickle.dumps(items[index]))
+
+        for index, part in enumerate(parts):
+            part.cancel = self.cancel
+            self.when_done(partial(resolve, part, index))
+        return parts
+
     def load(self) -> Any:
         """Return the value that has arrived, or raise the exception as Ray does."""
         if not self._owner.alive:
