@@ -61,9 +61,8 @@ def test_each_requirement_has_one_pin_that_fits(python: str):
             pinned[canonicalize_name(pin.name)] = next(iter(pin.specifier)).version
     project = PROJECT["project"]
     extras = project["optional-dependencies"]
-    needed = (
-        project["dependencies"] + extras["lab"] + extras["docs"] + extras["dev"] + PROJECT["build-system"]["requires"]
-    )
+    needed = project["dependencies"] + PROJECT["build-system"]["requires"]
+    needed += extras["lab"] + extras["docs"] + extras["optuna"] + extras["dev"]
     for requirement in map(Requirement, needed):
         if requirement.name == project["name"]:  # an extra that another one takes
             continue
