@@ -28,7 +28,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("inputs",),
     ("actors/process", "actors/ray_support", "simulator"),
     *((f"actors/objects/{package}",) for package in FRAMEWORK),
-    ("actors/laboratory", "testing"),
+    ("actors/laboratory", "testing", "integrations"),
     ("results",),
     ("experiment",),
     ("studies/scale", "studies/exploration", "studies/impossibility", "studies/mutation_score", "studies/topology"),
@@ -57,6 +57,7 @@ ONLY_IN = {
     ),
     "nacl": ("model/signatures.py", "transports/sealed.py"),
     "typer": ("cli/",),
+    "optuna": ("integrations/optuna.py",),
 }
 """Where a library may be imported: parts of paths inside the package."""
 
