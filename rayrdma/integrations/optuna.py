@@ -83,7 +83,7 @@ class JournalBackend(Primitive, BaseJournalBackend):
             self._call("append", lines.encode(), self._seen)
 
     def read_logs(self, log_number_from: int) -> Iterator[dict[str, Any]]:
-        """Yield records in order, including all that were appended before the iteration began.
+        """Yield, in order, the records that the journal has when the iteration begins.
 
         Args:
             log_number_from: the number of the first record to yield. The journal starts at 0.
@@ -94,10 +94,10 @@ class JournalBackend(Primitive, BaseJournalBackend):
         while end is None or first < end:
             lines, position, size = self._call("page", first, PAGE_BYTES, self._seen)
             self._seen = max(self._seen, position)
-            first, _ = position
-            if end is None:  # keep the first size, so that busy writers cannot prolong the read
+            if end is None:  # stop at the first size, so that a read neither chases writers nor ends within a batch
                 end = size
-            yield from map(json.loads, lines.splitlines())
+            yield from map(json.loads, lines.splitlines()[: end - first])
+            first, _ = position
 
     def _summary(self) -> str:
         return f"records={self._call_for_repr('size')}"

@@ -11,7 +11,6 @@ from optuna.storages import JournalStorage
 from optuna.trial import TrialState
 
 import rayrdma
-from rayrdma.integrations import optuna as integration
 from rayrdma.integrations.journal_state import START, Journal
 from rayrdma.integrations.optuna import PAGE_BYTES, JournalBackend
 
@@ -94,10 +93,9 @@ def test_a_long_journal_is_read_from_any_record(simulated_cluster):
     assert "records=302" in repr(backend)
 
 
-def test_a_read_ends_although_the_journal_keeps_growing(simulated_cluster, monkeypatch):
-    monkeypatch.setattr(integration, "PAGE_BYTES", 1)
+def test_a_read_omits_what_is_appended_meanwhile(simulated_cluster):
     backend = JournalBackend("journal")
-    backend.append_logs(numbered(3))
+    backend.append_logs(numbered(3, padding=PAGE_BYTES // 3))  # the second page has room for one more record
     for number, log in enumerate(backend.read_logs(0)):
         assert number < 3
         backend.append_logs([log])
