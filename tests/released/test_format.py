@@ -68,7 +68,8 @@ def functions(kind: type) -> list[tuple[str, FunctionType]]:
 
 def states(kind: type[ReadyMade]) -> set[type]:
     """The classes of ready-made objects that replicas have."""
-    return {state for each in kind.__subclasses__() for state in (*states(each), each._replicated)}
+    subclasses = [each for each in kind.__subclasses__() if each.__module__.startswith(objects.__name__)]
+    return {state for each in subclasses for state in (*states(each), each._replicated)}
 
 
 def arguments(function: Any, random: Random) -> list[Any]:
