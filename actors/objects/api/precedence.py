@@ -11,10 +11,10 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 class _UnlessDefined:
     def __init__(self, function: Callable[..., Any]) -> None:
-        self.__wrapped__, self.__doc__ = function, function.__doc__
+        self.__func__, self.__doc__ = function, function.__doc__  # ``__func__`` as in a staticmethod, for inspection
 
     def __get__(self, handle: Any, owner: type) -> Any:
-        function = self.__wrapped__
+        function = self.__func__
         if handle is None:
             return function
         if function.__name__ in handle._spec.reads:

@@ -6,13 +6,12 @@ import copy
 import inspect
 import logging
 import secrets
-import sys
 import uuid
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 import msgspec
 import ray
@@ -28,6 +27,7 @@ from rayrdma.actors.objects.api.options import (
     validated_ttl,
     validated_verify,
 )
+from rayrdma.actors.objects.api.stand_in import ClassStandIn, ray_remote_error
 from rayrdma.actors.objects.code.bundle import ClassCode, bundle_class, user_modules_in
 from rayrdma.actors.objects.code.class_inspection import methods_of, returns_of
 from rayrdma.actors.objects.code.constructor import construct
@@ -55,7 +55,6 @@ from rayrdma.actors.objects.spec.names import check_actor_name, full_name
 from rayrdma.actors.objects.spec.ray_options import NodeAffinity, apply_ray_options, node_affinity
 from rayrdma.actors.objects.spec.settings import Settings
 from rayrdma.actors.ray_support.nodes import first_nodes
-from rayrdma.actors.ray_support.ray_private import is_called_by_ray_remote
 from rayrdma.clusters.needs import NODE_ID_LABEL
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
@@ -76,7 +75,7 @@ _warned_classes: set[type] = per_process(set)
 """The classes for which this process has already warned that an actor runs a different version."""
 
 
-class ReplicatedClass:
+class ReplicatedClass(ClassStandIn):
     """A class decorated with `replicated`. Call `remote` to create an actor, as with a Ray actor class.
 
     Otherwise it stands for the undecorated class: it has that class's attributes, and can be a base class or the second
@@ -89,7 +88,6 @@ class ReplicatedClass:
         __wrapped__: the undecorated class, for unit tests that need no cluster.
     """
 
-    __wrapped__: type
     _affinity: NodeAffinity | None = None
     # The decorator's values, for an `options` call that gives only a name.
     _default_get_if_exists = False
@@ -105,7 +103,7 @@ class ReplicatedClass:
         pool: str | None = None,
     ) -> None:
         if isinstance(kind, ActorClass):
-            raise _ray_remote_error(type(kind).__name__.removeprefix("ActorClass(").removesuffix(")"))
+            raise ray_remote_error(type(kind).__name__.removeprefix("ActorClass(").removesuffix(")"))
         check_not_function(kind)
         self._kind, self._settings = kind, settings
         self._shares = pool_argument(pool, shares)  # the pool name; stored pickles fix the attribute's name
@@ -122,39 +120,6 @@ class ReplicatedClass:
     def __call__(self, *args: Any, **kwargs: Any) -> NoReturn:
         name = self._kind.__name__
         raise TypeError(f"{name} is a replicated actor class and cannot be instantiated directly. Use {name}.remote().")
-
-    def __mro_entries__(self, bases: tuple[Any, ...]) -> tuple[type]:
-        """Return the undecorated class. Python calls this method when a class statement lists this object as a base."""
-        return (self._kind,)
-
-    def __instancecheck__(self, instance: object) -> bool:
-        return isinstance(instance, self._kind)
-
-    def __subclasscheck__(self, cls: type) -> bool:
-        return issubclass(cls, self._kind)
-
-    if not TYPE_CHECKING:  # type checkers would otherwise accept any attribute
-
-        def __getattribute__(self, name: str) -> Any:
-            if _belongs_to_user_class(self, name):
-                return getattr(vars(self)["_kind"], name)
-            return object.__getattribute__(self, name)
-
-        def __setattr__(self, name: str, value: Any) -> None:
-            if _belongs_to_user_class(self, name):
-                return setattr(vars(self)["_kind"], name, value)
-            return object.__setattr__(self, name, value)
-
-        def __getattr__(self, name: str) -> Any:
-            if name == "__wrapped__":  # a property would make `inspect` unwrap ReplicatedClass itself
-                return self._kind
-            if name in ("__name__", "__qualname__"):
-                return getattr(self._kind, name)
-            # Give a clear error for ``@ray.remote`` on top of ``@replicated``. Ray offers no hook for that, but it
-            # looks for `__func__` before it rejects an argument that is not a class.
-            if name == "__func__" and is_called_by_ray_remote():
-                raise _ray_remote_error(self._kind.__name__)
-            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
 
     def options(
         self,
@@ -368,16 +333,6 @@ class ReplicatedClass:
         return Handle(info)
 
 
-def _belongs_to_user_class(decorated: ReplicatedClass, name: str) -> bool:
-    """Return whether an attribute that is being read or set on a decorated class is one of the undecorated class."""
-    if name in ("options", "remote") or (name.startswith("__") and name.endswith("__")):
-        return False
-    own = object.__getattribute__(decorated, "__dict__")
-    if "_kind" not in own or str(sys._getframe(2).f_globals.get("__name__")).startswith("rayrdma."):
-        return False
-    return hasattr(own["_kind"], name) or not (name in own or hasattr(ReplicatedClass, name))
-
-
 def _resolved(argument: Any) -> Any:
     return get_result(argument) if isinstance(argument, ray.ObjectRef) else argument
 
@@ -411,11 +366,6 @@ def _pooled_class(kind: type, packed: bytes, others: tuple[str, ...], ready_made
     code = bundle_class(kind, methods_of(kind), others=others)
     encoded = ENCODE(PooledClass(ENCODE(code), code.version, code.methods, ready_made, code.returns))
     return pooled_class_key(encoded), encoded, code.version
-
-
-def _ray_remote_error(class_name: str) -> UsageError:
-    """Return the error for a class that has both decorators, in either order."""
-    return UsageError(f"{class_name} has both @rayrdma.replicated and @ray.remote. Remove @ray.remote.")
 
 
 def check_not_function(decorated: object) -> None:

@@ -122,14 +122,14 @@ def test_an_exception_that_can_not_travel_is_told_by_its_text() -> None:
         call(ActorMachine(Guarded()), "take", 5)
 
 
-@pytest.mark.parametrize("method", ["_secret", "__init__", "balance", "kinds", "nothing", "later", "stream", ""])
+@pytest.mark.parametrize("method", ["__init__", "balance", "kinds", "nothing", "later", "stream", ""])
 def test_what_is_no_command_is_told(method: str) -> None:
     with pytest.raises(AttributeError) as error:
         call(ActorMachine(Account()), method)
     assert str(error.value) == (
         f"Account has no method {method!r} that can be replicated; it has "
         "clock, draw, keep, leave, lines, put, spread, take, when "
-        "(a method must be public, and neither async nor a generator)"
+        "(a method must be neither async nor a generator)"
     )
 
 

@@ -11,18 +11,8 @@ import rayrdma
 from rayrdma.model.errors import UsageError
 
 
-class Property:
-    @property
-    def size(self) -> int:
-        return 0
-
-
 class Waiting:
     async def wait(self) -> None: ...
-
-
-class Stopping:
-    def stop(self) -> None: ...
 
 
 class Refusing:
@@ -30,24 +20,14 @@ class Refusing:
         """A nested class is not a method, so it is accepted."""
 
 
-@pytest.mark.parametrize(
-    ("kind", "message"),
-    [
-        (Property, r"^Property\.size is a property and cannot be replicated\. Replace @property with "),
-        (Waiting, r"^Waiting\.wait is an async method and cannot be replicated\. "),
-        (Stopping, r"^Stopping\.stop clashes with the stop\(\) method of every handle\. Rename it\.$"),
-    ],
-)
-def test_what_can_not_be_replicated_is_said_at_once(kind: type, message: str) -> None:
-    with pytest.raises(UsageError, match=message):
-        rayrdma.replicated()(kind)
-    rayrdma.replicated()(Refusing)
+def test_a_nested_class_is_accepted() -> None:
+    assert rayrdma.replicated()(Refusing).Refused is Refusing.Refused
 
 
 @pytest.mark.parametrize(
     ("wrong", "message"),
     [
-        (lambda: rayrdma.replicated(Stopping), r"^Stopping\.stop clashes with the stop\(\) method "),
+        (lambda: rayrdma.replicated(Waiting), r"^Waiting\.wait is an async method and cannot be replicated\. "),
         (lambda: rayrdma.replicated(replicas="3"), r"^replicas and memories must be integers >= 1, not '3' and 3\. "),
         (lambda: rayrdma.replicated(state_bytes=0), r"^a log cannot have state_bytes=0; give at least 1$"),
         (lambda: rayrdma.replicated(state_bytes="1 MB"), r"^state_bytes must be an integer, not '1 MB'$"),

@@ -54,6 +54,33 @@ class Hits:
         yield self.count
 
 
+@rayrdma.replicated
+class Doubled(Hits):
+    class Odd(Exception):
+        pass
+
+    def add(self):
+        super().add()
+        return super().add(), isinstance(self, Doubled), Doubled.half(4)
+
+    def fail(self):
+        raise Doubled.Odd
+
+    @staticmethod
+    def half(n):
+        return n // 2
+
+
+@POOLS
+def test_a_module_can_use_its_decorated_class_by_name(simulated_cluster, pool):
+    doubled = Doubled.options(name="doubled", pool=pool).remote()
+    assert doubled.add() == (2, True, 2)
+    simulated_cluster.restart()
+    assert doubled.add() == (4, True, 2)
+    with pytest.raises(Doubled.Odd):
+        doubled.fail()
+
+
 @POOLS
 def test_special_members_survive_a_failover_and_a_restore(simulated_cluster, pool):
     hits = rayrdma.replicated(pool=pool, lifetime="detached", max_restarts=-1)(Hits).options(name="hits").remote()

@@ -26,6 +26,7 @@ class Unloadable(PooledRef):
         self.spec = SimpleNamespace(
             reads=reads, is_read_only=reads.get, skips_log=reads.get, pack=pack_checked_arguments, origin="0"
         )
+        self.spec.is_property = lambda name: False
         self.callers = SimpleNamespace(call=self.call)
 
     def call(self, method: str, arguments: bytes, reads: bool, *_: Any) -> bytes:

@@ -35,7 +35,7 @@ def handle_of(double: LogDouble, birth: str) -> Any:
     spec = SimpleNamespace(
         reads=READS, is_read_only=READS.get, skips_log=READS.get, pack=pack_checked_arguments, storage=None
     )
-    spec.origin = birth
+    spec.origin, spec.returns, spec.is_property = birth, (), lambda name: False
     callers = SessionPool("journal", double, birth=birth)
     ref = SimpleNamespace(name="journal", method_suffix="", async_calls_in_flight=0, spec=spec, callers=callers)
     ref.new_remote_calls = lambda: RemoteCalls(ref)
