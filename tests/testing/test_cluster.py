@@ -160,7 +160,7 @@ def test_a_handle_is_refused_after_its_block():
         account, counter = Account.remote(), rayrdma.Counter()
         add, ref = account.add, account.add.remote(1)
     for use in (
-        *(lambda: add(1), lambda: account.balance(), lambda: add.remote(1), counter.add, account.stop),
+        *(lambda: add(1), lambda: account.balance(), lambda: add.remote(1), counter.add, lambda: account.stop()),
         *(lambda: ray.get(ref), lambda: ray.get(object_refs=[ref]), lambda: ray.wait([ref]), lambda: ray.cancel(ref)),
     ):
         with pytest.raises(rayrdma.UsageError, match="this simulated cluster has ended"):

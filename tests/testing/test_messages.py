@@ -1,5 +1,6 @@
 """The errors of common mistakes in a simulation name their cause and the fix that applies."""
 
+import operator
 import pickle
 import threading
 import time
@@ -95,9 +96,9 @@ def test_a_repr_outlives_the_simulation():
         wallets[0]._info  # noqa: B018  # a primitive would start a real cleanup thread with it
     assert repr(lock) == "<no response rayrdma.Lock object at 'a'>"
     for wallet in wallets:
-        for use in wallet.stop, wallet.status, wallet.join, lambda each=wallet: pickle.dumps(each):
+        for use in *map(operator.methodcaller, ("stop", "status", "join")), pickle.dumps:
             with pytest.raises(rayrdma.UsageError, match="has ended"):
-                use()
+                use(wallet)
 
 
 def test_a_wrong_argument_gets_the_call_that_was_meant(simulated_cluster):

@@ -59,6 +59,7 @@ class Handle:
 
     def __init__(self, info: ActorRef) -> None:
         self._router = CallRouter(info)
+        self._origin = info.method_suffix[1:] or info.spec.origin  # the actor id; a pooled actor's spec is lazy
 
     @property
     def _info(self) -> ActorRef:
@@ -68,11 +69,6 @@ class Handle:
     @property
     def _spec(self) -> ActorSpec:
         return self._router.ref.spec
-
-    @property
-    def _origin(self) -> str:
-        """The actor id. For a pooled actor, this avoids loading the reference to its pool."""
-        return self._info.method_suffix[1:] or self._spec.origin
 
     @property
     def __ray_terminate__(self) -> Termination:
