@@ -9,6 +9,10 @@ from typing import TYPE_CHECKING, Any
 
 from rayrdma.actors.ray_support.ray_private import is_called_by_ray_remote
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.state_machine.methods import CALLABLE_SPECIAL_METHODS
+
+CALLED_ON_A_BASE = CALLABLE_SPECIAL_METHODS | {"__init__", "__post_init__"}
+"""The special methods that are the class's, as in ``Base.__init__(self)``. The others pickle the stand-in."""
 
 
 class ClassStandIn:
@@ -30,13 +34,13 @@ class ClassStandIn:
     if not TYPE_CHECKING:  # type checkers would otherwise accept any attribute
 
         def __getattribute__(self, name: str) -> Any:
-            if (cls := _user_class_for(self, name)) is not None and hasattr(cls, name):
+            if (cls := _user_class_for(self, name)) is not None and _defines(cls, name):
                 return _attribute(cls, name)
             return object.__getattribute__(self, name)
 
         def __setattr__(self, name: str, value: Any) -> None:
             cls = _user_class_for(self, name)
-            if cls is not None and (hasattr(cls, name) or not hasattr(self, name)):
+            if cls is not None and (_defines(cls, name) or not hasattr(self, name)):
                 return setattr(cls, name, value)
             return object.__setattr__(self, name, value)
 
@@ -56,12 +60,16 @@ def _is_special(name: str) -> bool:
     return name.startswith("__") and name.endswith("__")
 
 
+def _defines(cls: type, name: str) -> bool:
+    return any(name in vars(owner) for owner in cls.__mro__)
+
+
 def _user_class_for(stand_in: ClassStandIn, name: str) -> type | None:
     """Return the undecorated class if its attribute ``name`` hides the stand-in's own, as it does for the user's code.
 
     The stand-in's own attributes, such as ``label`` and ``_name``, cannot be renamed: stored pickles have them.
     """
-    if name in ("options", "remote") or _is_special(name):
+    if name in ("options", "remote") or (_is_special(name) and name not in CALLED_ON_A_BASE):
         return None
     is_own_code = str(sys._getframe(2).f_globals.get("__name__")).startswith("rayrdma.")
     cls: type | None = object.__getattribute__(stand_in, "__dict__").get("_kind")

@@ -40,6 +40,12 @@ class Proxy:
         job = Job(ref.spec.origin, "stop check of a proxy", self._rayrdma_exit_if_stopped, STOP_CHECK_INTERVAL_S)
         job.run_in(STOP_CHECK_INTERVAL_S)
 
+    def __setattr__(self, name: str, value: Any) -> None:
+        # Ray's own `__ray_call__` cannot be replaced, and passes the proxy to the user's function.
+        if "_rayrdma_router" in vars(self) and not name.startswith(("__ray", "_ray")):
+            raise AttributeError(f"cannot set {name} on an actor's proxy; use the handle from rayrdma.get_actor")
+        super().__setattr__(name, value)
+
     @ray_method(concurrency_group=IDENTITY_GROUP)  # type: ignore[untyped-decorator]
     def _rayrdma_actor_id(self) -> str:
         return self._rayrdma_router.ref.spec.origin

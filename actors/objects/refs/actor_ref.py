@@ -453,6 +453,8 @@ def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_e
     try:
         manager = ObjectManagerActor.options(name=name, **options).remote(name, store_spec(spec), directory)
     except ValueError as error:
+        if spec.ray.runtime_env and name not in actor_names():  # Ray raises this type for both causes
+            raise _runtime_env_error(name, error) from error
         raise name_taken_error(name) from error
     # Start the replicas in parallel with the manager. With storage the manager starts them, as a restore may fail.
     if is_new and spec.storage is None:
@@ -473,8 +475,12 @@ def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_e
         raise
     except RuntimeEnvSetupError as error:
         stop_helper_actors(name, manager)
-        cause = str(error).strip().rpartition("\n")[2]
-        raise UsageError(f"Ray cannot set up the runtime_env of {name!r}: {cause}; correct it") from error
+        raise _runtime_env_error(name, error) from error
+
+
+def _runtime_env_error(name: str, error: Exception) -> UsageError:
+    cause = str(error).strip().rpartition("\n")[2].rstrip(".")
+    return UsageError(f"Ray cannot set up the runtime_env of {name!r}: {cause}; correct it")
 
 
 def _wait_for_free_name(name: str, manager: Any) -> bool:

@@ -17,6 +17,7 @@ from typing import Any, TypeAlias
 
 import cloudpickle
 
+from rayrdma.process_state import per_process
 from rayrdma.replication.serde.pickling import is_importable
 
 Name: TypeAlias = tuple[str, str]
@@ -25,7 +26,7 @@ Name: TypeAlias = tuple[str, str]
 _INHERITED = "__new__", "__init__", "__eq__", "__getstate__", "__reduce__", "__reduce_ex__"
 DISALLOW_INSTANTIATION = 1 << 7
 """The bit in ``type.__flags__`` that marks a built-in class whose instances Python code cannot create."""
-_SCRIPT_SENTINELS: dict[Name, object] = {}
+_SCRIPT_SENTINELS: dict[Name, object] = per_process(dict)
 
 
 def may_be_sentinel(kind: type) -> bool:

@@ -140,7 +140,8 @@ def test_a_decorated_class_stands_for_the_plain_one(simulated_cluster):
 
     @rayrdma.replicated(pool="pool")
     class Larger(Quota):
-        pass
+        def __init__(self):
+            Quota.__init__(self)
 
     assert (Quota.__name__, issubclass(Larger.__wrapped__, Quota)) == ("Quota", True)
     assert Larger.remote().is_quota() == (True, "mine")
@@ -227,6 +228,8 @@ def test_ray_finds_a_detached_actor_until_it_stops(on_ray):
     os.kill(rayrdma.Handle.status(hits).leader.pid, signal.SIGKILL)
     assert ray.get(calls) == [*range(1, 101)]
 
+    with pytest.raises(AttributeError, match="cannot set count on an actor's proxy"):
+        ray.get(found.__ray_call__.remote(lambda self: setattr(self, "count", 0)))
     os.kill(ray.get(found.__ray_call__.remote(lambda _: os.getpid())), signal.SIGKILL)
     wait_for(lambda: outcome(lambda: ray.get(found.add.remote())) == 101)
     with pytest.raises(TypeError, match="repr=Hits"):  # the name that Ray's dashboard shows too
@@ -245,6 +248,9 @@ def test_what_the_cluster_cannot_provide_is_refused_in_one_line(on_ray):
         rayrdma.replicated(num_gpus=1)(Hits).remote()
     with pytest.raises(UsageError, match=r"^Ray cannot set up the runtime_env of 'Hits-\w+': [^\n]*; correct it$"):
         rayrdma.replicated(runtime_env={"working_dir": "file:///nonexistent/code.zip"})(Hits).remote()
+
+    with pytest.raises(UsageError, match=r"^Ray cannot set up the runtime_env of 'Hits-\w+': [^\n]*URI"):
+        rayrdma.replicated(runtime_env={"py_modules": [os.path.dirname(__file__)]})(Hits).remote()
 
     plain = ray.remote(num_cpus=cpus)(Hits).options(name="taken", namespace="api").remote()
     ray.get(plain.add.remote())
