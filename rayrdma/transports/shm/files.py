@@ -129,15 +129,17 @@ class FileEndpoint(Endpoint):
 
     def read(self, register: int) -> bytes | Nak | Pending | None:
         """Read one register, from its file if the value is long. Return None if it was never written."""
+        missing = None
         while isinstance(held := super().read(register), bytes) and held[:1] == NAME and len(held) > 1:
+            if held == missing:  # a writer removes a file only after it has overwritten the register
+                return PENDING
             try:
                 with open(self._folder + held.decode(), "rb", buffering=0, opener=open_trusted) as file:
                     return file.read()
             except UntrustedPath:  # the directory was removed, and another user has recreated it
                 return PENDING
             except FileNotFoundError:  # the register was overwritten meanwhile, or the whole directory was removed
-                if not os.path.exists(self._folder):
-                    return PENDING
+                missing = held
         return held
 
     def read_range(self, first: int, count: int) -> list[bytes | None] | Nak | Pending:

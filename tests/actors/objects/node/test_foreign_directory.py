@@ -110,6 +110,17 @@ def test_a_long_value_is_not_read_from_another_users_file(tmp_path: Path, monkey
         assert connection.post(Direct(READ, None, "long")) is PENDING
 
 
+def test_a_long_value_whose_file_is_gone_gets_no_response(tmp_path: Path) -> None:
+    """The directory may have been emptied and recreated, while a process still maps the old memory."""
+    regions = [Region("long", 1, everyone(1), of=msgspec.Raw, register_bytes=200_000, short_bytes=256)]
+    with Segment.create(tmp_path / "memory", 1, regions) as segment:
+        connection = ShmConnection(segment, regions, 0, 0)
+        connection.post(Direct(WRITE, msgspec.Raw(ENCODE(bytes(100_000))), "long"))
+        (file,) = tmp_path.glob("value-*")
+        file.unlink()
+        assert connection.post(Direct(READ, None, "long")) is PENDING
+
+
 def test_a_process_with_another_format_does_not_find_the_actor_there(
     folder: LogDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
