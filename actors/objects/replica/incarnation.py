@@ -206,8 +206,14 @@ class ReplicaProtocol(Protocol):
             type(self).on_diverged_leader(difference)
 
     def _fail_upgrade(self, slot: int) -> None:
-        """Raise CodeUnavailable, which ends this incarnation, because an upgrade differs from the leader's."""
+        """Raise CodeUnavailable, which ends this incarnation, because an upgrade differs from the leader's.
+
+        If this replica runs the new version and only its state differs, the leader repairs it as after any other call.
+        The state may well have differed before the upgrade.
+        """
         error = self.machine.upgrade_error if isinstance(self.machine, ActorMachine) else ""
+        if not error and self.replica.state.sessions.has_diverged:
+            return
         reason = error or "the upgrade produced a different state here than on the leader"
         raise CodeUnavailable(f"process {os.getpid()} cannot run a replica of the new version: {reason}")
 

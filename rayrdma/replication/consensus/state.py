@@ -201,7 +201,8 @@ class ReplicaState:
         if len(batch.requests) == 2 and type(upgraded := batch.requests[1]) is Upgraded:
             if self.sessions.machine.digest() != upgraded.state:
                 self._diverged(slot)
-            self._take_full_snapshot()  # so that a new replica need not run the old class version
+            else:
+                self._take_full_snapshot()  # so that a new replica need not run the old class version
         if self.sessions.is_snapshot_due:
             self.sessions.is_snapshot_due = False
             self._take_full_snapshot()
