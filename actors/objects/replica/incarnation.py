@@ -323,6 +323,8 @@ class Incarnation:
         )
         signer, notes = Signer(id), SharedMarkers(log_dir.path)
         self.clock = log_clock(log_dir.path, spec.origin)
+        if isinstance(board, MultiNodeBoard):
+            self.clock.is_reachable = partial(getattr, board, "was_reachable")
         attributes = {"spec": spec, "modules": modules, "segments": segments, "socket": socket}
         attributes |= {"life": replica_id.life, "notes": notes, "clock": self.clock}
         attributes["on_diverged_leader"] = self._on_diverged_leader

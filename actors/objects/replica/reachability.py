@@ -2,7 +2,8 @@
 
 Other nodes reach a replica only through its node's memory actor, which relays their calls and stores their heartbeats.
 While that process is paused or dead, the replica could still commit, but only for local callers. It would also miss
-the other replicas' heartbeats, and take over from a healthy leader. So it does not lead meanwhile.
+the other replicas' heartbeats, and take over from a healthy leader. So it does not lead meanwhile. If no other node
+can, it does lead, but counts that time as an outage, because remote callers cannot renew their leases.
 
 The memory actor also vouches for a leader whose call holds the GIL, and so stops its heartbeats. A replica that misses
 a remote leader's heartbeat reads the heartbeats on that leader's node. In the response, the memory actor replaces the
@@ -36,6 +37,7 @@ class MultiNodeBoard(MemoryBoard):
     Args:
         ids: the process ids of each memory's node.
     Attributes:
+        was_reachable: whether this node's memory actor was running at the last step.
         substitutes: the process ids of the nodes that respond. Empty unless this node is unreachable, and those nodes
             have a majority without it.
     """
@@ -45,6 +47,7 @@ class MultiNodeBoard(MemoryBoard):
     ) -> None:
         super().__init__(owner, connections)
         self._ids, self._is_reachable, self.substitutes = ids, is_reachable, set[int]()
+        self.was_reachable = True
         # The steps since the last response, by remote memory.
         self._silent_steps = {memory: 0 for memory, each in enumerate(connections) if each.transport != "shm"}
         # By process: the step at which it was last reported to be executing, and its heartbeat count at that time.
@@ -74,7 +77,7 @@ class MultiNodeBoard(MemoryBoard):
 
     def look(self) -> Mapping[int, int]:
         self._step += 1
-        is_reachable = self._is_reachable()
+        is_reachable = self.was_reachable = self._is_reachable()
         for memory in self._silent_steps:
             self._silent_steps[memory] += 1
             if not is_reachable:

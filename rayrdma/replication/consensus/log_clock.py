@@ -8,7 +8,8 @@ Invariants:
     T1  Log time advances with elapsed time. The wall clock only changes its rate, by at most a tenth.
     T2  A new leader continues from the log's time, as far as it could observe that time.
     T3  Time in which the actor could not serve calls is reported as an outage by the next batch.
-    T4  Idle time is not an outage, and any period with a running leader counts partly as service, so leases do expire.
+    T4  Idle time is not an outage, and any period with a running, reachable leader counts partly as service, so leases
+        do expire.
 """
 
 from __future__ import annotations
@@ -43,6 +44,8 @@ class LogClock:
         elapsed: returns nanoseconds since an arbitrary instant, including time in which the node was suspended.
         offset_ns: log time minus ``elapsed``, if an earlier replica on this node knew it. Otherwise ``wall`` is used.
         save_offset: is called with that offset at first, and whenever it has changed noticeably.
+    Attributes:
+        is_reachable: returns whether all callers can reach this replica. Other time counts as an outage.
     """
 
     def __init__(
@@ -56,6 +59,8 @@ class LogClock:
         now = elapsed()
         self._offset = wall() - now if offset_ns is None else offset_ns
         self._saved_offset = offset_ns
+        self.is_reachable: Callable[[], bool] = lambda: True
+        self._was_reachable = True  # at the last sample
         self._sampled_at = self._alive_at = self._next_sample = now
         self._is_leader = False  # this replica has been able to propose since the last batch of another leader
         self._is_ticking = False  # without ticks, a pause is indistinguishable from idle time
@@ -174,7 +179,8 @@ class LogClock:
         for since in self._waiting_since, self._storing_since:
             if since is not None:
                 serving_until = min(serving_until, since + MAX_DELAY_NS)
-        served = max(0, serving_until - self._sampled_at)
+        was_reachable, self._was_reachable = self._was_reachable, self.is_reachable()
+        served = max(0, serving_until - self._sampled_at) if was_reachable and self._was_reachable else 0
         self._service += served
         self._outage += now - self._sampled_at - served
         while self._leader_offsets:

@@ -55,6 +55,23 @@ def test_the_leader_stays_if_no_other_node_could_reach_a_majority(world, tally):
     assert slowest_call(tally) < 1
 
 
+def test_a_remote_holder_keeps_its_lease_while_the_only_possible_leader_is_unreachable(world):
+    lock = rayrdma.Lock("lock", lease=2, pool=None)
+
+    def hold():
+        lock.acquire()
+        time.sleep(1)
+        for node in 0, 1:
+            world.kernel.pause(memory_actors(world)[node])
+        time.sleep(5)
+        for node in 0, 1:
+            world.kernel.resume(memory_actors(world)[node])
+        time.sleep(1)
+        return lock.locked()
+
+    assert in_client(world, hold, node=world.kernel.nodes[2]).result()
+
+
 def test_the_preferred_leader_returns_with_its_memory_actor(world, tally):
     leader, memory_actor = tally.status().leader.pid, memory_actors(world)[0]
     world.kernel.pause(memory_actor)
