@@ -11,11 +11,14 @@ LOSSES = "power_loss", "take_over", "lose_node", "empty_shared_memory"
 """The faults after which a stored actor may have to be restored."""
 STORAGE_FAILURES = "full_disk", "failed_syncs", "full_shared_memory"
 
+REMEDIES = "rayrdma accept-replay", "rayrdma.accept_state("
+"""What a restore, or a move out of a pool, names if it has failed because of a divergence."""
+
 
 def reports_divergence(error):
     """Return whether an error says that no replica, or no restore, can reproduce a call."""
     is_problem = isinstance(error, rayrdma.EnvironmentProblem)
-    return isinstance(error, rayrdma.StateDiverged) or (is_problem and "rayrdma accept-replay" in str(error))
+    return isinstance(error, rayrdma.StateDiverged) or (is_problem and any(each in str(error) for each in REMEDIES))
 
 
 @dataclass

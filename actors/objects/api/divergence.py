@@ -23,4 +23,5 @@ def accept_state(actor: Handle, timeout: float | None = None) -> None:
     forbid_in_method("accept a state")
     if not isinstance(actor, Handle) or actor._info.spec.is_pool:
         raise UsageError(f"accept_state takes the handle of one actor, not {actor!r:.80}; see rayrdma.get_actor")
-    actor._router.call(ACCEPT_STATE, (), {}, timeout, False)
+    # A repeatable call needs no probe first, which would fail if the difference has stalled a move out of a pool.
+    actor._router.call(ACCEPT_STATE, (), {}, timeout, False, repeatable=True)

@@ -16,6 +16,7 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
 from rayrdma.replication.consensus.interface import (
+    ACCEPT_STATE,
     CLASS_VERSION,
     REFUSE,
     UPGRADE,
@@ -99,7 +100,11 @@ class PoolExecutor(Executor):
         called, addressed, origin = method.rpartition("@")
         if addressed:
             record = self._pool.records.get(origin)
-            return None if record is None or record.leaves else (self._method_info(record, called), (origin,))
+            # A member that has diverged cannot finish its move until its state is accepted.
+            is_accepted = called == ACCEPT_STATE and origin in self.verifier.differences
+            if record is None or (record.leaves and not is_accepted):
+                return None
+            return self._method_info(record, called), (origin,)
         if method != TRANSACTION:
             return None
         calls = [(record, name) for record, name, _ in self._transaction_calls(arguments)]
@@ -288,6 +293,7 @@ class PoolExecutor(Executor):
             except CodeUnavailable as error:
                 record.outcomes = outcomes
                 raise refusal(EnvironmentProblem(f"the state was not accepted, because {error}")) from None
+        record.trouble = ""  # a move that has failed because of the difference can succeed now
         return super()._accept_state(actors)
 
     def before_nested_call(self, origin: str, method: str, is_read: bool) -> None:

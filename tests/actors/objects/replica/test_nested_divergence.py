@@ -4,6 +4,8 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.objects.replica import incarnation
+from rayrdma.replication.pools.member_table import NotHere
+from rayrdma.replication.pools.pool_machine import START_MOVE
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = pytest.mark.world
@@ -72,3 +74,25 @@ def test_a_leader_that_finds_its_divergence_in_a_nested_read_steps_down(cluster,
     assert outer.get_from(inner) == [False]
     cluster.advance(3)
     assert (inner.get(), has_stepped_down(caplog)) == ([False], True)
+
+
+def test_accepting_the_state_lets_a_diverged_actor_leave_its_pool():
+    with SimulatedCluster(seed=0) as cluster:
+        notes, kernel = create("pool", "notes"), cluster._world.kernel
+        cluster.advance(3)
+        replicas = [kernel.processes[replica.pid] for replica in notes.status().replicas.values()]
+        leader = kernel.processes[notes.status().leader.pid]
+        for follower in {*replicas} - {leader}:
+            kernel.pause(follower)
+        assert notes.add_whether_in(leader.pid)[-1]
+        with pytest.raises(NotHere):
+            notes._info.pool.call(START_MOVE, notes._origin, "a test moves it")
+        for replica in replicas:
+            kernel.kill(replica)
+        cluster.advance(10)
+        with pytest.raises(rayrdma.EnvironmentProblem, match=r"the move has failed .*rayrdma.accept_state"):
+            notes.add(1)
+        cluster.advance(10)
+        rayrdma.accept_state(notes)
+        cluster.advance(60)  # the longest pause between two attempts to move
+        assert (notes.add(1), notes.status().pool) == ([False, 1], "")
