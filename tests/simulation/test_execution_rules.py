@@ -43,6 +43,9 @@ class Notes:
     def add_pid(self, draws=True):
         return self.add(SOURCES["undeclared"]() if draws else 0)
 
+    def add_pid_quietly(self, draws=True):
+        self.add_pid(draws)
+
     def raise_pid(self):
         raise KeyError(self.add_pid())
 
@@ -137,7 +140,7 @@ def retry_of_an_unverified_call(_):
     with SimulatedCluster() as cluster:
         notes = create(verify=True)
         for _ in range(3):
-            notes.add_pid(False)
+            notes.add_pid_quietly(False)
             cluster.advance(1)
         process, leader = leader_of(cluster)
 
@@ -146,8 +149,19 @@ def retry_of_an_unverified_call(_):
                 time.sleep(1e-5)
             cluster._world.kernel.kill(process)
 
-        result, _ = cluster.run(partial(outcome, notes.add_pid), kill)
+        result, _ = cluster.run(partial(outcome, notes.add_pid_quietly), kill)
         assert isinstance(result, rayrdma.EnvironmentProblem)
+
+
+def cached_result(_):
+    """A follower that has diverged must not keep the leader's result for a retry, because its state may be accepted."""
+    with SimulatedCluster() as cluster:
+        notes = create()
+        notes.add_pid()
+        cluster.advance(3)
+        followers = [each.incarnation.executor for _, each in cluster._replicas if not each.is_leader]
+        cached = [[*session.answers.values()] for each in followers for session in each._open.values()]
+        assert cached == [[LOST_RESULT]] * 2
 
 
 def cached_exception(_):
@@ -198,6 +212,7 @@ SCENARIOS = {
         deposed_leader,
         values_from_the_log,
         retry_of_an_unverified_call,
+        cached_result,
         cached_exception,
         withheld_call,
         released_entry,

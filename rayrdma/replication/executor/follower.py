@@ -170,6 +170,9 @@ class Follower(Sessions, ABC):
             # If the leader is lost before the repair, a retry would acknowledge a call that nobody has verified.
             if self.must_verify(actors):
                 return LOST_RESULT
+            # The leader's result comes from a state that this replica lacks, and that `accept_state` may give up.
+            if differs and any(not each.varying for each in filter(None, map(verifier.differences.get, actors))):
+                return LOST_RESULT
             # An outcome has only the class of an exception, and nothing of a message's result.
             if not (stored.result or stored.checksum):
                 return LOST_RESULT
