@@ -136,6 +136,9 @@ class MemberChecks:
         spent_ns = pool.clock() - began
 
         def check(result: bytes) -> None:
+            nonlocal member
+            member = pool.loaded.get(origin, member)  # the call may have unloaded an idle member, and loaded it anew
+            assert member is not None
             began, self._saved = pool.clock(), None
             try:
                 self._check(info, member, saved[origin], check_class, result, full, limit)

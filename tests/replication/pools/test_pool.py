@@ -221,6 +221,14 @@ def test_a_step_that_reaches_a_suspect_is_refused(led):
     assert not RAN
 
 
+def test_a_call_that_unloads_its_own_idle_member_is_checked_on_the_reloaded_one(led):
+    a = led.make(Account(32))
+    for _ in range(32):
+        led.time += 100 * SECOND
+        led.call(a, "take", 1)
+    assert (led.sessions.findings, money(led.follower(), a)) == ({}, [0])
+
+
 def test_a_restore_pickles_no_member_of_a_users_class(led, monkeypatch):
     a = led.make(Account())
     led.call(a, "put", 3)
