@@ -309,7 +309,7 @@ class Method:
         router, count = self._handle._router, self._num_returns
         if count is None:
             count = dict(router.ref.spec.returns).get(self._name, 1)
-        if count == 1:
+        if count == 1 or count < 0:  # negative if an upgrade has turned the method into a property or a generator
             return router.submit(self._name, args, kwargs)
         router.submit(self._name, args, kwargs, results := Results(count))
         return results.refs or None

@@ -127,6 +127,16 @@ def test_an_upgrade_changes_what_handles_treat_specially(simulated_cluster, pool
     assert pickle.loads(pickle.dumps(hits)).double == 2
 
 
+def test_a_method_that_an_upgrade_turns_into_a_property_still_returns_a_reference(simulated_cluster):
+    class Later(Hits):
+        add = property(Hits.add)
+
+    hits = rayrdma.replicated(pool="pool")(Hits).remote()
+    add = hits.add
+    hits.upgrade(Later)
+    assert ray.get(add.remote()) == 1
+
+
 def test_a_decorated_class_stands_for_the_plain_one(simulated_cluster):
     @rayrdma.replicated(pool="pool")
     class Quota:
