@@ -74,5 +74,5 @@ def check_pool(pool: str | None, settings: Settings) -> None:
 
 
 def pool_conflict_error(option: str) -> UsageError:
-    """Return the error for an actor that is given both a pool and one of the options in `STANDALONE_OPTIONS`."""
+    """Return the error for an actor that is given both a pool and an option for its own processes."""
     return UsageError(f"{option}= applies only to a stand-alone actor and cannot be used with pool=. Remove {option}=.")

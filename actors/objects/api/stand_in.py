@@ -12,7 +12,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.state_machine.methods import CALLABLE_SPECIAL_METHODS
 
 CALLED_ON_A_BASE = CALLABLE_SPECIAL_METHODS | {"__init__", "__post_init__"}
-"""The special methods that are the class's, as in ``Base.__init__(self)``. The others pickle the stand-in."""
+"""The special methods that resolve to the undecorated class, as in ``Base.__init__(self)``."""
 
 
 class ClassStandIn:

@@ -121,6 +121,6 @@ def publish_proxy(ref: ActorRef) -> None:
 
 
 def withdraw_proxy(ref: ActorRef) -> None:
-    """Stop the proxy of an actor that was just stopped, so that its name is free at once. Other jobs' exit later."""
+    """Stop a stopped actor's proxy, to free its name at once. Proxies in other namespaces exit by themselves."""
     if ref.spec.ray.is_detached and (actor := _find(ref.name)) is not None and _is_proxy(actor) and _serves(actor, ref):
         ray.kill(actor)

@@ -137,7 +137,8 @@ class MemberChecks:
 
         def check(result: bytes) -> None:
             nonlocal member
-            member = pool.loaded.get(origin, member)  # the call may have unloaded an idle member, and loaded it anew
+            # The pool may have evicted this member as idle and reloaded it for the call, so use the current instance.
+            member = pool.loaded.get(origin, member)
             assert member is not None
             began, self._saved = pool.clock(), None
             try:

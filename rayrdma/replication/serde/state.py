@@ -115,8 +115,8 @@ class _Pass(dict[type, Reducer | None]):
             return NotImplemented
         if type(part) is object:
             return reduce_sentinel(part, name, self.actor_class)
-        # It may get attributes later, so the copies of a state in one process must not share it. Without a path, it is
-        # only in the code of a script's class.
+        # An instance of a user's class may get attributes later, so copies of a state must not share it. Warn instead,
+        # but only if the state holds it: a script's pickle also contains the globals of its methods.
         if is_compared_by_identity(self.actor_class, name[1]) and path_to(part, self.instance):
             loss = f"it is {name[1]}, but its copy is another object; to compare with `is`, define {name[1]} = object()"
             self.losses.setdefault(loss, part)

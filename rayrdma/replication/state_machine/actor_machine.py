@@ -68,7 +68,7 @@ from rayrdma.replication.state_machine.upgrade import VersionLoader, convert_sta
 
 
 class ActorMachine:
-    """A state machine whose state is an instance of the user's class, and whose commands are its public methods.
+    """A state machine whose state is an instance of the user's class, and whose commands are its methods.
 
     An exception in a method becomes the call's result. It propagates instead if a signal may have caused it, so that
     the replica restarts and does not continue with a half-executed command.
