@@ -398,6 +398,9 @@ def _is_explained_by_faults(history, operation):
             return True
     if isinstance(error, StateTooLarge):
         return after("full_shared_memory")
+    if isinstance(error, rayrdma.UsageError) and "crashed its process twice" in str(error):
+        # The framework cannot distinguish a kill during a call from a crash that the call has caused.
+        return len(history.faults_during(("kill", "kill_client"), operation.start, operation.end)) >= 2
     if isinstance(error, rayrdma.UsageError):
         return operation.kind in TRANSACTIONS and bool({*operation.actors} & {*history.moved})
     if isinstance(error, ActorDiedError):

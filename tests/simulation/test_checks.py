@@ -324,6 +324,15 @@ def test_an_error_needs_a_fault_that_explains_it(error, fault):
     story.accepted()
 
 
+def test_only_two_kills_during_a_call_explain_its_refusal_as_fatal():
+    story = Story()
+    story.add("write", "a", at=(1, 4), error=rayrdma.UsageError("it crashed its process twice"))
+    story.faults += [Fault("kill", 0, 0), Fault("kill", 2, 2)]
+    story.rejected("write raised")
+    story.faults.append(Fault("kill", 3, 3))
+    story.accepted()
+
+
 @pytest.mark.parametrize(("kind", "stored"), [("create", False), ("read", True)])
 def test_a_lost_node_fails_only_a_creation_or_a_restore_that_names_it(kind, stored):
     story = Story(stored=stored)
