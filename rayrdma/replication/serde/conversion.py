@@ -7,7 +7,7 @@ such as enums and dataclasses, get the new versions of their classes too.
 from __future__ import annotations
 
 import pickle
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import fields, is_dataclass
 from functools import partial
@@ -28,9 +28,10 @@ class SerializedInstance:
         value: the instance of the old version.
         kind: the new version of the class. If it has a class method ``migrate``, that gets the old state, as
             ``__getstate__`` returns it, and must return the new instance. Otherwise the instance is simply unpickled.
+        wrap: returns what to pickle in place of the state. It must load as the state.
     """
 
-    def __init__(self, value: Any, kind: type) -> None:
+    def __init__(self, value: Any, kind: type, wrap: Callable[[Any], Any] = lambda state: state) -> None:
         self._new_class = kind
         has_migrate = isinstance(getattr_static(kind, "migrate", None), classmethod)
         self._migrates = has_migrate and kind not in _ALREADY_MIGRATED
@@ -40,7 +41,7 @@ class SerializedInstance:
             )
         self._classes = [type(value)]
         state = value.__getstate__() or {} if self._migrates else value
-        self._parts = state_pieces(state, partial(_Writer, self._classes))
+        self._parts = state_pieces(wrap(state), partial(_Writer, self._classes))
 
     def rebuild(self) -> Any:
         """Return an instance of the new class version. Call this after that version's modules have been loaded."""

@@ -15,6 +15,7 @@ from functools import partial
 from types import FunctionType, SimpleNamespace
 from typing import Any
 
+from rayrdma.replication.serde.awaitables import WithTasks
 from rayrdma.replication.serde.frames import is_frame, is_pandas
 from rayrdma.replication.serde.linked import Flattened
 from rayrdma.replication.serde.paths import path_to
@@ -100,7 +101,8 @@ class _Pass(dict[type, Reducer | None]):
                 raise
             self.losses.setdefault(f"{loss}; {loss.advice}", part)
             return NotImplemented
-        if reduced is NotImplemented or type(storage := reduced[1][0]) is not TensorStorage or not storage.array.size:
+        storage = None if reduced is NotImplemented else next(iter(reduced[1]), None)
+        if type(storage) is not TensorStorage or not storage.array.size:
             return reduced
         # Tensors with the same storage must refer to one object, which pickle then writes only once.
         storage = self._storages.setdefault((storage.address, storage.array.size), storage)
@@ -168,6 +170,7 @@ def _write(value: Any, new_pickler: NewPickler, reducers: _Pass, max_bytes: floa
 
     pickler = _pickler(new_pickler, write, reducers)
     root = value.value if isinstance(value, Flattened) else value
+    root = root.value if isinstance(root, WithTasks) else root
     reducers.instance, cls = (None, root) if isinstance(root, type) else (root, type(root))
     reducers.actor_class = getattr(pickler, "omitted_class", cls)
     pickler.dump(value)

@@ -13,6 +13,7 @@ from io import TextIOWrapper
 from types import FunctionType
 from typing import Any
 
+from rayrdma.replication.serde.awaitables import awaitable_reducer, new_future
 from rayrdma.replication.serde.frames import is_pandas, pandas_content
 from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail
 from rayrdma.replication.serde.tensors import new_tensor, storage_content, tensor_content, torch_reducer
@@ -41,7 +42,7 @@ def reducer_for(kind: type) -> Reducer | None:
         return _reduce_condition
     if issubclass(kind, thread) and all(getattr(kind, name) is getattr(thread, name) for name in _PICKLE_METHODS):
         return _refuse_thread
-    return torch_reducer(kind)
+    return awaitable_reducer(kind) or torch_reducer(kind)
 
 
 def new_lock(is_reentrant: bool) -> Any:
@@ -97,7 +98,7 @@ def rebound_variables(function: FunctionType) -> set[str]:
 
 
 def kept_content(part: Any) -> list[Any] | None:
-    """Return what a digest covers of a lock or of a part from PyTorch or pandas, or None if the usual rules apply."""
+    """Return what a digest covers of a lock or a part from asyncio, PyTorch or pandas, or None for other parts."""
     kind: type = type(part)
     if (reduce := reducer_for(kind)) is None:
         if is_pandas(kind):
@@ -109,4 +110,6 @@ def kept_content(part: Any) -> list[Any] | None:
         return None
     if reduced is NotImplemented:
         return None
+    if reduced[0] is new_future:  # a task's number depends on the version of asyncio
+        return [*reduced[2]]
     return tensor_content(part, reduced) if reduced[0] is new_tensor else [*reduced[1], *reduced[2:3]]

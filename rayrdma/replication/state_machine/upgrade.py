@@ -6,6 +6,8 @@ from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.serde.awaitables import loading_into
 from rayrdma.replication.serde.conversion import SerializedInstance
 from rayrdma.replication.serde.values import check_copyable
 from rayrdma.replication.state_machine.context import MethodContext
@@ -23,7 +25,15 @@ def load_no_version(version: bytes) -> type:
     raise UsageError("this state machine cannot be upgraded, because it has no loader for other class versions")
 
 
-def convert_state(actor: MethodContext, load: VersionLoader, old: bytes, new: bytes, dry_run: bool) -> Any:
+def convert_state(
+    actor: MethodContext,
+    load: VersionLoader,
+    old: bytes,
+    new: bytes,
+    dry_run: bool,
+    wrap: Callable[[Any], Any] = lambda state: state,
+    loop: ReplicatedLoop | None = None,
+) -> Any:
     """Return a copy of an actor's state as an instance of a new class version.
 
     This process is switched back to the old version's modules before the function returns.
@@ -33,6 +43,8 @@ def convert_state(actor: MethodContext, load: VersionLoader, old: bytes, new: by
         new: the class version to convert to.
         dry_run: whether to also check that the new version accepts the pending messages. Only a dry run may do so,
             because an upgrade that is already in the log must never fail.
+        wrap: adds the actor's background tasks to its state, for pickling.
+        loop: receives the copies of the state's futures and tasks.
 
     Raises:
         UsageError: the new state cannot be copied, or the conversion sent or cancelled a message.
@@ -40,9 +52,10 @@ def convert_state(actor: MethodContext, load: VersionLoader, old: bytes, new: by
     try:
         new_class = load(new)
         load(old)  # serializing the old state runs the old version's code, such as __getstate__
-        old_state = SerializedInstance(actor.value, new_class)
+        old_state = SerializedInstance(actor.value, new_class, wrap)
         load(new)
-        value = old_state.rebuild()
+        with loading_into(loop or ReplicatedLoop()):
+            value = old_state.rebuild()
         check_copyable(value)
         if dry_run:
             check_pending_messages(actor.outbox, value, lambda: load(new), lambda: load(old))

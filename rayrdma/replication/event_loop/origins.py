@@ -1,0 +1,75 @@
+"""The origin of a task: the call that created its coroutine, from which it can be started again."""
+
+from __future__ import annotations
+
+import gc
+import inspect
+from collections.abc import Coroutine
+from dataclasses import dataclass
+from types import CoroutineType, FunctionType
+from typing import Any
+
+
+class TheActor:
+    """Stands for the actor's instance in a stored `Origin`, because an upgrade may replace that instance."""
+
+
+@dataclass(frozen=True)
+class Origin:
+    """A call of a coroutine function. Stored pickles refer to this class by name.
+
+    Attributes:
+        function: the function, or the name of a method of the first argument. A name resolves to the upgraded code.
+        args, kwargs: the arguments. A coroutine among them is represented by its own origin.
+    """
+
+    function: Any
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+
+    def start(self) -> Coroutine[Any, Any, Any]:
+        """Return a new coroutine."""
+        args = [each.start() if type(each) is Origin else each for each in self.args]
+        kwargs = {name: each.start() if type(each) is Origin else each for name, each in self.kwargs.items()}
+        function = getattr(type(args[0]), self.function) if isinstance(self.function, str) else self.function
+        return function(*args, **kwargs)  # type: ignore[no-any-return]
+
+    def substituted(self, old: object, new: object) -> Origin:
+        """Return this origin with ``new`` in place of each argument that is ``old``."""
+
+        def substitute(each: Any) -> Any:
+            return new if each is old else each.substituted(old, new) if type(each) is Origin else each
+
+        kwargs = {name: substitute(each) for name, each in self.kwargs.items()}
+        return Origin(self.function, (*map(substitute, self.args),), kwargs)
+
+    @property
+    def has_nested_function(self) -> bool:
+        """Whether it calls a function that was defined inside another, and that an upgrade therefore cannot replace."""
+        inner = (each for each in (*self.args, *self.kwargs.values()) if type(each) is Origin)
+        is_nested = "<locals>" in getattr(self.function, "__qualname__", "")
+        return is_nested or any(each.has_nested_function for each in inner)
+
+
+def origin_of(coroutine: object) -> Origin | None:
+    """Return the origin of a coroutine, or None if it has already started or was not written with ``async def``."""
+    if type(coroutine) is not CoroutineType or inspect.getcoroutinestate(coroutine) != inspect.CORO_CREATED:
+        return None
+    code = coroutine.cr_code
+    functions = (each for each in gc.get_referents(coroutine) if type(each) is FunctionType and each.__code__ is code)
+    if (function := next(functions, None)) is None:
+        return None
+    values, names = coroutine.cr_frame.f_locals, iter(code.co_varnames)  # type: ignore[union-attr]
+    args = [values[next(names)] for _ in range(code.co_argcount)]
+    kwargs = {name: values[name] for name in (next(names) for _ in range(code.co_kwonlyargcount))}
+    if code.co_flags & inspect.CO_VARARGS:
+        args += values[next(names)]
+    if code.co_flags & inspect.CO_VARKEYWORDS:
+        kwargs |= values[next(names)]
+    is_method = bool(args) and getattr(type(args[0]), function.__name__, None) is function
+    kwargs = {name: _or_origin(each) for name, each in kwargs.items()}
+    return Origin(function.__name__ if is_method else function, (*map(_or_origin, args),), kwargs)
+
+
+def _or_origin(argument: object) -> object:
+    return origin_of(argument) or argument

@@ -1,0 +1,34 @@
+"""Refuses everything that an event loop does outside its process (rule W5 in `coroutines.machine`)."""
+
+from __future__ import annotations
+
+from asyncio import AbstractEventLoop
+from collections.abc import Callable
+from typing import Any, NoReturn
+
+from rayrdma.model.errors import UsageError
+
+
+def refuse_waiting(what: str) -> NoReturn:
+    """Raise the error for a method that awaits ``what``, which is outside the actor."""
+    raise UsageError(
+        f"a replicated method cannot await {what}, because each replica would get another response; "
+        "use rayrdma.send(task, ..., then=self.method), or do that work in the caller"
+    )
+
+
+def _refusal(name: str) -> Callable[..., NoReturn]:
+    def refuse(*args: object, **kwargs: object) -> NoReturn:
+        if name.startswith(("run_", "shutdown_", "set_")) or name in ("stop", "close") or name.endswith("_handler"):
+            raise UsageError(f"a replicated method cannot call {name} on the actor's event loop; remove that call")
+        refuse_waiting(f"I/O ({name})")
+
+    return refuse
+
+
+RefusingLoop: Any = type(
+    "RefusingLoop",
+    (AbstractEventLoop,),
+    {name: _refusal(name) for name in vars(AbstractEventLoop) if not name.startswith("_")},
+)
+"""An event loop whose every method raises UsageError, including those that later versions of asyncio add."""

@@ -1,0 +1,147 @@
+"""The tasks of a replicated event loop. They can be parked before their first line, and restarted from it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Generator
+from contextvars import Context
+from typing import Any, Protocol
+
+
+class Startable(Protocol):
+    """What a task needs to create its coroutine."""
+
+    def start(self) -> Coroutine[Any, Any, Any]:
+        """Return a new coroutine."""
+
+
+class Task(asyncio.Task[Any]):
+    """A task whose hash is its number, so that a set of tasks has the same order on every replica.
+
+    Args:
+        loop: the `ReplicatedLoop`.
+        coroutine: None parks the task. Once it is released, it gets a coroutine from ``origin``.
+    Attributes:
+        label: the name of the task's method or function, for messages.
+        origin: how to create the coroutine again; None if that is impossible.
+        gate: the future that a parked task waits for; None once the task has been released.
+        began: what the loop's host recorded at the task's first step; None until then.
+        last_step: the loop's step counter at the task's latest step.
+        children: the numbers of the tasks that this one has created in its latest step.
+        restarts: whether the task is parked again when its coroutine ends.
+    """
+
+    def __init__(
+        self, loop: Any, number: int, context: Context, coroutine: Coroutine[Any, Any, Any] | None = None
+    ) -> None:
+        self.number, self.context, self.coroutine, self.label = number, context, coroutine, ""
+        self.origin: Startable | None = None
+        self.gate: asyncio.Future[None] | None = None
+        self.began: Any = None
+        self.last_step, self.restarts = 0, False
+        self.children: list[int] = []
+        super().__init__(_Driver(self, loop), loop=loop, name=f"Task-{number}", context=context)
+        self._log_destroy_pending = False
+        loop.tasks[number] = self
+        if coroutine is None:
+            self._park(loop)
+
+    def __hash__(self) -> int:
+        return self.number
+
+    def cancel(self, msg: Any = None) -> bool:
+        self.restarts = False
+        return super().cancel(msg)
+
+    def restart(self) -> None:
+        """Cancel the coroutine, and park the task when it has ended. References to the task remain valid."""
+        self.restarts = super().cancel()
+
+    def release(self) -> None:
+        """Let a parked task start."""
+        loop: Any = self.get_loop()
+        if loop.parked.pop(self.number, None) is not None and self.gate is not None and not self.gate.done():
+            self.gate.set_result(None)
+
+    def _park(self, loop: Any) -> None:
+        self.gate, self.coroutine, self.began, self.restarts = asyncio.Future(loop=loop), None, None, False
+        self.children, loop.parked[self.number] = [], self
+
+
+class FinishedTask(asyncio.Future[Any]):
+    """The copy of a task that had finished when the state was pickled."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, number: int) -> None:
+        super().__init__(loop=loop)
+        self.number, self._name = number, f"Task-{number}"
+
+    def __hash__(self) -> int:
+        return self.number
+
+    def get_name(self) -> str:
+        """Return the task's name."""
+        return self._name
+
+    def set_name(self, value: object) -> None:
+        """Set the task's name."""
+        self._name = str(value)
+
+
+class _Driver(Coroutine[Any, Any, Any]):
+    """The coroutine that asyncio sees. It passes each step on to the task's own, and reports the end to the loop."""
+
+    def __init__(self, task: Task, loop: Any) -> None:
+        self._task, self._loop = task, loop
+
+    def send(self, value: None) -> Any:
+        return self._step(None)
+
+    def throw(self, error: Any, *_: Any) -> Any:
+        return self._step(error() if isinstance(error, type) else error)
+
+    def close(self) -> None:
+        """Do nothing. The loop closes the task's own coroutine."""
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        raise TypeError("await the task instead of its coroutine")
+
+    def _step(self, error: BaseException | None) -> Any:
+        task, loop = self._task, self._loop
+        if task.gate is not None:
+            if error is None and not task.gate.done():
+                return next(task.gate.__await__())
+            task.gate = None
+            loop.parked.pop(task.number, None)
+        loop.steps += 1
+        task.last_step, task.children, loop.current = loop.steps, [], task
+        try:
+            if task.began is None:
+                task.began = loop.host.mark_beginning()
+            if task.coroutine is None:
+                if error is not None or task.origin is None:
+                    raise error or asyncio.CancelledError
+                task.coroutine = task.origin.start()
+            return task.coroutine.send(None) if error is None else task.coroutine.throw(error)
+        except BaseException as outcome:
+            return self._end(outcome)
+        finally:
+            loop.current = None
+
+    def _end(self, outcome: BaseException) -> Any:
+        task, loop = self._task, self._loop
+        loop.check_interruption(outcome)
+        if task.restarts:
+            while task.uncancel():
+                pass
+            task._park(loop)
+            return self._step(None)
+        del loop.tasks[task.number], self._task
+        loop.host.on_task_end(task, outcome)
+        task.coroutine = task.origin = None
+        if isinstance(outcome, Exception | asyncio.CancelledError):
+            raise outcome
+        raise RuntimeError(f"the task raised {outcome!r}")  # asyncio would stop the loop for a SystemExit
+
+
+STEP_CODE = _Driver._step.__code__
+"""The code of the frame that calls a task's coroutine."""

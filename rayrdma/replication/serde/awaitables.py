@@ -1,0 +1,128 @@
+"""Pickles asyncio's locks, queues, futures and tasks without the coroutines that wait for them.
+
+A restored coroutine waits again by itself (rule W3 in `rayrdma.replication.coroutines.machine`). Stored pickles refer
+to this module's public functions by name.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import partial
+from typing import Any
+
+from rayrdma.replication.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.event_loop.origins import Origin
+from rayrdma.replication.event_loop.tasks import FinishedTask, Task
+from rayrdma.replication.serde.refusals import CannotKeep
+
+PRIMITIVE_TYPES = asyncio.Lock, asyncio.Event, asyncio.Condition, asyncio.Semaphore, asyncio.Queue, asyncio.Barrier
+LOOP_TYPES = asyncio.Future, ReplicatedLoop
+"""The types from which references lead out of a state, to its event loop and its coroutines."""
+AWAITABLE_TYPES = *PRIMITIVE_TYPES, *LOOP_TYPES
+_WAITER_ATTRIBUTES = "_waiters", "_getters", "_putters"
+_LOADING_LOOP: ContextVar[ReplicatedLoop] = ContextVar("the event loop of the state that is loaded")
+
+
+class WithTasks:
+    """A state together with the origins of its background tasks. Its pickle loads as the state alone.
+
+    They share one pickle, so that a task's arguments remain parts of the state.
+    """
+
+    def __init__(self, value: Any, origins: list[tuple[Task, Origin]]) -> None:
+        self.value, self.origins = value, origins
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return attach_origins, (self.value, self.origins)
+
+
+@contextmanager
+def loading_into(loop: ReplicatedLoop) -> Iterator[None]:
+    """Give ``loop`` the futures and tasks that are unpickled in the ``with`` block."""
+    token = _LOADING_LOOP.set(loop)
+    try:
+        yield
+    finally:
+        _LOADING_LOOP.reset(token)
+
+
+def loading_loop() -> ReplicatedLoop:
+    """Return the loop of `loading_into`. A copy that is only inspected gets a loop that never runs."""
+    return ReplicatedLoop() if (loop := _LOADING_LOOP.get(None)) is None else loop
+
+
+def attach_origins(value: Any, origins: list[tuple[Task, Origin]]) -> Any:
+    """Give each task its origin, and return ``value``."""
+    for task, origin in origins:
+        task.origin = origin
+    return value
+
+
+def new_future(number: int, is_done: bool) -> asyncio.Future[Any]:
+    """Return the task with this number, or a plain future if that is 0."""
+    if not number:
+        return asyncio.Future(loop=loading_loop())
+    return FinishedTask(loading_loop(), number) if is_done else loading_loop().task_numbered(number)
+
+
+def fill_future(future: Any, state: tuple[str, Any, str | None]) -> None:
+    """Give a future from `new_future` its outcome or its callbacks, and its name."""
+    kind, content, name = state
+    if name is not None:
+        future.set_name(name)
+    if kind == "pending":
+        for callback in content:
+            future.add_done_callback(callback, context=future.get_loop().context.copy())
+    else:
+        {"result": future.set_result, "exception": future.set_exception, "cancelled": future.cancel}[kind](content)
+
+
+def awaitable_reducer(kind: type) -> Callable[[Any], Any] | None:
+    """Return the reducer for one of the `AWAITABLE_TYPES`, and None for any other type."""
+    if issubclass(kind, ReplicatedLoop):
+        return lambda loop: (loading_loop, ())
+    if issubclass(kind, asyncio.Future):
+        return _reduce_future
+    return _reduce_primitive if issubclass(kind, PRIMITIVE_TYPES) else None
+
+
+def _reduce_primitive(primitive: Any) -> Any:
+    reduced = primitive.__reduce_ex__(4)
+    if len(reduced) < 3 or type(reduced[2]) is not dict:
+        return NotImplemented
+    state = {name: value for name, value in reduced[2].items() if name != "_loop"}
+    for name in filter(state.__contains__, _WAITER_ATTRIBUTES):
+        state[name] = None if isinstance(primitive, asyncio.Lock | asyncio.Semaphore) else deque()
+    return *reduced[:2], state, *reduced[3:]
+
+
+def _reduce_future(future: Any) -> Any:
+    if not isinstance(future.get_loop(), ReplicatedLoop):
+        raise CannotKeep("it belongs to another event loop", "create it in an async method of the actor")
+    number = future.number if isinstance(future, Task | FinishedTask) else 0
+    if not (number or future.done() or type(future) is asyncio.Future):
+        raise CannotKeep("it is an unfinished gather", "store the tasks, and gather them in the method that waits")
+    name = future.get_name() if number and future.get_name() != f"Task-{number}" else None
+    return new_future, (number, future.done()), (*outcome_of(future), name), None, None, fill_future
+
+
+def outcome_of(future: asyncio.Future[Any]) -> tuple[str, Any]:
+    """Return a future's state, and its result, its exception, or the callbacks that the user's code has added."""
+    if not future.done():
+        return "pending", [callback for callback, _ in future._callbacks or () if not is_waiter(callback)]
+    if future.cancelled():
+        return "cancelled", None
+    return ("result", future.result()) if future.exception() is None else ("exception", future.exception())
+
+
+def is_waiter(callback: Any) -> bool:
+    """Return whether asyncio has added a future's callback, to wake a coroutine that waits."""
+    function = callback.func if isinstance(callback, partial) else callback
+    owner = getattr(function, "__self__", None)
+    if isinstance(owner, Task):
+        return bool(function.__name__ != "cancel")
+    return str(getattr(function, "__module__", "")).startswith("asyncio.") and not isinstance(owner, PRIMITIVE_TYPES)
