@@ -190,11 +190,13 @@ class Actor:
             task.result.fail(error)
 
     def _cancel(self, task: Task) -> None:
-        """Cancel a call. Ray cannot interrupt a method that is running, but it no longer retries it."""
+        """Cancel a call. Ray interrupts a running method only if it is async, but it no longer retries it."""
         task.cancelled = True
         if not (task.running and task.sent_to is not None and task.sent_to.process.alive):
             self._tasks.pop(task, None)
             task.result.fail(TaskCancelledError())
+        elif task.interrupt is not None:
+            self.store.messenger.send(task.caller.node, task.sent_to.process.node, task.interrupt)
 
 
 def actor_died_error(reason: str) -> ActorDiedError:

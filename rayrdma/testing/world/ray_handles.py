@@ -17,7 +17,7 @@ from rayrdma.testing.world.ray_tasks import DEFAULT_GROUP, Arguments, Task
 SIMULATED_OPTIONS = frozenset(
     {"name", "namespace", "lifetime", "get_if_exists", "scheduling_strategy", "max_restarts", "max_task_retries"}
     | {"concurrency_groups", "allow_out_of_order_execution", "enable_task_events", "runtime_env"}
-    | {"num_cpus", "num_gpus", "memory"}
+    | {"num_cpus", "num_gpus", "memory", "max_concurrency"}
 )
 """The actor options that are implemented, or that have no effect because simulated nodes never run out of resources."""
 

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
+import inspect
 import traceback
 from collections import deque
 from collections.abc import Callable, Mapping
+from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
 import cloudpickle
-from ray.exceptions import RaySystemError, RayTaskError
+from ray.exceptions import RaySystemError, RayTaskError, TaskCancelledError
 
 from rayrdma.testing.world.kernel import Kernel, Process, WaitQueue
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef, check_simulated
@@ -52,6 +55,7 @@ class Task:
         retried_errors: the exceptions of the method that lead to a retry.
         sent_to: the executor to which the current attempt was sent, if any.
         running: whether the current attempt has begun.
+        interrupt: cancels the coroutine of the current attempt, if the method is async.
     """
 
     caller: Process
@@ -64,6 +68,7 @@ class Task:
     sent_to: Executor | None = None
     running: bool = False
     cancelled: bool = False
+    interrupt: Callable[[], object] | None = None
 
     def take_retry(self) -> bool:
         """Use up one retry, and return whether there was one."""
@@ -85,6 +90,8 @@ class _Group:
 class Executor:
     """Runs one incarnation of an actor. Threads start on demand and then stay, because they hold thread-local state.
 
+    If the class has an async method, all its methods must be async. They run on one event loop, without a limit.
+
     Args:
         groups: the number of threads of each concurrency group besides the default one.
         respond: receives a task with its pickled outcome and whether that is an exception. The outcome is None if the
@@ -101,6 +108,8 @@ class Executor:
         self._kernel, self.process, self._respond = kernel, process, respond
         self._groups = {DEFAULT_GROUP: _Group(0)} | {name: _Group(threads) for name, threads in groups.items()}
         self._instance: object = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._running: dict[asyncio.Task[None], None] = {}
 
     def run(self, cls: type, arguments: Arguments, created: Callable[[RayTaskError | None], object]) -> None:
         """Create the instance, report the outcome to `created`, and then serve the default group. Call on a fiber."""
@@ -109,12 +118,17 @@ class Executor:
         except Exception as error:
             created(self._wrap(f"{cls.__name__}.__init__", error))
         else:
+            self._loop = asyncio.new_event_loop() if inspect.getmembers(cls, inspect.iscoroutinefunction) else None
             created(None)
+            if self._loop is not None:
+                self._loop.run_forever()
             self._serve(self._groups[DEFAULT_GROUP])
 
     def enqueue(self, task: Task) -> None:
         """Accept a task that has arrived."""
-        if self.process.alive:
+        if self.process.alive and self._loop is not None:
+            self._loop.call_soon_threadsafe(self._start, task, context=Context())
+        elif self.process.alive:
             group = self._groups[task.group]
             group.queue.append(task)
             if group.idle:
@@ -141,11 +155,32 @@ class Executor:
         except SystemExit:
             self._kernel.kill(self.process)  # Ray ends the worker too
         except Exception as error:
-            is_retried = isinstance(error, task.retried_errors) and task.sent_to is self and task.take_retry()
-            failure = None if is_retried else cloudpickle.dumps(self._wrap(task.result.description, error))
-            self._respond(self, task, failure, True)
+            self._respond_with_error(task, error)
         else:
             self._respond(self, task, data, False)
+
+    def _start(self, task: Task) -> None:
+        self._running[running := asyncio.create_task(self._execute_async(task))] = None
+        running.add_done_callback(self._running.pop)
+
+    async def _execute_async(self, task: Task) -> None:
+        if task.cancelled and task.result.done:
+            return
+        if task.sent_to is self and (current := asyncio.current_task()) is not None:
+            task.running, task.interrupt = True, partial(current.get_loop().call_soon_threadsafe, current.cancel)
+        try:
+            data = cloudpickle.dumps(await task.arguments.call(getattr(self._instance, task.method)))
+        except asyncio.CancelledError:
+            self._respond(self, task, cloudpickle.dumps(TaskCancelledError()), True)
+        except Exception as error:
+            self._respond_with_error(task, error)
+        else:
+            self._respond(self, task, data, False)
+
+    def _respond_with_error(self, task: Task, error: Exception) -> None:
+        is_retried = isinstance(error, task.retried_errors) and task.sent_to is self and task.take_retry()
+        failure = None if is_retried else cloudpickle.dumps(self._wrap(task.result.description, error))
+        self._respond(self, task, failure, True)
 
     def _wrap(self, function: str, error: Exception) -> RayTaskError:
         """Return the error that Ray reports for the exception that is being handled."""
