@@ -14,12 +14,12 @@ if TYPE_CHECKING:
     from rayrdma.actors.objects.api.context import now, random
     from rayrdma.actors.objects.api.decorator import by_state, read, replicated
     from rayrdma.actors.objects.api.divergence import accept_state
-    from rayrdma.actors.objects.api.errors import HeadLost, StateDiverged
+    from rayrdma.actors.objects.api.errors import CallCancelled, HeadLost, StateDiverged
     from rayrdma.actors.objects.api.handle import Handle, get_actor
     from rayrdma.actors.objects.api.joined import Joined
     from rayrdma.actors.objects.api.messages import cancel, send
     from rayrdma.actors.objects.api.replicated_class import ReplicatedClass
-    from rayrdma.actors.objects.api.status_types import MailStatus, PoolStatus, ReplicaStatus, Status
+    from rayrdma.actors.objects.api.status_types import MailStatus, PoolStatus, ReplicaStatus, Status, TaskStatus
     from rayrdma.actors.objects.api.transactions import together, transaction
     from rayrdma.actors.objects.primitives.barriers import Barrier
     from rayrdma.actors.objects.primitives.collections import Agreement, Counter, Dict
@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from rayrdma.results.result import Result, Round
 
 _MODULES = {
-    "actors.objects.api.errors": "HeadLost StateDiverged",
+    "actors.objects.api.errors": "CallCancelled HeadLost StateDiverged",
     "actors.objects.api.divergence": "accept_state",
     "actors.objects.primitives.group": "Group Membership",
     "actors.objects.api.joined": "Joined",
@@ -65,7 +65,7 @@ _MODULES = {
     "actors.objects.api.decorator": "by_state read replicated",
     "actors.objects.api.handle": "Handle get_actor",
     "actors.objects.api.replicated_class": "ReplicatedClass",
-    "actors.objects.api.status_types": "MailStatus PoolStatus ReplicaStatus Status",
+    "actors.objects.api.status_types": "MailStatus PoolStatus ReplicaStatus Status TaskStatus",
     "actors.objects.api.transactions": "together transaction",
     "actors.objects.api.messages": "cancel send",
     "actors.objects.api.config": "init",
@@ -110,6 +110,7 @@ __all__ = [
     "Handle",
     "HeadLost",
     "StateDiverged",
+    "CallCancelled",
     "accept_state",
     "Joined",
     "Lock",
@@ -159,6 +160,7 @@ __all__ = [
     "send",
     "MailStatus",
     "PoolStatus",
+    "TaskStatus",
     "together",
     "transaction",
 ]

@@ -14,7 +14,10 @@ import pytest
 import rayrdma
 
 ROOT = Path(__file__).parents[1]
-REPLICATION = "serde", "consensus", "client", "state_machine", "pools", "executor", "lifecycle", "harness"
+REPLICATION = (
+    *("event_loop", "serde", "consensus", "client", "state_machine", "coroutines", "pools", "executor", "lifecycle"),
+    "harness",
+)
 FRAMEWORK = (
     *("common", "determinism", "node", "code", "spec", "persistence", "client", "replica", "hosting", "refs"),
     *("services", "directory", "api", "primitives"),
@@ -147,6 +150,10 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         "replication/state_machine/context.py": {"time"},  # of now(), for classes that are tested by themselves
         "replication/serde/pickling.py": {"io"},  # BytesIO
         "replication/serde/state_parts.py": {"io", "threading"},  # to recognize files, conditions and threads
+        # The actor's own event loop uses asyncio's tasks and locks, and none of its I/O.
+        **{f"replication/event_loop/{name}.py": {"asyncio"} for name in ("loop", "refusals", "tasks")},
+        **{f"replication/coroutines/{name}.py": {"asyncio"} for name in ("call_table", "comparison", "scheduler")},
+        "replication/serde/awaitables.py": {"asyncio"},
     }
     journal = "storage/journal", "storage/epochs.py", "storage/file_names.py", "storage/operations.py"
     for path in MODULES:

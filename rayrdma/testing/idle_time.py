@@ -14,10 +14,12 @@ import math
 from collections.abc import Iterator
 from typing import Any
 
+from rayrdma.actors.objects.hosting.placement import WAITER_SUFFIX
 from rayrdma.actors.objects.primitives.lease_renewer import RENEWALS_PER_LEASE, LeaseRenewer
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
 from rayrdma.replication.consensus.log_clock import MAX_DELAY_NS
 from rayrdma.replication.consensus.outages import downtime_ns
+from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.testing.deadlock import DeadlockDetector, Wait, fiber_stack, wait_of
 from rayrdma.testing.replicas import Replicas, is_checking
@@ -123,7 +125,7 @@ class IdleTimeSkipper:
                 yield 0
 
     def _actor_limits(self, process: Process, leader: ReplicaSupervisor) -> Iterator[float]:
-        """Yield the limits of a leader's audits, messages, timers and ttls."""
+        """Yield the limits of a leader's audits, messages, timers, coroutines and ttls."""
         incarnation, node = leader.incarnation, process.node
         clock, machine, sessions = incarnation.clock, incarnation.machine, incarnation.replica.state.sessions
         if clock._waiting_since is not None or clock._storing_since is not None or is_checking(leader):
@@ -135,6 +137,8 @@ class IdleTimeSkipper:
                 yield 0
             if (due_ns := outbox.next_due_ns) is not None:
                 yield (due_ns - now_ns) / 1e9
+        if isinstance(machine, CoroutineMachine):
+            yield 0 if machine.tail.is_full else (machine.next_due_ns - now_ns) / 1e9
         if isinstance(machine, Pool):
             ttls = [(record.ttl, record.used) for record in machine.records.values() if record.ttl]
         else:
@@ -149,5 +153,5 @@ def _is_poll(timer: Timer) -> bool:
     if (fiber := timer.fiber) is None or not fiber.process.alive:
         return timer.is_poll or fiber is not None
     is_exact = fiber.waits_for in (END_OF_SLEEP, USER_LOCK) or isinstance(fiber.waits_for, ResultWait)
-    is_exact |= fiber.waits_for == LOOP_EVENT and fiber.name != WATCH_THREAD
+    is_exact |= fiber.waits_for == LOOP_EVENT and fiber.name != WATCH_THREAD and WAITER_SUFFIX not in fiber.process.name
     return not is_exact and MIN_POLL_S <= timer.delay_s <= MAX_POLL_S

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 from collections import Counter
 from collections.abc import Iterator
 from functools import partial
@@ -12,6 +13,7 @@ from typing import Any
 from rayrdma.actors.objects.replica.incarnation import MAX_FOLLOWER_POLL_S
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.executor.commands import MAX_AUTOMATIC_STATE_BYTES
 from rayrdma.replication.executor.executor import Executor
 from rayrdma.replication.pools.pool_machine import Pool
@@ -62,8 +64,10 @@ class Replicas:
         return iter(self._all)
 
     def have_messages(self) -> bool:
-        """Return whether any actor has an undelivered message or a timer."""
-        machines = (replica.incarnation.machine for _, replica in self if replica.incarnation.running)
+        """Return whether any actor has an undelivered message or a timer, also one of a coroutine."""
+        machines = [replica.incarnation.machine for _, replica in self if replica.incarnation.running]
+        if any(isinstance(machine, CoroutineMachine) and machine.next_due_ns < math.inf for machine in machines):
+            return True
         return any(outbox.pending_count for machine in machines for outbox in machine.outboxes.values())
 
     def catch_up(self) -> None:

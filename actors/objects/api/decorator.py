@@ -135,8 +135,8 @@ def replicated(
         A `ReplicatedClass`, or a decorator that returns one if no class was passed.
     Raises:
         UsageError: an option is invalid or cannot be honoured; ``pool`` is combined with an option for the actor's own
-            processes, such as ``replicas`` or ``num_cpus``; the class also has ``@ray.remote``; or a public method is
-            async.
+            processes, such as ``replicas`` or ``num_cpus``; the class also has ``@ray.remote``; or it has async
+            methods, and ``pool`` or ``atomic`` is set.
     """
     check_ray_keywords(replicated, ray_options, "name", "namespace", "get_if_exists")
     cls, replicas = (replicas, 3) if isinstance(replicas, type | ActorClass) else (None, replicas)

@@ -12,6 +12,7 @@ from rayrdma.actors.objects.api.precedence import unless_the_actor_has_it
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.placement_dialers import RelocatingDialer
 from rayrdma.actors.objects.client.session_pool import SessionPool
+from rayrdma.actors.objects.client.suspended_calls import wait_for_result
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.create import leave_pool
 from rayrdma.actors.objects.directory.lookup import DIRECTORY
@@ -24,7 +25,8 @@ from rayrdma.actors.objects.replica.status import ReplicaStatus
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.ray_support.nodes import this_node_id
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.consensus.interface import CLASS_VERSION
+from rayrdma.replication.consensus.interface import CLASS_VERSION, TICK
+from rayrdma.replication.coroutines.protocol import CallSuspended
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import NO_ARGUMENTS
 
@@ -66,7 +68,8 @@ class Joined:
         reads, repeatable = self._spec.skips_log(method), self._spec.is_read_only(method)
 
         def call(*args: Any, **kwargs: Any) -> Any:
-            return result(self._callers.call(method, self._spec.pack(args, kwargs), reads))
+            callers = self._callers
+            return _final_result(callers, callers.call(method, self._spec.pack(args, kwargs), reads))
 
         def call_stored(*args: Any, **kwargs: Any) -> Any:
             if time.monotonic() > self._checked_at + AVAILABILITY_CHECK_INTERVAL_S:
@@ -81,7 +84,7 @@ class Joined:
                 if not repeatable:
                     raise outcome_unknown_error(self._name) from None
                 return call_stored(*args, **kwargs)
-            return result(answer)
+            return _final_result(callers, answer)
 
         found = call if self._rejoin is None else call_stored
         if self._spec.is_property(method):
@@ -121,6 +124,17 @@ class Joined:
     def _leave(self) -> None:
         self._replica.leave()
         self._callers.close()
+
+
+def _final_result(callers: SessionPool, response: Any) -> Any:
+    """Return the result in a response. If the call is suspended, wait until it has finished."""
+    try:
+        return result(response)
+    except CallSuspended as suspended:
+        ticket = suspended.ticket
+    return wait_for_result(
+        ticket, callers.wait, lambda tick, timeout: callers.call(TICK, tick.arguments, False, timeout), None
+    )
 
 
 def join_actor(router: CallRouter, leads: bool, previous: LocalReplica | None = None) -> Joined:

@@ -29,8 +29,13 @@ from rayrdma.actors.objects.api.options import (
 )
 from rayrdma.actors.objects.api.stand_in import ClassStandIn, ray_remote_error
 from rayrdma.actors.objects.code.bundle import ClassCode, bundle_class, user_modules_in
-from rayrdma.actors.objects.code.class_inspection import methods_of, returns_of
-from rayrdma.actors.objects.code.constructor import construct
+from rayrdma.actors.objects.code.class_inspection import (
+    check_supports_event_loop,
+    concurrency_limits,
+    methods_of,
+    returns_of,
+)
+from rayrdma.actors.objects.code.constructor import construct, construction_loop
 from rayrdma.actors.objects.code.reference_check import check_no_transient_refs
 from rayrdma.actors.objects.directory.create import (
     NewMember,
@@ -49,6 +54,7 @@ from rayrdma.actors.objects.persistence.storage_config import check_seconds_opti
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS
 from rayrdma.actors.objects.refs.ray_calls import get_result
+from rayrdma.actors.objects.refs.waiter_actor import start_waiter
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.actors.objects.spec.limits import shape_for, state_capacity_bytes
 from rayrdma.actors.objects.spec.names import check_actor_name, full_name
@@ -193,6 +199,7 @@ class ReplicatedClass(ClassStandIn):
         given = {option: value for option, value in given.items() if value is not None}
         configured._settings = apply_ray_options(msgspec.structs.replace(self._settings, **given), ray_options)
         check_pool(configured._shares, configured._settings)
+        check_supports_event_loop(self._kind, configured._shares is not None, configured._settings.atomic)
         if configured._shares is not None and configured._affinity is not None:
             raise pool_conflict_error("scheduling_strategy")
         return configured
@@ -240,15 +247,20 @@ class ReplicatedClass(ClassStandIn):
         if self._settings.ray.is_detached and name and not self._shares:
             check_ray_name_is_free(full_name(space or "", name))
         args, kwargs = tuple(map(_resolved, args)), {key: _resolved(each) for key, each in kwargs.items()}
-        value = construct(self._kind, args, kwargs, self._settings.ray.env_vars)
-        if self._shares and (handle := self._create_in_pool(self._shares, value, space, name, storage)) is not None:
-            return handle
-        check_copyable(value, is_strict=True)
+        with construction_loop(self._kind) as loop:
+            value = construct(self._kind, args, kwargs, self._settings.ray.env_vars, loop)
+            if self._shares and (handle := self._create_in_pool(self._shares, value, space, name, storage)) is not None:
+                return handle
+            check_copyable(value, is_strict=True)
+            limits = {} if loop is None else concurrency_limits(self._kind, dict(self._settings.ray.concurrency))
+            first = dump_with_code(value) if loop is None else loop.first_snapshot(value, limits)
         name = name or f"{self._kind.__name__}-{uuid.uuid4().hex[:8]}"
-        first = self._validated_state(value, dump_with_code(value), storage)
+        first = self._validated_state(value, first, storage)
         code = bundle_class(self._kind, self._reads, value)
         spec = self._build_spec(first, code, storage, space)
         ref = run_in_cluster(create_stand_alone, name, spec, self._get_if_exists, self._storage_path == "")
+        if ref.spec.waits:  # otherwise the first `.remote()` call would wait for its process to start
+            start_waiter(ref)
         publish_proxy(ref)
         return self._make_handle(ref, code.version)
 

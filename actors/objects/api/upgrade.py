@@ -18,7 +18,7 @@ import ray
 from ray.exceptions import RayError
 
 from rayrdma.actors.objects.code.bundle import bundle_upgrade, read_code
-from rayrdma.actors.objects.code.class_inspection import methods_of
+from rayrdma.actors.objects.code.class_inspection import check_supports_event_loop, methods_of
 from rayrdma.actors.objects.common.background_failures import describe
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.hosting.gateway import gateways_of
@@ -52,6 +52,7 @@ def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
     methods = methods_of(cls)
     if all(name.startswith("_") and name != "__call__" for name in methods):
         raise UsageError(f"{cls.__name__} has no public method, so {ref.name!r} could no longer be called. Add one.")
+    check_supports_event_loop(cls, ref.spec.is_pool or isinstance(ref, PooledRef), ref.spec.atomic)
     attempt = partial(_upgrade_class, cls, methods, timeout)
     if not ref.spec.is_pool:
         current.with_recovery(attempt, repeatable=True)

@@ -29,7 +29,7 @@ import cloudpickle
 import msgspec
 
 from rayrdma.actors.objects.code.captured_values import captured_digest, dumps_current, with_content_class_id
-from rayrdma.actors.objects.code.class_inspection import Returns, returns_of
+from rayrdma.actors.objects.code.class_inspection import Returns, async_methods_of, returns_of
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.interface import CodeUnavailable
@@ -72,6 +72,7 @@ class ClassCode(Record, frozen=True):
         migration: a digest of the source of the class's ``migrate`` method; None in storage format 3.
         migrates: whether the upgrade to this version calls ``migrate``, which converts the previous version's state.
         returns: the members that handles treat specially.
+        waits: the names of the async methods.
     """
 
     version: str
@@ -82,6 +83,7 @@ class ClassCode(Record, frozen=True):
     migration: bytes | None = None
     migrates: bool = True
     returns: Returns = ()
+    waits: tuple[str, ...] = ()
 
     @property
     def modules(self) -> dict[str, ModuleSource]:
@@ -125,7 +127,8 @@ def bundle_class(
     # is an initial instance, keep the id: that instance's pickle has the old id, and must load as this class.
     if value is None:
         packed = with_content_class_id(cls, packed, sources)
-    return ClassCode(version, packed, dict(methods), sources, captured, _migration_digest(cls), True, returns_of(cls))
+    migration, returns, waits = _migration_digest(cls), returns_of(cls), async_methods_of(cls)
+    return ClassCode(version, packed, dict(methods), sources, captured, migration, True, returns, waits)
 
 
 def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) -> ClassCode | None:

@@ -3,12 +3,22 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import lru_cache
+from math import inf
 from typing import Any, TypeAlias
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.state_machine.methods import function_of, is_callable_name, is_command, is_marked_read_only
+from rayrdma.replication.coroutines.call_table import MAX_SUSPENDED_CALLS
+from rayrdma.replication.serde.awaitables import PRIMITIVE_TYPES
+from rayrdma.replication.state_machine.methods import (
+    async_method,
+    function_of,
+    is_callable_name,
+    is_command,
+    is_marked_read_only,
+    uses_event_loop,
+)
 
 Returns: TypeAlias = tuple[tuple[str, int], ...]
 """The members that do not return one ObjectRef, each with its ``num_returns``, `PROPERTY` or `GENERATOR`."""
@@ -25,21 +35,59 @@ def methods_of(cls: type) -> dict[str, bool]:
     """Map the name of each method and property of a class to whether it is marked ``@rayrdma.read``.
 
     Raises:
-        UsageError: a public method is async, or has an option of ``@ray.method`` that cannot be honoured.
+        UsageError: an async method is read-only, a method has an option of ``@ray.method`` that cannot be honoured, or
+            a class attribute is one of asyncio's locks or queues.
     """
+    waiting = async_methods_of(cls)
     for name, member in _members(cls):
         function = getattr(member, "__func__", member) if inspect.isroutine(member) else None
-        if not name.startswith("_") and inspect.iscoroutinefunction(function):
-            raise UsageError(
-                f"{cls.__name__}.{name} is an async method and cannot be replicated. "
-                "Define it with def instead of async def."
-            )
+        if name in waiting and is_marked_read_only(cls, name):
+            raise UsageError(f"{cls.__name__}.{name} is async, and a read cannot wait. Remove @rayrdma.read from it.")
+        if waiting and isinstance(member, PRIMITIVE_TYPES):
+            raise UsageError(f"{cls.__name__}.{name} is a class attribute, and is not replicated. Set it in __init__.")
         check_method_options(
             f"{cls.__name__}.{name}",
-            getattr(function, "__ray_num_returns__", None) if is_command(member) else None,
+            getattr(function, "__ray_num_returns__", None) if is_command(member) or name in waiting else None,
             getattr(function, "__ray_retry_exceptions__", None),
         )
-    return {name: is_marked_read_only(cls, name) for name, member in _members(cls) if is_command(function_of(member))}
+    callable_names = (name for name, member in _members(cls) if name in waiting or is_command(function_of(member)))
+    return {name: is_marked_read_only(cls, name) for name in callable_names}
+
+
+def async_methods_of(cls: type) -> tuple[str, ...]:
+    """Return the names of the async methods that a class's handles offer."""
+    return tuple(name for name, _ in _members(cls) if async_method(cls, name)) if uses_event_loop(cls) else ()
+
+
+def check_supports_event_loop(cls: type, is_pooled: bool, is_atomic: bool) -> None:
+    """Raise UsageError if a class has async methods, and its actor is pooled or atomic."""
+    if uses_event_loop(cls) and is_pooled:
+        raise UsageError(f"{cls.__name__} has async methods, which a pool cannot run. Create the actor without pool=.")
+    if uses_event_loop(cls) and is_atomic:
+        raise UsageError(
+            f"{cls.__name__} has async methods, whose calls overlap and so cannot be rolled back one by one. "
+            "Create the actor without atomic=True."
+        )
+
+
+def concurrency_limits(cls: type, limits: Mapping[str, int]) -> dict[str, int]:
+    """Return those of Ray's limits on concurrent calls, by concurrency group, that a class's async methods can reach.
+
+    Raises:
+        UsageError: a limit of 1 would have to keep an ordinary method from running while an async one waits.
+    """
+    waiting = async_methods_of(cls)
+    groups = {name: getattr(getattr(cls, name), "__ray_concurrency_group__", "") for name in methods_of(cls)}
+    limited = {
+        groups[name]: limits[groups[name]] for name in waiting if limits.get(groups[name], inf) < MAX_SUSPENDED_CALLS
+    }
+    for name, group in groups.items():
+        if limited.get(group) == 1 and name not in waiting and not name.startswith("_"):
+            raise UsageError(
+                f"a concurrency of 1 cannot hold back {cls.__name__}.{name} while an async method waits. "
+                "Define it with async def."
+            )
+    return limited
 
 
 def check_method_options(method: str, num_returns: object, retry_exceptions: object) -> None:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from enum import Enum
 from gc import get_referents
 from itertools import chain, islice
@@ -17,7 +18,9 @@ from typing import Any
 
 from rayrdma.actors.objects.determinism.install import constructing
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.coroutines.construction import ConstructionLoop
 from rayrdma.replication.serde.values import MSGPACK_TYPES
+from rayrdma.replication.state_machine.methods import uses_event_loop
 
 MAX_DEPTH = 8
 """How many references are followed from a thread in search of the instance."""
@@ -39,16 +42,33 @@ def _environment(variables: Mapping[str, str]) -> Iterator[None]:
                 environ[name] = value
 
 
+@contextmanager
+def construction_loop(cls: type) -> Iterator[ConstructionLoop | None]:
+    """Yield the event loop for a class's constructor, or None if the class needs none."""
+    loop = ConstructionLoop(time.time_ns) if uses_event_loop(cls) else None
+    try:
+        yield loop
+    finally:
+        if loop is not None:
+            loop.discard()
+
+
 def construct(
-    cls: type, args: tuple[Any, ...], kwargs: dict[str, Any], env_vars: Mapping[str, str] | None = None
+    cls: type,
+    args: tuple[Any, ...],
+    kwargs: dict[str, Any],
+    env_vars: Mapping[str, str] | None = None,
+    loop: ConstructionLoop | None = None,
 ) -> Any:
     """Return a new instance. Raise UsageError if a new thread refers to it or to one of its attributes.
 
     Args:
         env_vars: the actor's environment variables, which this process has while the constructor runs.
+        loop: collects the tasks that the constructor creates.
     """
     before = running_threads()
-    with _environment(env_vars or {}), constructing() as instances:
+    running = nullcontext() if loop is None else loop.running(loop)
+    with _environment(env_vars or {}), constructing() as instances, running:
         instances.append(value := cls(*args, **kwargs))
     for thread in running_threads():
         if thread not in before and _refers_to(thread, _mutable_parts(value)):

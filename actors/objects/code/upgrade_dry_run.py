@@ -9,10 +9,10 @@ from rayrdma.actors.objects.code.bundle import ClassCode
 from rayrdma.actors.objects.code.importer import BundleImporter, make_class_loader
 from rayrdma.actors.objects.common.subprocess_call import call_in_subprocess
 from rayrdma.replication.consensus.interface import NO_STATE, UPGRADE, Moment
+from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.serde.conversion import missing_field_error
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
 
 DRY_RUN_MOMENT = Moment(1, 1, key=b"dry run")
 """The log timestamp and seed behind the clock and randomness in a dry run. They are fixed, so that dry runs are
@@ -49,7 +49,7 @@ def _run_upgrade(first: ClassCode, version: bytes, state: bytes) -> int | bytes 
             install_ray_guard()
         return cls
 
-    machine = ActorMachine(None, load=without_ray, version=NO_STATE)
+    machine = CoroutineMachine(None, load=without_ray, version=NO_STATE)
     machine.restore(state)
     outcome = machine.try_upgrade(pack((version,)), DRY_RUN_MOMENT)
     if not isinstance(outcome, int):

@@ -10,7 +10,10 @@ from collections.abc import Iterator
 from sys import _getframe
 from types import FrameType
 
-_RUNNERS = "rayrdma.replication.state_machine.", "rayrdma.actors.objects.code.constructor"
+_RUNNERS = (
+    *(f"rayrdma.replication.{package}." for package in ("state_machine", "event_loop", "coroutines")),
+    "rayrdma.actors.objects.code.constructor",
+)
 """The modules that call the user's methods and constructors."""
 _TRANSPARENT = "rayrdma.actors.objects.determinism.", "rayrdma.replication.serde.conversion"
 """The modules of rayrdma that pass a call on: these patches, and the conversion of a state in an upgrade."""

@@ -9,6 +9,7 @@ from os import O_RDWR, O_WRONLY, PathLike
 from typing import Any
 
 from rayrdma.actors.objects.determinism.callers import PER_PROCESS_WORK, CallerRule
+from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.state_machine.context import current_context
 
@@ -34,9 +35,12 @@ _TIME_ZONE_DIRECTORY = "/zoneinfo"
 def record_effect(event: str, args: tuple[Any, ...]) -> None:
     """The audit hook. It runs for every audited event of the process, such as each call of ``id``."""
     if event in EFFECTS and (context := current_context(None)) is not None:
-        if context.execution.effect or context.moment is READ_MOMENT or _is_harmless(event, args):
+        is_known = context.execution.effect and not context.execution.blocks_effects
+        if is_known or context.moment is READ_MOMENT or _is_harmless(event, args):
             return
         if _CALLERS.is_method_calling():
+            if context.execution.blocks_effects:
+                raise UsageError(f"a coroutine that is being restored or discarded {EFFECTS[event]}")
             # Popen opens its pipes by descriptor before it raises its own event.
             is_pipe = event == "open" and next(_CALLERS.method_frames()).f_globals.get("__name__") == "subprocess"
             context.execution.effect = EFFECTS["subprocess.Popen" if is_pipe else event]

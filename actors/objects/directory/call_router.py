@@ -23,6 +23,7 @@ from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
 from rayrdma.actors.objects.client.abandoned_calls import ray_calls, seconds_until
 from rayrdma.actors.objects.client.blocking import result
+from rayrdma.actors.objects.client.suspended_calls import wait_for_result
 from rayrdma.actors.objects.common.threads import in_new_thread
 from rayrdma.actors.objects.directory.recovery import (
     ACTOR_GONE_ERRORS,
@@ -37,9 +38,11 @@ from rayrdma.actors.objects.directory.recovery import (
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pool_order import pool_order
 from rayrdma.actors.objects.refs.ray_calls import ONE_RESULT, HandleCalls, Results, get_result, has_object_refs
+from rayrdma.actors.objects.refs.waiter_actor import PACKED_RESPONSE, collect_result, resolve_when_finished
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.consensus.interface import CLASS_VERSION
+from rayrdma.replication.consensus.interface import CLASS_VERSION, TICK
+from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallSuspended, Tick
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine.context import call_within_pool, forbid_call_in_method, in_replicated_method
@@ -144,25 +147,47 @@ class CallRouter:
         callers, spec = ref.callers, ref.spec
         if ray_calls.pending and not stale:
             timeout = ray_calls.wait(spec.origin, timeout, self)
-        if callers is None or has_object_refs(args, kwargs) or self.remote_calls.any_in_flight:
-            if callers is not None:
-                timeout = callers.settle(timeout)
-            deadline = None if timeout is None else time.monotonic() + timeout
-            submitted = self.remote_calls.call_in_order(method, args, kwargs, timeout)
-            try:
-                return get_result(submitted, seconds_until(deadline))
-            except BaseException:
-                self._abandon(method, submitted)
-                raise
-        if ref.method_suffix and not stale:
-            timeout = pool_order.wait(ref.log, timeout)
-        reads = (stale or spec.skips_log(method)) and not logged
-        return result(callers.call(method + ref.method_suffix, spec.pack(args, kwargs), reads, timeout, stale))
+        deadline = None if timeout is None else time.monotonic() + timeout
+        try:
+            if callers is None or has_object_refs(args, kwargs) or self.remote_calls.any_in_flight:
+                return self._call_through_ray(method, args, kwargs, deadline)
+            if ref.method_suffix and not stale:
+                timeout = pool_order.wait(ref.log, timeout)
+            reads = (stale or spec.skips_log(method)) and not logged
+            return result(callers.call(method + ref.method_suffix, spec.pack(args, kwargs), reads, timeout, stale))
+        except CallSuspended as suspended:
+            ticket = suspended.ticket
+        return wait_for_result(ticket, ref.wait, CallRouter(ref)._submit_tick, seconds_until(deadline))
+
+    def _call_through_ray(
+        self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], deadline: float | None
+    ) -> Any:
+        if (callers := self.ref.callers) is not None:
+            callers.settle(seconds_until(deadline))
+        submitted = self.remote_calls.call_in_order(method, args, kwargs, seconds_until(deadline))
+        try:
+            return get_result(submitted, seconds_until(deadline))
+        except CallSuspended:
+            raise
+        except BaseException:
+            self._abandon(method, submitted)
+            raise
+
+    def _submit_tick(self, tick: Tick, timeout: float) -> None:
+        self.call_once(TICK, tick.args, {}, timeout, False)
 
     async def call_async(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], stale: bool) -> Any:
         """Call a method wherever the actor is and return its result, without blocking the event loop."""
 
         async def attempt(router: CallRouter, logged: bool) -> Any:
+            ref = router.ref
+            try:
+                return await start(router, logged)
+            except CallSuspended as suspended:
+                ticket = suspended.ticket
+            return unpack(await collect_result(ref, ticket))
+
+        async def start(router: CallRouter, logged: bool) -> Any:
             ref = router.ref
             if ray_calls.pending and not stale:
                 await ray_calls.wait_async(ref.spec.origin, router)
@@ -202,6 +227,9 @@ class CallRouter:
             if can_restore(router.ref):
                 router.probe_if_idle()
                 router.ref.gateways.check_alive()
+            if method in router.ref.spec.waits:
+                response = router.remote_calls.call(method, args, {**kwargs, THROUGH_RAY: True}, PACKED_RESPONSE)
+                return resolve_when_finished(router.ref, response, results)
             return router.remote_calls.call_in_order(method, args, kwargs, None, results)
 
         # Safe to repeat, because an attempt that raises has sent nothing.

@@ -243,6 +243,7 @@ def build_actor_spec(
         job=this_job(),
         verify=settings.verify,
         returns=code.returns,
+        waits=code.waits,
         ray=settings.ray,
     )
 

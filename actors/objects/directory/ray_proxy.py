@@ -23,6 +23,7 @@ from rayrdma.actors.objects.hosting.reservation import environment_options
 from rayrdma.actors.objects.persistence.pool_replay import is_stored
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR
+from rayrdma.replication.coroutines.call_table import MAX_SUSPENDED_CALLS
 from rayrdma.replication.serde.calls import make_portable
 from rayrdma.storage.journal import Moved
 
@@ -59,14 +60,22 @@ class Proxy:
                 ray.kill(ray.get_runtime_context().current_actor)
 
 
-def _forwarder(method: str, num_returns: int) -> Callable[..., Any]:
-    def forward(self: Proxy, /, *args: Any, **kwargs: Any) -> Any:
+def _forwarder(method: str, num_returns: int, is_async: bool) -> Callable[..., Any]:
+    async def forward_async(self: Proxy, /, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return await self._rayrdma_router.call_async(method, args, kwargs, False)
+        except Exception as error:
+            make_portable(error)
+            raise
+
+    def forward_sync(self: Proxy, /, *args: Any, **kwargs: Any) -> Any:
         try:
             return self._rayrdma_router.call(method, args, kwargs, None, False)
         except Exception as error:
             make_portable(error)
             raise
 
+    forward: Callable[..., Any] = forward_async if is_async else forward_sync
     forward.__name__ = forward.__qualname__ = method
     return forward if num_returns == 1 else ray_method(num_returns=num_returns)(forward)
 
@@ -105,7 +114,8 @@ def publish_proxy(ref: ActorRef) -> None:
             return
         ray.kill(actor)  # it belongs to an earlier actor of this name
     returns = dict(spec.returns)
-    methods = {name: _forwarder(name, returns.get(name, 1)) for name in spec.reads if not spec.is_property(name)}
+    callable_names = (name for name in spec.reads if not spec.is_property(name))
+    methods = {name: _forwarder(name, returns.get(name, 1), bool(spec.waits)) for name in callable_names}
     namespace, _, name = ref.name.rpartition(NAMESPACE_SEPARATOR)
     cls = type(spec.kind.rpartition(".")[2], (Proxy,), {"__module__": __name__, **methods})
     ray.remote(concurrency_groups={IDENTITY_GROUP: 1})(cls).options(
@@ -115,6 +125,7 @@ def publish_proxy(ref: ActorRef) -> None:
         get_if_exists=True,
         num_cpus=0,
         max_restarts=-1,
+        max_concurrency=2 * MAX_SUSPENDED_CALLS if spec.waits else 1,
         scheduling_strategy=NodeAffinitySchedulingStrategy(spec.machines[0], soft=True),
         **environment_options(spec),
     ).remote(ref)

@@ -220,11 +220,14 @@ class Gateway:
 
     # A dead caller never sends a missing command. Ray does not retry its calls, so AskAgain frees the thread for good.
     @ray_method(retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
-    def call(self, call: bytes) -> Any:
+    def call(self, call: bytes, is_packed: bool = False) -> Any:
         """Return the result of an encoded `Command`. This is the fast path of ``.remote()``.
 
         The caller has also sent the command straight to the leader, so the local replica usually has the response
         already. If not, as after a failover, the request is sent to the current leader.
+
+        Args:
+            is_packed: whether to return the result as the log has it, for the waiter of an async method.
         """
         request, _ = _decode_call(call)
         start = time.perf_counter()
@@ -239,11 +242,13 @@ class Gateway:
             response = self._client().ask(request, reorder_timeout=timeout)
             stalled.discard(request.session)
         self._call_latency.observe(time.perf_counter() - start)
-        return _portable_result(response)
+        return portable_result(response, is_packed)
 
     # AskAgain makes Ray retry a call that arrived too early, which frees a thread for the call that must precede it.
     @ray_method(concurrency_group=CALLS_GROUP, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
-    def call_in_turn(self, call: bytes, *args: Any, after: list[ray.ObjectRef] | None = None) -> Any:
+    def call_in_turn(
+        self, call: bytes, *args: Any, after: list[ray.ObjectRef] | None = None, is_packed: bool = False
+    ) -> Any:
         """Return the result of an encoded `Command` or `ReadCall` that may have arrived before earlier calls.
 
         Commands pass through the reorder buffer. One for an actor that has left this pool is forwarded to it.
@@ -252,6 +257,7 @@ class Gateway:
             call: the encoded request, and the names of the keyword arguments at the end of ``args``.
             args: the method's arguments after Ray has resolved their ObjectRefs; empty if the request contains them.
             after: an earlier read that must finish first. It is in a list, so that Ray does not resolve it.
+            is_packed: as for `call`.
         """
         if after and ray.wait(after, timeout=EARLIER_READ_TIMEOUT_S, fetch_local=False)[1]:
             raise AskAgain(early=True)
@@ -264,12 +270,12 @@ class Gateway:
         response = self._reorder_buffer.execute(request) if isinstance(request, Command) else self._execute_now(request)
         self._call_latency.observe(time.perf_counter() - start)
         try:
-            return _portable_result(response)
+            return portable_result(response, is_packed)
         except NotHere as moved:
             if not (isinstance(request, Command) and "@" in request.method):
                 raise
             ticket = moved.ticket
-        return _portable_result(self._forwarder.forward(request, ticket))
+        return portable_result(self._forwarder.forward(request, ticket))
 
     @cached_property
     def _forwarder(self) -> Forwarder:
@@ -500,8 +506,10 @@ class Gateway:
         return client
 
 
-def _portable_result(response: Any) -> Any:
+def portable_result(response: Any, is_packed: bool = False) -> Any:
     """Return what the method returned, or raise its exception in a form that Ray can send to the caller."""
+    if is_packed and isinstance(response, bytes):
+        return response
     try:
         return result(response)
     except Exception as error:

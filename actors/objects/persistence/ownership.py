@@ -185,6 +185,7 @@ def _spec_for_epoch(spec: ActorSpec, storage: Storage, epoch: int, first_snapsho
         present=first_snapshot.code,
         reads=first_snapshot.code.methods,
         returns=first_snapshot.code.returns,
+        waits=first_snapshot.code.waits,
         storage=storage,
         origin=first_snapshot.origin,
     )

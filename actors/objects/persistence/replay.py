@@ -6,9 +6,11 @@ If the actor cannot be restored faithfully, they raise `SystemExit` with a one-l
 from __future__ import annotations
 
 import logging
+import secrets
 import shlex
 from bisect import bisect_left
 from datetime import datetime, timedelta
+from functools import partial
 
 import cloudpickle
 import msgspec
@@ -20,6 +22,9 @@ from rayrdma.actors.objects.common.subprocess_call import begin_step
 from rayrdma.actors.objects.persistence.records import PYTHON_VERSION, Snapshot, read_snapshot
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import LogShape, MemorySet
+from rayrdma.replication.consensus.interface import NO_STATE, TICK, Moment
+from rayrdma.replication.coroutines.machine import CoroutineMachine
+from rayrdma.replication.coroutines.protocol import Tick
 from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.lifecycle.replay import Replay, read_stored_batch
 from rayrdma.replication.pools.pool_machine import Pool
@@ -59,31 +64,49 @@ def replay(shape: LogShape, stored: StoredState, name: str, accept: bool = False
         logger.warning("accepted for %r: %s", name, difference)
     warn_unverified(name, replayed)
     try:
-        state = _pickle_state(machine)
+        first = _first_snapshot(machine, name, replayed.time, other_python)
     except UsageError as error:
         problem = found.cause if (found := find_copy_problem(machine.value)) else str(error)
         raise SystemExit(_explain_unpicklable_state(problem, modules, shape, stored, name)) from error
     code = read_code(machine.version) if machine.version else snapshot.code
     if other_python:
         code = msgspec.structs.replace(code, kind=dumps(type(machine.value)))
-    first = join_snapshot(b"", state, machine.outbox.snapshot())
     stuck = 0 < pending_before == machine.outbox.next_own_number
     return Snapshot(
         snapshot.kind, code, first, b"", replayed.time, origin=snapshot.origin, stuck=stuck, moved=snapshot.moved
     )
 
 
+def _first_snapshot(machine: ActorMachine, name: str, time_ns: int, other_python: bool) -> bytes:
+    """Return the snapshot of a replayed actor, without its class version. Cancel the calls that were suspended."""
+    if not isinstance(machine, CoroutineMachine) or (scheduler := machine.scheduler) is None:
+        return join_snapshot(b"", _pickle_state(machine), machine.outbox.snapshot())
+    begin_step("cancelling its suspended calls", STEP_TIMEOUT_S)
+    moment, tickets = Moment(time_ns, 0, legacy=False, key=secrets.token_bytes(16)), scheduler.awaited_tickets()
+    if tickets:
+        methods = sorted({scheduler.calls[ticket].label for ticket in tickets})
+        logger.warning("restoring %r cancels the suspended calls of %s; call again if needed", name, ", ".join(methods))
+    tick = Tick(cancel=tickets, forget=[*scheduler.table.results], reason="the actor was restored without its caller")
+    machine.call(TICK, tick.arguments, moment)
+    if other_python:  # the base may hold code that was pickled by the other version
+        machine.force_base(moment, "the actor was restored with another version of Python")
+    return machine.snapshot_as(b"", partial(_pickle_state, machine))
+
+
 def _initial_machine(modules: BundleImporter, snapshot: Snapshot) -> ActorMachine:
     begin_step(LOADING_STEP, STEP_TIMEOUT_S)
     modules.use(snapshot.code)
-    _, first, outbox = split_snapshot(snapshot.first)
+    _, first, outbox, coroutines = split_snapshot(snapshot.first)
     # A method's SystemExit is its result, as it was originally. Only code from another Python must end the replay.
-    machine = (AtomicMachine if snapshot.atomic else ActorMachine)(
+    machine = (AtomicMachine if snapshot.atomic else CoroutineMachine)(
         None, lambda: snapshot.python != PYTHON_VERSION, make_class_loader(modules, snapshot.code)
     )
-    # Assign the value directly: the constructor would check that it can be copied, which is slow for a large state.
-    machine.value = load_snapshot(first) if first else object.__new__(cloudpickle.loads(snapshot.code.kind))
-    machine.outbox = Outbox(outbox)
+    if coroutines:
+        machine.version = NO_STATE
+        machine.restore(snapshot.first)
+    else:  # do not pass the value to the constructor, which checks that it can be copied; that is slow if it is large
+        machine.value = load_snapshot(first) if first else object.__new__(cloudpickle.loads(snapshot.code.kind))
+        machine.outbox = Outbox(outbox)
     # A snapshot without an actor id comes from an old release, which logged calls without checking that their arguments
     # can be loaded. A load error is then the call's result, not a sign that this host lacks a module.
     machine.arguments_checked = bool(snapshot.origin)

@@ -72,12 +72,14 @@ class GatewaySelector:
     Attributes:
         spec: the actor's spec, as a gateway last reported it.
         connection: identifies the connection to Ray through which the gateways were found.
+        waiter: the Ray actor handle of the actor's waiter; None until this process has needed it.
     Raises:
         RayActorError: the manager has died, for example because the actor could not be created.
         EnvironmentProblem: the actor runs on an incompatible version of rayrdma.
     """
 
     spec: ActorSpec
+    waiter: Any = None
 
     def __init__(self, name: str, manager: Any) -> None:
         self.name, self.manager = name, manager

@@ -100,18 +100,19 @@ class Results:
     """The ObjectRefs of one call, for Ray's ``num_returns``.
 
     Attributes:
+        count: how many there are.
         refs: the call's ObjectRefs, once it has been submitted. It stays empty unless there are several.
     """
 
     def __init__(self, count: int) -> None:
-        self._count = count
+        self.count = count
         self.refs: list[ray.ObjectRef] = []
 
     def submit(self, gateway_method: Any, *args: Any, **kwargs: Any) -> ray.ObjectRef:
         """Call a gateway, and return the first ObjectRef. All of them are resolved together."""
-        if self._count <= 1:
+        if self.count <= 1:
             return gateway_method.remote(*args, **kwargs)
-        self.refs = gateway_method.options(num_returns=self._count).remote(*args, **kwargs)
+        self.refs = gateway_method.options(num_returns=self.count).remote(*args, **kwargs)
         return self.refs[0]
 
 

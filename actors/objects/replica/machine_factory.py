@@ -17,6 +17,7 @@ from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import NO_STATE, CodeUnavailable
+from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
@@ -56,7 +57,7 @@ def build_machine(
         pool.restore(spec.first)
         return pool
     load = make_class_loader(modules, spec.code)
-    machine = (AtomicMachine if spec.atomic else ActorMachine)(None, signalled, load, NO_STATE)
+    machine = (AtomicMachine if spec.atomic else CoroutineMachine)(None, signalled, load, NO_STATE)
     # The initial state is known to be picklable, and checking that again is slow if the state is large.
     machine.arguments_checked = True
     try:

@@ -25,6 +25,9 @@ from ray.util.metrics import Counter, Gauge
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.model.quorums import majority
 from rayrdma.replication.consensus.state import ReplicaState
+from rayrdma.replication.coroutines.machine import CoroutineMachine
+from rayrdma.replication.coroutines.scheduler import Scheduler
+from rayrdma.replication.event_loop.tasks import STEP_CODE
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.outbox import MAX_RECENT_FAILURES, Outbox
@@ -84,6 +87,33 @@ class MailStatus(msgspec.Struct, frozen=True):
     failures: list[str] = []
 
 
+class TaskStatus(msgspec.Struct, frozen=True):
+    """The status of an actor's async methods and background tasks.
+
+    Attributes:
+        calls: the number of suspended calls of each method, by its name.
+        background: the number of background tasks that run each method or function, by its name.
+        failed: the number of tasks without a caller that raised an exception, or that were cancelled or restarted by
+            rayrdma.
+        failures: descriptions of the most recent of those.
+    """
+
+    calls: dict[str, int] = {}
+    background: dict[str, int] = {}
+    failed: int = 0
+    failures: list[str] = []
+
+
+def task_status(machine: object) -> TaskStatus:
+    """Return the status of a state machine's event loop. The caller need not hold the replica's lock."""
+    if not isinstance(machine, CoroutineMachine) or (scheduler := machine.scheduler) is None:
+        return TaskStatus()
+    calls = [*scheduler.calls.values()]
+    background = {family[0] for family in scheduler.roots().values()}.difference(calls)
+    counts = (dict(sorted(collections.Counter(task.label for task in tasks).items())) for tasks in (calls, background))
+    return TaskStatus(next(counts), next(counts), scheduler.table.failed, scheduler.table.failures)
+
+
 class MemberStatus(msgspec.Struct, frozen=True):
     """The part of a pooled actor's status that is not shared with the rest of its pool.
 
@@ -138,6 +168,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
         restarting: whether the replica is restarting, and will participate again afterwards.
         nondeterministic: why each method that replicas cannot replay is so, by the method's name.
         has_diverged: whether the replica has failed to reproduce a call, in which case ``trouble`` says which.
+        tasks: the actor's suspended calls and background tasks.
     """
 
     process: int
@@ -155,6 +186,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
     restarting: bool = False
     nondeterministic: dict[str, str] = {}
     has_diverged: bool = False
+    tasks: TaskStatus = msgspec.field(default_factory=TaskStatus)
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -226,6 +258,11 @@ class Status(msgspec.Struct, frozen=True):
     def messages(self) -> MailStatus:
         """The status of the messages and timers that the actor has created."""
         return self._newest_replica.messages if self._newest_replica else MailStatus()
+
+    @property
+    def tasks(self) -> TaskStatus:
+        """The status of the actor's suspended calls and background tasks."""
+        return self._newest_replica.tasks if self._newest_replica else TaskStatus()
 
     @property
     def nondeterministic(self) -> dict[str, str]:
@@ -348,13 +385,14 @@ def describe_running_method(thread: Thread) -> str:
     The stack of ``thread`` is searched first, and then those of the other threads.
     """
     frames = sys._current_frames()
+    runners = unwrap(ActorMachine.execute).__code__, Scheduler.call_sync.__code__, STEP_CODE
     for ident in sorted(frames, key=lambda ident: ident != thread.ident):
         stack = list(walk_stack(frames[ident]))
         # A thread that is installing a snapshot is only catching up, so do not report it as a slow method.
         if any(frame.f_code is ReplicaState.install.__code__ for frame, _ in stack):
             continue
         for (frame, line), (caller, _) in pairwise(stack):
-            if caller.f_code is unwrap(ActorMachine.execute).__code__ and not _is_replication_code(frame):
+            if caller.f_code in runners and not _is_replication_code(frame):
                 return f"all calls wait for {frame.f_code.co_qualname}, at {frame.f_code.co_filename}:{line}"
     return ""
 

@@ -20,6 +20,7 @@ from rayrdma.actors.objects.replica.status import (
     local_failures,
     outbox_status,
     pool_status,
+    task_status,
 )
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
 from rayrdma.actors.objects.spec.limits import state_capacity_bytes
@@ -93,6 +94,7 @@ class StatusReporter:
             pool_status(machine, members, self._delivery_error) if isinstance(machine, Pool) else None,
             nondeterministic=incarnation.executor.findings.copy(),
             has_diverged=bool(divergence),
+            tasks=task_status(machine),
         )
 
     def member_failures(self) -> list[Failure]:

@@ -18,12 +18,14 @@ from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Region
 from rayrdma.replication.consensus.entries import LogShape
-from rayrdma.replication.consensus.interface import ACCEPT_STATE, CLASS_VERSION, UPGRADE
+from rayrdma.replication.consensus.interface import ACCEPT_STATE, CLASS_VERSION, TICK, UPGRADE
 from rayrdma.replication.pools.pool_machine import POOL_READS, MemberFacts
 from rayrdma.replication.state_machine.methods import RAY_METHODS
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.storage.paths import display_path, sibling_actor_path
 from rayrdma.version import FORMAT, VERSION
+
+BUILT_IN_METHODS = UPGRADE, ACCEPT_STATE, TICK, CLASS_VERSION, *RAY_METHODS
 
 
 class NotRestored(EnvironmentProblem):
@@ -109,6 +111,7 @@ class ActorSpec:
         hash_seed: the PYTHONHASHSEED of the actor's Ray processes; empty if each has its own.
         returns: the members of the class that handles treat specially.
         ray: the options of the actor's Ray processes.
+        waits: the names of the async methods.
     """
 
     kind: str
@@ -137,6 +140,7 @@ class ActorSpec:
     hash_seed: str = ""
     returns: Returns = ()
     ray: RaySettings = NO_RAY_SETTINGS
+    waits: tuple[str, ...] = ()
 
     @property
     def is_pool(self) -> bool:
@@ -184,7 +188,7 @@ class ActorSpec:
         if not version:
             return self
         code = read_code(version)
-        return replace(self, reads=code.methods, returns=code.returns, present=code)
+        return replace(self, reads=code.methods, returns=code.returns, waits=code.waits, present=code)
 
     def pack(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
         """Return the arguments of a call, serialized for the log.
@@ -210,7 +214,7 @@ class ActorSpec:
             AttributeError: the actor has no such method.
         """
         if method not in self.reads:
-            if method in (UPGRADE, ACCEPT_STATE, CLASS_VERSION, *RAY_METHODS) or method.startswith(OUTBOX_PREFIX):
+            if method in BUILT_IN_METHODS or method.startswith(OUTBOX_PREFIX):
                 return method == CLASS_VERSION
             if self.is_primitive and not method.startswith("_"):
                 return False  # an older release may have stored the primitive before it had this method

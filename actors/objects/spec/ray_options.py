@@ -14,10 +14,9 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from rayrdma.actors.objects.spec.settings import Settings
 from rayrdma.model.errors import UsageError
 
-WITHOUT_EFFECT = frozenset({
-    "max_restarts", "max_task_retries", "max_concurrency", "concurrency_groups", "allow_out_of_order_execution",
-    "enable_task_events", "_labels", "_metadata",
-})  # fmt: skip
+WITHOUT_EFFECT = frozenset(
+    {"max_restarts", "max_task_retries", "allow_out_of_order_execution", "enable_task_events", "_labels", "_metadata"}
+)
 """The actor options that may have any value. The actor always restarts, and executes each call once and in order."""
 CALL_OPTIONS = frozenset(
     {"name", "max_task_retries", "retry_exceptions", "concurrency_group", "enable_task_events", "_labels"}
@@ -78,6 +77,13 @@ def _is_detached(option: str, value: Any) -> bool:
     return bool(value == "detached")
 
 
+def _concurrency(option: str, value: Any) -> dict[str, int]:
+    limits = {"": value} if option == "max_concurrency" else _mapping(option, value)
+    if not all(type(limit) is int and limit > 0 for limit in limits.values()):
+        raise UsageError(f"each limit in {option} must be an integer >= 1, not {value!r:.80}.")
+    return limits
+
+
 def _equal_labels(option: str, value: Any) -> dict[str, str]:
     for label, wanted in (labels := _mapping(option, value)).items():
         if str(wanted).startswith(("!", "in(")):
@@ -96,6 +102,8 @@ ACTOR_OPTIONS = frozenset(
         *WITHOUT_EFFECT,
         *REFUSED_UNLESS_DEFAULT,
         *_RAY_SETTINGS,
+        "max_concurrency",
+        "concurrency_groups",
         "label_selector",
         "accelerator_type",
         "scheduling_strategy",
@@ -128,6 +136,9 @@ def apply_ray_options(settings: Settings, options: Mapping[str, Any]) -> Setting
         if option in _RAY_SETTINGS:
             field, convert = _RAY_SETTINGS[option]
             settings = replace(settings, ray=replace(settings.ray, **{field: convert(option, value)}))
+        elif option in ("max_concurrency", "concurrency_groups"):
+            limits = dict(settings.ray.concurrency) | _concurrency(option, value)
+            settings = replace(settings, ray=replace(settings.ray, concurrency=(*limits.items(),)))
         elif option == "label_selector":
             settings = replace(settings, labels=settings.labels | _equal_labels(option, value))
         elif option == "accelerator_type":

@@ -18,6 +18,7 @@ class RaySettings(Record, frozen=True):
         num_gpus, memory: the GPUs, and the bytes of memory, that each replica reserves.
         runtime_env: the runtime environment of the replicas as JSON; empty if there is none.
         is_detached: whether ``ray.get_actor`` finds the actor.
+        concurrency: ``max_concurrency`` under the empty name, and the size of each of the ``concurrency_groups``.
     """
 
     num_cpus: float = 0.0
@@ -25,6 +26,7 @@ class RaySettings(Record, frozen=True):
     memory: float = 0.0
     runtime_env: str = ""
     is_detached: bool = False
+    concurrency: tuple[tuple[str, int], ...] = ()
 
     @property
     def resources(self) -> dict[str, float]:

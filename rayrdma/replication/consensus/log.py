@@ -209,10 +209,12 @@ class Replica:
         If ``more`` is true, the request is held back so that it is batched with the next one, which costs no extra
         round trip. The caller must then submit another request or call `propose`.
         """
-        leader = self.leader
+        leader, is_held = self.leader, self.state.sessions.is_held
         if leader is None:
             return answer(AskAgain())
-        if more or self.requests.waiting or not leader.try_propose_now(request, answer):
+        if is_held is not None and is_held(request):
+            answer(AskAgain())
+        elif more or self.requests.waiting or not leader.try_propose_now(request, answer):
             self.requests.add(request, answer)
         if not more:
             leader.propose()

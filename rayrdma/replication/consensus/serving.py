@@ -95,7 +95,7 @@ class Server:
     ) -> None:
         self._process = process
         self._replica = replica
-        self._wait_timeout_ms = longest
+        self._wait_timeout_ms, self._is_connected = longest, listens
         self._waits = BlockingReads(process, replica, self._reveal, listens)
         self._reads = 0
         # Whether commands are being held back, to be proposed in one batch with the requests that follow them.
@@ -154,6 +154,7 @@ class Server:
         process, replica = self._process, self._replica
         memories = replica.state.sessions.memories
         if isinstance(call, WaitCall):  # only the leader serves waits, because followers learn of changes late
+            replica.state.sessions.on_wait(call.method, call.arguments, partial(self._is_connected, client))
             confirmed = replica.leader is not None and await replica.read()
         else:
             confirmed = (call.stale and replica.state.applied > 0) or await replica.read()

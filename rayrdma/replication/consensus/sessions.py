@@ -152,6 +152,8 @@ class Sessions:
     """Whether `prepare` executes a batch. If it does, batches carry outcomes instead of periodic digests."""
     key = b""
     """The `Batch.key` of the batches that this replica proposes."""
+    is_held: Callable[[Any], bool] | None = None
+    """Returns whether the leader must make the sender of a request retry it later. None if that is never so."""
 
     def __init__(self, machine: StateMachine, most: int, memories: MemorySet, room: int, tidy: int) -> None:
         self.machine = machine
@@ -286,6 +288,9 @@ class Sessions:
     def receive_report(self, arguments: bytes) -> Sequence[Audit]:
         """Handle a follower's report on the slots that it has verified. Return the audits that the report calls for."""
         return ()
+
+    def on_wait(self, method: str, arguments: bytes, is_connected: Callable[[], bool]) -> None:
+        """Record that a client has begun to wait for the result of a read to change."""
 
     def on_commit(self, slot: int) -> None:
         """Record that a batch that `prepare` executed has been decided."""

@@ -33,6 +33,7 @@ from rayrdma.replication.consensus.entries import (
 )
 from rayrdma.replication.consensus.interface import ACCEPT_STATE, Call, Moment
 from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT, Sessions, replaced
+from rayrdma.replication.coroutines.planner import Planner
 from rayrdma.replication.executor.auditor import NO_FINDINGS, Auditor, Host, StateDiverged
 from rayrdma.replication.executor.commands import (
     MAX_AUTOMATIC_STATE_BYTES,
@@ -72,6 +73,8 @@ class Executor(Auditor):
     """The sessions of a replicated actor or a pool. They execute first as the leader, and verify as a follower."""
 
     executes_first = True
+    planner: Planner | None = None
+    """The planner of the current term, if the actor has an event loop."""
 
     def __init__(self, machine: Any, most: int, memories: MemorySet, room: int, tidy: int, host: Host) -> None:
         super().__init__(machine, most, memories, room, tidy, host)
@@ -91,6 +94,14 @@ class Executor(Auditor):
     @abstractmethod
     def run(self, command: Call) -> bytes:
         """Execute a command for the first time, and return its packed result."""
+
+    def may_log_state(self, info: MethodInfo) -> bool:
+        """Return whether a call that is about to be replicated by state can be. Raise `Replaced` if it has to be."""
+        return True
+
+    def logs_state(self, info: MethodInfo, moment: Moment, by_state: bool) -> bool:
+        """Return whether to replicate the call that has just run by state. Raise `Replaced` if it was rolled back."""
+        return by_state
 
     def needs_own_slot(self, request: Request) -> bool:
         return isinstance(request, Configure | Expire)
@@ -155,6 +166,7 @@ class Executor(Auditor):
         if is_declared and not (self.is_below(addressed, limit) or self.is_below(addressed, limit, is_exact=True)):
             raise refusal(too_large_for_state(info))
         by_state = is_declared or ((bool(self.findings) or self.may_verify) and self._is_by_state(info, addressed))
+        by_state = by_state and self.may_log_state(info)
         began = self._host.clock() if (savepoint := self.savepoint(info, addressed, command, by_state)) else 0
         execution.effect, execution.clock_ns, self._needs_state = "is replicated by state" if by_state else "", 0, False
         result = self.run(command)
@@ -177,11 +189,13 @@ class Executor(Auditor):
                 effect = "" if savepoint.reproduces() else TRIAL_DIFFERS
         participants = self.take_participants()
         actors, findings = participants or addressed, NO_FINDINGS
-        if clock_ns > self.clock_ns:
-            self.clock_ns = clock_ns
         if effect and not by_state and info.names:
             by_state = self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES)
             findings = self._record_findings([Finding(name, effect) for name in info.names], by_state)
+        if by_state or self.findings:
+            by_state = self.logs_state(info, command[2], by_state)
+        if clock_ns > self.clock_ns:
+            self.clock_ns = clock_ns
         if (by_state or self._needs_state) and (state := self._log_state(actors)):
             if len(state) > MAX_SHARED_SLOT_STATE_BYTES:
                 self._logs_large_states.add(info.method)

@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from rayrdma.replication.consensus.entries import MemorySet
+from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.executor.auditor import Host
+from rayrdma.replication.executor.coroutines import CoroutineExecutor
 from rayrdma.replication.executor.executor import Executor
 from rayrdma.replication.executor.pooled import PoolExecutor
 from rayrdma.replication.executor.stand_alone import StandAloneExecutor
@@ -18,6 +20,8 @@ def create_sessions(
     machine: Any, most: int, memories: MemorySet, room: int, tidy: int, host: Host = NO_HOST
 ) -> Executor:
     """Return new sessions for a pool or for an `ActorMachine`. The other parameters are those of `Sessions`."""
+    if isinstance(machine, CoroutineMachine):
+        return CoroutineExecutor(machine, most, memories, room, tidy, host)
     return (PoolExecutor if isinstance(machine, Pool) else StandAloneExecutor)(
         machine, most, memories, room, tidy, host
     )

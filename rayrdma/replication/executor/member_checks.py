@@ -21,7 +21,7 @@ from rayrdma.replication.executor.commands import (
     watch_class,
 )
 from rayrdma.replication.executor.executor import Savepoint
-from rayrdma.replication.executor.trial import reproduces
+from rayrdma.replication.executor.trial import copy_for_trial, reproduces
 from rayrdma.replication.pools.member_record import MemberRecord, read_class, read_record
 from rayrdma.replication.pools.member_table import LOAD_MEMBER_TIMEOUT_S, MAX_MEMBER_BYTES, MISSING_IN_POOL_MARKER
 from rayrdma.replication.pools.members import Member
@@ -158,7 +158,8 @@ class MemberChecks:
             pool.markers.start_call(origin, f"the trial of {info.method}", pool.deadline(record))
             try:
                 value = load_state(before.state, member.use_modules())
-                return reproduces(member, (info.method, arguments, moment), value, before.mail, record.atomic)
+                copy = copy_for_trial(member, value, before.mail, record.atomic)
+                return reproduces(member, (info.method, arguments, moment), copy)
             finally:
                 pool.markers.end_call()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
@@ -31,6 +32,7 @@ from rayrdma.replication.consensus.interface import (
     StateTooLarge,
 )
 from rayrdma.replication.consensus.sessions import Sessions, replaced
+from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.commands import (
     MAX_LOGGED_STATE_BYTES,
@@ -45,7 +47,7 @@ from rayrdma.replication.executor.commands import (
     watch_class,
 )
 from rayrdma.replication.executor.executor import Executor, Savepoint
-from rayrdma.replication.executor.trial import reproduces
+from rayrdma.replication.executor.trial import copy_for_trial, reproduces
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.calls import (
     INTEGER_SCAN_BYTES,
@@ -102,14 +104,15 @@ class Growth(MethodInfo):
 
 
 class SavedState(NamedTuple):
-    """An actor's instance, pickled without its class, and its serialized outbox."""
+    """An actor's instance, pickled without its class, its serialized outbox, and its coroutines if it has any."""
 
     state: bytes
     outbox: bytes
+    image: Image | None = None
 
     @property
     def size(self) -> int:
-        """The total size in bytes."""
+        """The size of the instance and the outbox in bytes."""
         return len(self.state) + len(self.outbox)
 
 
@@ -174,13 +177,22 @@ class StandAloneExecutor(Executor):
         machine = self.machine
         machine.drop_values_cached_by_reads()
         pickle = pack_state if self.size >= HUGE_SNAPSHOT_BYTES else pack_loadable_state
-        saved = SavedState(pickle(machine.value), machine.outbox.snapshot())
+        saved = SavedState(pickle(machine.value), machine.outbox.snapshot(), self._image())
         self.size = saved.size
         return saved
+
+    def _image(self) -> Image | None:
+        return None
 
     def _load(self, saved: SavedState) -> None:
         self.machine.replace_state(load_state(saved.state, type(self.machine.value)), Outbox(saved.outbox))
         self.size, self._saved = saved.size, None
+
+    def _reproduces(self, command: Call, before: SavedState) -> bool:
+        """Return whether a command that has just run leaves the same state on a copy of the state before it."""
+        machine, value = self.machine, load_state(before.state, type(self.machine.value))
+        copy = copy_for_trial(machine, value, before.outbox, isinstance(machine, AtomicMachine))
+        return reproduces(machine, command, copy)
 
     def export_state(self, actors: Actors) -> bytes:
         try:
@@ -301,11 +313,7 @@ class StandAloneExecutor(Executor):
             raise refusal(not_executed(cls, method, error)) from None
         self.machine.forget_calls()
         check_class = watch_class(cls, growth) if is_sampled else None
-
-        def trial() -> bool:
-            value = load_state(before.state, cls)
-            return reproduces(self.machine, command, value, before.outbox, isinstance(self.machine, AtomicMachine))
-
+        trial = partial(self._reproduces, command, before)
         return Savepoint(lambda result: self._check(growth, command, before, check_class, by_state, result), trial)
 
     def _needs_check(self, growth: Growth, arguments: bytes, time: int) -> bool:

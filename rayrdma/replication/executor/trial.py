@@ -12,6 +12,7 @@ from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
 from rayrdma.replication.consensus.interface import Call
+from rayrdma.replication.serde.awaitables import LOOP_TYPES
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -21,22 +22,26 @@ MAX_SEARCHED_PARTS = 200_000
 """How many objects of a state are searched for sets."""
 TABLE_GROWTH_FACTOR = 8
 """By what factor the hash table of a copy's set is enlarged, which changes the order of its elements."""
-_SHARED_TYPES = type, ModuleType, FunctionType, MethodType
+_SHARED_TYPES = type, ModuleType, FunctionType, MethodType, *LOOP_TYPES
 
 
-def reproduces(actor: ActorMachine, call: Call, value: Any, outbox: bytes, is_atomic: bool) -> bool:
+def copy_for_trial(actor: ActorMachine, value: Any, outbox: bytes, is_atomic: bool) -> ActorMachine:
+    """Return a state machine with a copy of an actor's instance and serialized outbox from before a command."""
+    copy = (AtomicMachine if is_atomic else ActorMachine)(None, actor.is_interruptible)
+    copy.replace_state(value, Outbox(outbox))
+    return copy
+
+
+def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine) -> bool:
     """Return whether a command that ``actor`` has just executed leaves the same state when a copy replays it.
 
     Args:
-        value: a copy of the actor's instance from before the command.
-        outbox: the serialized outbox from before the command.
+        copy: a copy of the actor from before the command.
     """
     shared = {id(each) for each in _sets_in(actor.value)}  # for example in an enum's member, which is not copied
-    for each in _sets_in(value):
+    for each in _sets_in(copy.value):
         if id(each) not in shared:
             _reorder(each)
-    copy = (AtomicMachine if is_atomic else ActorMachine)(None, actor.is_interruptible)
-    copy.replace_state(value, Outbox(outbox))
     copy.execution = actor.execution
     with actor.execution.replaying():
         copy.call(*call)

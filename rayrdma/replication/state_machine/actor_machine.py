@@ -103,8 +103,10 @@ class ActorMachine:
             check_copyable(value)
         self.is_interruptible, self._version_loader = signalled, load or load_no_version
         self.upgrade_error, self.arguments_checked = "", False
-        self._set_state(value, version)
         self.outbox, self.pending_at_start, self.execution = Outbox(), 0, Execution()
+        # Executes a command on an event loop, or returns None. It takes the arguments both packed and unpacked.
+        self._run_on_loop: Callable[[str, bytes, Any, Any], bytes | None] | None = None
+        self._set_state(value, version)
 
     def _load_version(self, version: bytes) -> type:
         return self._version_loader(version)
@@ -251,6 +253,8 @@ class ActorMachine:
         args, kwargs = self._load_arguments(arguments, self.arguments_checked and self.moment is not READ_MOMENT)
         if self.version and self.moment is READ_MOMENT:
             check_read_only(self.value, method)
+        if self._run_on_loop is not None and (result := self._run_on_loop(method, arguments, args, kwargs)) is not None:
+            return result
         return dump((self._methods.get(method) or self._bind_method(method))(*args, **kwargs), "the result")
 
     def _load_arguments(self, arguments: bytes, vetted: bool) -> Any:
@@ -369,23 +373,36 @@ class ActorMachine:
         Raises:
             UsageError: the snapshot cannot be loaded, or holds an instance of another class.
         """
+        self.restore_parts(*self._split(data)[:3])
+
+    def _split(self, snapshot: bytes) -> tuple[bytes, bytes, bytes, bytes]:
+        try:
+            return split_snapshot(snapshot)
+        except ValueError as error:
+            raise _unloadable(type(self.value).__name__, error) from error
+
+    def restore_parts(self, version: bytes, data: bytes, stored_outbox: bytes) -> None:
+        """Do what `restore` does, given the snapshot's class version, pickled state and serialized outbox."""
         name = type(self.value).__name__
         try:
-            version, data, stored_outbox = split_snapshot(data)
             if version != self.version:
                 name = self._load_version(version).__name__
             if len(data) > HUGE_SNAPSHOT_BYTES:
                 self._set_state(None, version)
             value = load_snapshot(data)
         except Exception as error:
-            raise UsageError(
-                f"the snapshot of {name} cannot be loaded: {error}; use the code that wrote it, or another snapshot"
-            ) from error
+            raise _unloadable(name, error) from error
         # Compare names, because a class that was pickled by value is a different object in each process.
         if type(value).__name__ != name:
             raise UsageError(f"the snapshot holds a {type(value).__name__}, not a {name}; use a snapshot of this actor")
         self._set_state(value, version)
         self.outbox = Outbox(stored_outbox)
+
+
+def _unloadable(name: str, error: Exception) -> UsageError:
+    return UsageError(
+        f"the snapshot of {name} cannot be loaded: {error}; use the code that wrote it, or another snapshot"
+    )
 
 
 def _digest_with_cached(value: Any, names: Iterable[str]) -> int:

@@ -16,6 +16,7 @@ class Execution:
         is_first: whether the leader is executing a command whose outcome it will log.
         effect: the first thing that the command did outside the process, as a verb phrase such as ``"opens a file"``;
             empty if there was none.
+        blocks_effects: whether such an action raises an error instead, as it must while coroutines are restored.
         clock_ns: the latest time that the command's clock has reached, in nanoseconds of log time; 0 if the command has
             neither read the clock nor slept. The next command starts no earlier.
         logged_clock_ns: in a replay, how far the leader's execution of the command got; 0 if that is unknown.
@@ -25,6 +26,7 @@ class Execution:
     """
 
     __slots__ = (
+        "blocks_effects",
         "clock_ns",
         "effect",
         "is_first",
@@ -37,7 +39,7 @@ class Execution:
 
     def __init__(self) -> None:
         self.is_replay, self.is_first, self.effect, self.clock_ns = False, False, "", 0
-        self.logged_clock_ns = 0
+        self.logged_clock_ns, self.blocks_effects = 0, False
         self.sources: Any = None
         self.unreproduced: list[tuple[str, str]] = []
         self.log_time_ns: Callable[[], int] | None = None

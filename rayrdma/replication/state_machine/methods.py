@@ -17,8 +17,11 @@ READ_ONLY_MARKER = "_rayrdma_reads"
 BY_STATE_MARKER = "_rayrdma_by_state"
 """The attribute that ``@rayrdma.by_state`` sets on a method. Stored classes have it, so it must never change."""
 SUSPENDING_FUNCTION_TESTS = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
-"""Predicates that detect functions that can suspend. Those cannot be commands, because other commands would interleave.
-"""
+"""Predicates that detect functions that can suspend. Only an event loop can run an async one, and none a generator."""
+_STARTS_TASKS, _RUNS_OWN_LOOP = (
+    {"create_task", "ensure_future"},
+    {"run_until_complete", "run_forever", "new_event_loop"},
+)
 CALLABLE_SPECIAL_METHODS = frozenset(
     {"__call__", "__len__", "__contains__", "__getitem__", "__setitem__", "__delitem__"}
 )
@@ -40,8 +43,29 @@ class NoLongerReadOnly(RayrdmaError, RuntimeError):
 
 
 def is_command(member: Any) -> bool:
-    """Return whether a class attribute can be replicated: it is a method, and neither async nor a generator."""
+    """Return whether a class attribute is a method that cannot suspend: it is neither async nor a generator."""
     return inspect.isroutine(member) and not any(suspends(member) for suspends in SUSPENDING_FUNCTION_TESTS)
+
+
+@lru_cache(maxsize=4096)
+def uses_event_loop(cls: type) -> bool:
+    """Return whether a class has a public async method, or private ones that its other methods start as tasks.
+
+    Released versions accepted private async methods, which the others could only run on a loop of their own.
+    """
+    names = [name for base in cls.__mro__ for name, _ in _routines(base) if async_method(cls, name) is not None]
+    if any(not name.startswith("_") or name == "__call__" for name in names):
+        return True
+    functions = [inspect.unwrap(each) for base in cls.__mro__ for _, each in _routines(base) if is_command(each)]
+    used = set().union(*(_names_in(each.__code__) for each in functions if inspect.isfunction(each)))
+    return bool(names and used & _STARTS_TASKS and not used & _RUNS_OWN_LOOP)
+
+
+@lru_cache(maxsize=4096)
+def async_method(cls: type, method: str) -> Any:
+    """Return an async method of a class, unbound, or None if the class has no such method that a handle can call."""
+    member = inspect.getattr_static(cls, method, None) if is_callable_name(method) else None
+    return member if inspect.iscoroutinefunction(getattr(member, "__func__", member)) else None
 
 
 def function_of(member: Any) -> Any:

@@ -16,7 +16,7 @@ import msgspec
 
 from rayrdma.legacy import MOVED_NAMES
 from rayrdma.replication.consensus.entries import Finding, Outcome
-from rayrdma.replication.consensus.interface import UPGRADE, CodeUnavailable
+from rayrdma.replication.consensus.interface import TICK, UPGRADE, CodeUnavailable
 from rayrdma.replication.serde.calls import error_class_name, error_in
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.values import PICKLE_PREFIX, load
@@ -165,13 +165,13 @@ def call_name(kind: str, method: str) -> str:
     kind = kind.rpartition(".")[2]
     if method.startswith(OUTBOX_PREFIX):
         return f"a message to {kind}.{method.removeprefix(OUTBOX_PREFIX)}".removesuffix(".")
-    return f"the upgrade of {kind}" if method == UPGRADE else f"{kind}.{method}"
+    return {UPGRADE: f"the upgrade of {kind}", TICK: f"the event loop of {kind}"}.get(method, f"{kind}.{method}")
 
 
 def method_names(kind: str, method: str) -> tuple[str, ...]:
     """Return the name of the method that a command or its messages call, or nothing for a built-in command."""
     called = method.removeprefix(OUTBOX_PREFIX)
-    return (call_name(kind, called),) if called.isidentifier() else ()
+    return (call_name(kind, called),) if called.isidentifier() or called == TICK else ()
 
 
 def replay_remedy(name: str) -> str:

@@ -1,7 +1,8 @@
 """The snapshot format of one actor: its class version, its pickled state and its outbox.
 
 If the actor was never upgraded and its outbox was never used, the snapshot is the pickled state alone. Otherwise it is
-a MessagePack array of ``(version, state)`` or ``(version, state, outbox)``. The first byte tells the three forms apart.
+a MessagePack array of ``(version, state)``, ``(version, state, outbox)`` or, if the actor has an event loop,
+``(version, state, outbox, coroutines)``. The first byte distinguishes the four forms.
 """
 
 from __future__ import annotations
@@ -17,19 +18,22 @@ from rayrdma.replication.serde.values import check_loads, dump_state
 
 _TWO_PARTS_HEADER = ENCODE((b"", b""))[:1]
 _THREE_PARTS_HEADER = ENCODE((b"", b"", b""))[:1]
+_FOUR_PARTS_HEADER = ENCODE((b"", b"", b"", b""))[:1]
 
 
-def join_snapshot(version: bytes, state: bytes, outbox: bytes) -> bytes:
-    """Return the snapshot that consists of a class version, a pickled state and a serialized outbox."""
+def join_snapshot(version: bytes, state: bytes, outbox: bytes, coroutines: bytes = b"") -> bytes:
+    """Return the snapshot that consists of a class version, a pickled state, and a serialized outbox and event loop."""
+    if coroutines:
+        return ENCODE((version, state, outbox, coroutines))
     return ENCODE((version, state, outbox)) if outbox else ENCODE((version, state)) if version else state
 
 
-def split_snapshot(snapshot: bytes) -> tuple[bytes, bytes, bytes]:
-    """Return a snapshot's class version, pickled state and serialized outbox. A part that it lacks is empty."""
-    if snapshot[:1] not in (_TWO_PARTS_HEADER, _THREE_PARTS_HEADER):
-        return b"", snapshot, b""
-    version, state, *outbox = msgspec.msgpack.decode(snapshot, type=list[bytes])
-    return version, state, b"".join(outbox)
+def split_snapshot(snapshot: bytes) -> tuple[bytes, bytes, bytes, bytes]:
+    """Return the arguments of `join_snapshot`. A part that the snapshot lacks is empty."""
+    if snapshot[:1] not in (_TWO_PARTS_HEADER, _THREE_PARTS_HEADER, _FOUR_PARTS_HEADER):
+        return b"", snapshot, b"", b""
+    version, state, outbox, coroutines, *_ = *msgspec.msgpack.decode(snapshot, type=list[bytes]), b"", b""
+    return version, state, outbox, coroutines
 
 
 def pickle_state(value: Any) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import copy
 from typing import Any
 from unittest.mock import Mock
@@ -57,9 +58,22 @@ def test_inheriting_from_an_undecorated_class_works() -> None:
 async def coroutine(self: Any) -> None: ...
 
 
-def test_an_async_method() -> None:
-    with pytest.raises(rayrdma.UsageError, match=r"^Shop.items is an async method .* with def instead of async def\.$"):
-        rayrdma.replicated(shop(items=coroutine))
+@pytest.mark.parametrize(("option", "remedy"), [({"pool": "shops"}, "pool="), ({"atomic": True}, "atomic=True")])
+def test_an_async_method_needs_a_stand_alone_actor_without_rollbacks(option: dict[str, Any], remedy: str) -> None:
+    with pytest.raises(rayrdma.UsageError, match=rf"^Shop has async methods, .* without {remedy}\.$"):
+        rayrdma.replicated(**option)(shop(items=coroutine))
+
+
+def test_an_async_read() -> None:
+    async def items(self: Any) -> None: ...
+
+    with pytest.raises(rayrdma.UsageError, match=r"^Shop.items is async, .* Remove @rayrdma.read from it\.$"):
+        rayrdma.replicated(shop(items=rayrdma.read(items)))
+
+
+def test_an_asyncio_lock_as_a_class_attribute() -> None:
+    with pytest.raises(rayrdma.UsageError, match=r"^Shop.lock is a class attribute, .* Set it in __init__\.$"):
+        rayrdma.replicated(shop(items=coroutine, lock=asyncio.Lock()))
 
 
 @REPLICATED

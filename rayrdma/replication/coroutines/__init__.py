@@ -1,0 +1,1 @@
+"""Async methods and background tasks of a replicated actor. `machine` states the rules."""

@@ -1,0 +1,127 @@
+"""The replicated record of an actor's suspended calls, and of the results that their callers have yet to fetch."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Iterable
+from typing import Any
+
+import msgspec
+
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.regions import ENCODE, Record
+from rayrdma.replication.coroutines.protocol import THROUGH_RAY
+from rayrdma.replication.serde.calls import pack_exception
+from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.methods import async_method
+
+MAX_SUSPENDED_CALLS = 10_000
+"""The limit on one actor's suspended calls. Ray's default is 1,000. Checking a snapshot runs each of them again."""
+RESULT_OVERHEAD_BYTES = 100
+"""What a result counts towards `CallTable.result_bytes`, besides its own size."""
+MAX_RESPONSE_BYTES = 1 << 20
+"""The size from which a response to a poll takes no further results."""
+MAX_RECENT_FAILURES = 5
+DIRECT, REMOTE, NOBODY = range(3)
+"""Who waits for a call: a direct caller, the ObjectRef of a ``.remote()`` call, or nobody, as for a message."""
+FORGOTTEN = pack_exception(EnvironmentProblem("the call has finished, but the actor no longer keeps its result"))
+
+
+class CallRecord(Record, frozen=True):
+    """A call of an async method.
+
+    Attributes:
+        ticket: numbers the actor's calls of async methods, from 1.
+        caller: `DIRECT`, `REMOTE` or `NOBODY`.
+        cancelled_because: the reason for the call's cancellation; empty if it has not been cancelled.
+    """
+
+    ticket: int
+    method: str
+    arguments: bytes
+    caller: int
+    cancelled_because: str = ""
+
+
+class CallTable(msgspec.Struct, array_like=True):
+    """The part of the record that needs no coroutines. Snapshots hold it.
+
+    Attributes:
+        limits: Ray's ``max_concurrency`` under the empty name, and that of each concurrency group.
+        last_ticket: the ticket of the latest call.
+        results: the packed results of the suspended calls that have finished, by ticket, the oldest first.
+        result_bytes: the size of those results.
+        failed: how many tasks without a caller have failed, or were restarted.
+        failures: descriptions of the most recent of those.
+    """
+
+    limits: dict[str, int] = {}
+    last_ticket: int = 0
+    results: dict[int, bytes] = {}
+    result_bytes: int = 0
+    failed: int = 0
+    failures: list[str] = []
+
+    def copy(self) -> CallTable:
+        """Return a copy that later commands do not change."""
+        return msgspec.structs.replace(self, results=self.results.copy())
+
+    def add_result(self, ticket: int, result: bytes) -> None:
+        """Keep a result until `take_result` removes it."""
+        self.results[ticket] = result
+        self.result_bytes += len(result) + RESULT_OVERHEAD_BYTES
+
+    def take_result(self, ticket: int) -> bytes | None:
+        """Remove and return a result, if there is one."""
+        if (result := self.results.pop(ticket, None)) is not None:
+            self.result_bytes -= len(result) + RESULT_OVERHEAD_BYTES
+        return result
+
+    def add_failure(self, text: str) -> None:
+        """Record the failure of a task without a caller."""
+        self.failed, self.failures = self.failed + 1, [*self.failures, " ".join(text.split())][-MAX_RECENT_FAILURES:]
+
+    def respond(self, finished: Iterable[int]) -> tuple[bytes, list[int]]:
+        """Return the response to a poll for calls that have finished, and the tickets that it covers."""
+        results, size = [], 0
+        for ticket in finished:
+            results.append((ticket, result := self.results.get(ticket, FORGOTTEN)))
+            if (size := size + len(result)) >= MAX_RESPONSE_BYTES:
+                break
+        return ENCODE(results), [ticket for ticket, _ in results]
+
+
+class CallOrigin:
+    """The origin of a call's task.
+
+    Args:
+        semaphores: enforce `CallTable.limits`, by the same names.
+        loaded: the unpacked arguments for the first start. A later start unpacks them again.
+    Attributes:
+        is_queued: whether the call waits for ``max_concurrency``.
+    """
+
+    def __init__(
+        self, record: CallRecord, value: Any, semaphores: dict[str, asyncio.Semaphore], loaded: Any = None
+    ) -> None:
+        self.record, self.is_queued = record, False
+        self._value, self._semaphores, self._loaded = value, semaphores, loaded
+
+    def start(self) -> Coroutine[Any, Any, Any]:
+        """Call the method, and return its coroutine."""
+        (args, kwargs), self._loaded = self._loaded or load(self.record.arguments), None
+        kwargs.pop(THROUGH_RAY, None)
+        cls: type = type(self._value)
+        if (function := async_method(cls, self.record.method)) is None:
+            raise AttributeError(f"{cls.__name__} has no async method {self.record.method!r}")
+        method = function.__get__(self._value, cls)
+        if (semaphore := self._semaphores.get(getattr(method, "__ray_concurrency_group__", ""))) is None:
+            return method(*args, **kwargs)  # type: ignore[no-any-return]
+        self.is_queued = True
+        return _limited(semaphore, self, method, args, kwargs)
+
+
+async def _limited(semaphore: asyncio.Semaphore, origin: CallOrigin, method: Any, args: Any, kwargs: Any) -> Any:
+    async with semaphore:
+        origin.is_queued = False
+        return await method(*args, **kwargs)

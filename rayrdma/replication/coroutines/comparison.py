@@ -1,0 +1,165 @@
+"""Compares a live actor with its restored copy: the state, the coroutines' frames, the timers and the waiters.
+
+Unlike `rayrdma.replication.serde.digest`, this comparison covers aliases: a coroutine's variable that refers to a part
+of the state differs from one that refers to an equal copy. Each mutable part gets a *label*, which hashes the path on
+which it was first reached. Whatever cannot be inspected counts as different.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import sys
+from collections import defaultdict
+from datetime import date, time, timedelta, tzinfo
+from decimal import Decimal
+from hashlib import blake2b
+from marshal import dumps
+from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType, ModuleType
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from rayrdma.replication.coroutines.call_table import CallOrigin
+from rayrdma.replication.coroutines.frames import FRAME_ATTRIBUTES, frame_content
+from rayrdma.replication.event_loop.loop import ReplicatedLoop, Timer
+from rayrdma.replication.event_loop.tasks import FinishedTask, Task
+from rayrdma.replication.serde.awaitables import PRIMITIVE_TYPES, outcome_of
+from rayrdma.replication.serde.digest import MARSHAL_TYPES, MARSHAL_VERSION, decompose_part, digest
+
+_IMMUTABLE_TYPES = (
+    *(tuple, frozenset, range, date, time, timedelta, tzinfo, Decimal, UUID),
+    *(type, ModuleType, CodeType, FunctionType, MethodType, BuiltinFunctionType),
+)
+"""The types whose instances are compared by content alone, because sharing one has no consequences."""
+_WRAPPER_TYPE_NAMES = (
+    *("FutureIter", "TaskStepMethWrapper", "coroutine_wrapper", "async_generator_asend", "async_generator_athrow"),
+)
+"""The interpreter's wrappers around futures, tasks and coroutines. Only the garbage collector sees into them."""
+
+
+class Fingerprint(NamedTuple):
+    """Hashes of everything on which an actor's future depends. None stands for something that cannot be inspected.
+
+    Attributes:
+        state: covers the instance with its waiters, the timers that belong to no task, and the ready callbacks.
+        tasks: covers each task, by number.
+    """
+
+    state: bytes | None
+    tasks: dict[int, bytes | None]
+
+    def differing_tasks(self, other: Fingerprint) -> set[int]:
+        """Return the numbers of this fingerprint's tasks that the other lacks, or has in another condition."""
+        return {number for number, own in self.tasks.items() if own is None or own != other.tasks.get(number)}
+
+    def matches(self, other: Fingerprint) -> bool:
+        """Return whether both actors will behave the same."""
+        return self == other and self.state is not None and None not in self.tasks.values()
+
+
+def fingerprint(value: Any, loop: ReplicatedLoop) -> Fingerprint:
+    """Return the fingerprint of an instance and its event loop."""
+    walker, timers = _Walker(loop), defaultdict(list)
+    for _, timer in sorted(loop.timers.items()):
+        timers[timer.owner if timer.owner in loop.tasks else 0].append(timer)
+    state = walker.walk([value, timers[0], *loop.ready], 0)
+    tasks = {
+        number: walker.walk(_task_content(task, timers[number]), number) for number, task in sorted(loop.tasks.items())
+    }
+    return Fingerprint(state, tasks)
+
+
+def _task_content(task: Any, timers: list[Timer]) -> list[Any]:
+    variables = sorted(((each.name, value) for each, value in task.context.items()), key=lambda item: item[0])
+    flags = task.get_name(), task.cancelling(), task._must_cancel, task.restarts, task.gate is None
+    user_variables = [item for item in variables if not hasattr(item[1], "call_pool_member")]
+    return [*flags, task.coroutine, task._fut_waiter, _callbacks(task), timers, *user_variables]
+
+
+def _callbacks(future: Any) -> list[Any]:
+    return [callback for callback, _ in future._callbacks or ()]
+
+
+class _Walker:
+    """Hashes the parts of one actor. A part that an earlier walk has covered contributes only its label."""
+
+    def __init__(self, loop: Any) -> None:
+        # A future that a task waits for is labelled by that task, so that one missing waiter shifts no other label.
+        waited = ((task._fut_waiter, number) for number, task in sorted(loop.tasks.items()))
+        self._labels = {id(future): hash((number, -1)) for future, number in waited}
+        self._opened: dict[int, Any] = {}  # also keeps temporary parts alive, so that their ids stay unique
+        numpy = sys.modules.get("numpy")
+        self._immutable = *_IMMUTABLE_TYPES, *((numpy.dtype, numpy.generic) if numpy else ())
+        self._array_type: Any = numpy.ndarray if numpy else None
+
+    def walk(self, root: list[Any], label: int) -> bytes | None:
+        hashed, found = blake2b(digest_size=16), [(root, label)]
+        try:
+            for part, label in found:  # breadth-first: the loop appends to the list
+                tag, content = self._open(part, is_state=found[0][1] == 0)
+                if not MARSHAL_TYPES.issuperset(map(type, content)):
+                    content = [self._refer(each, hash((label, index)), found) for index, each in enumerate(content)]
+                hashed.update(dumps((tag, [*content]), MARSHAL_VERSION))
+        except Exception:
+            return None
+        return hashed.digest()
+
+    def _refer(self, part: Any, label: int, found: list[tuple[Any, int]]) -> Any:
+        if type(part) in MARSHAL_TYPES:
+            return part
+        if type(part) is Task and not part.done():
+            return "task", part.number
+        if isinstance(part, self._immutable):
+            found.append((part, label))
+            return ...
+        label = self._labels.setdefault(id(part), label)
+        if id(part) not in self._opened:
+            self._opened[id(part)] = part
+            found.append((part, label))
+        return (label,)
+
+    def _open(self, part: Any, is_state: bool) -> tuple[str, Any]:
+        kind: Any = type(part)
+        if kind in (list, tuple, dict):
+            return decompose_part(part)
+        if kind in FRAME_ATTRIBUTES:
+            return "frame", frame_content(part)
+        if kind.__name__ in _WRAPPER_TYPE_NAMES:
+            return kind.__name__, gc.get_referents(part)
+        if kind is FunctionType:
+            return "function", [part.__code__, *(part.__closure__ or ()), part.__defaults__, part.__kwdefaults__]
+        if kind is CodeType:
+            return "code", [part.co_name, part.co_firstlineno, part.co_code]
+        if kind is CellType:
+            return "cell", gc.get_referents(part)
+        if isinstance(part, ReplicatedLoop | CallOrigin):
+            return kind.__name__, []
+        if isinstance(part, (asyncio.Future, asyncio.Handle, *PRIMITIVE_TYPES)):
+            return _open_awaitable(part)
+        tag, content = decompose_part(part)
+        if tag == "set":
+            others = sorted((each for each in content if type(each) not in MARSHAL_TYPES), key=_set_order)
+            return tag, [*(each for each in content if type(each) in MARSHAL_TYPES), *others]
+        if kind is self._array_type and not is_state and type(part.base) is kind:  # a view is an alias too
+            return tag, [*content, part.base]
+        return tag, content
+
+
+def _open_awaitable(part: Any) -> tuple[str, list[Any]]:
+    if isinstance(part, asyncio.Handle):
+        deadline = (part.when(), part.number) if isinstance(part, Timer) else ()
+        return "handle", [*deadline, part.cancelled(), part._callback, part._args]  # type: ignore[attr-defined]
+    if isinstance(part, asyncio.Future):
+        if part.done():
+            return "done", [part.number if isinstance(part, Task | FinishedTask) else 0, *outcome_of(part)]
+        return type(part).__name__, [_callbacks(part), *getattr(part, "__dict__", {}).items()]
+    # Both the link to the loop and an empty list of waiters are created on first use.
+    state = part.__getstate__()
+    if type(state) is not dict:
+        return type(part).__name__, [state]
+    unused = ("_loop",) if state.get("_waiters") else ("_loop", "_waiters")
+    return type(part).__name__, [item for item in state.items() if item[0] not in unused]
+
+
+def _set_order(element: Any) -> int:
+    return element.number if isinstance(element, Task | FinishedTask) else digest(element)

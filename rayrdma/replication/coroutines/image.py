@@ -1,0 +1,165 @@
+"""The stored form of an event loop, and how its coroutines are recreated by running them from their first line."""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from rayrdma.model.regions import Record
+from rayrdma.replication.consensus.interface import Moment
+from rayrdma.replication.coroutines.call_table import CallOrigin, CallRecord, CallTable
+from rayrdma.replication.coroutines.scheduler import Scheduler
+from rayrdma.replication.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.event_loop.origins import Origin, TheActor
+from rayrdma.replication.event_loop.tasks import Task
+from rayrdma.replication.serde.awaitables import AWAITABLE_TYPES, WithTasks
+from rayrdma.replication.serde.digest import decompose_part, digest
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+
+
+class Root(Record, frozen=True):
+    """A call or a background task.
+
+    Attributes:
+        began: the moment of the task's first step, without its seed; None if the task is parked.
+        seed: that moment's seed, as text, because that of a message exceeds 64 bits.
+        call: None for a background task, whose origin is pickled with the state.
+    """
+
+    number: int
+    label: str
+    began: Moment | None = None
+    seed: str = ""
+    call: CallRecord | None = None
+
+
+class LoopRecord(Record, frozen=True):
+    """An event loop at the end of a command.
+
+    Attributes:
+        roots: in the order in which they must run again, so that waiters queue up as they did.
+        children: the numbers of the tasks that each task has created in its latest step.
+        timers: the deadlines and numbers of each task's timers.
+        undoes_changes: whether running the roots again changes attributes of the instance, which are then reset.
+    """
+
+    table: CallTable
+    next_number: int = 1
+    roots: Sequence[Root] = ()
+    children: dict[int, list[int]] = msgspec.field(default_factory=dict)
+    timers: dict[int, list[tuple[float, int]]] = msgspec.field(default_factory=dict)
+    undoes_changes: bool = False
+
+
+class Image(Record, frozen=True):
+    """The part of a snapshot that holds the coroutines.
+
+    Attributes:
+        state, outbox: the instance with its tasks' origins, and the outbox, at the time of ``loop``. They are empty if
+            the loop is idle, because the rest of the snapshot then has them.
+        tail: the commands since that time: method, arguments and moment.
+        digest: the digest of the state machine after the tail; 0 if there is no tail.
+    """
+
+    loop: LoopRecord
+    state: bytes = b""
+    outbox: bytes = b""
+    tail: Sequence[tuple[str, bytes, Moment]] = ()
+    digest: int = 0
+
+
+def record_loop(loop: ReplicatedLoop, table: CallTable, roots: Collection[Task]) -> LoopRecord:
+    """Return the record of a loop, in which only these roots and their descendants have survived."""
+    timers = defaultdict(list)
+    for number, timer in sorted(loop.timers.items()):
+        timers[timer.owner].append((timer.when(), number))
+    children = {number: task.children.copy() for number, task in loop.tasks.items() if task.children}
+    # Calls that wait for `max_concurrency` come last, so that they do not take the places of those that are running.
+    ordered = sorted(roots, key=lambda task: (getattr(task.origin, "is_queued", False), task.last_step, task.number))
+    return LoopRecord(table.copy(), loop.next_number, [*map(_root, ordered)], children, dict(timers))
+
+
+def _root(task: Task) -> Root:
+    call = task.origin.record if isinstance(task.origin, CallOrigin) else None
+    if task.began is None:
+        return Root(task.number, task.label, call=call)
+    began = replace(task.began, seed=0, clock_jumps=task.began.clock_jumps.copy())
+    return Root(task.number, task.label, began, str(task.began.seed), call)
+
+
+def with_origins(actor: Any, roots: Collection[Task]) -> Callable[[Any], WithTasks]:
+    """Return a function that adds the origins of an actor's background tasks to its state, for pickling."""
+    origins = [(task, task.origin.substituted(actor, TheActor)) for task in roots if isinstance(task.origin, Origin)]
+    return lambda state: WithTasks(state, origins)
+
+
+def run_again(machine: ActorMachine, scheduler: Scheduler, record: LoopRecord) -> None:
+    """Recreate the coroutines of a state that has just been loaded, by running each root until it waits (rule W3).
+
+    The roots get their original clock and seed. They print nothing, their messages are dropped, and they cannot reach
+    outside the process.
+    """
+    loop, execution, moment = scheduler.loop, machine.execution, machine.moment
+    loop.next_number = record.next_number
+    loop.stored_children = {number: deque(children) for number, children in record.children.items()}
+    loop.stored_timers = {number: deque(timers) for number, timers in record.timers.items()}
+    for root in record.roots:
+        task = loop.task_numbered(root.number) if root.call is None else scheduler.add_call(root.number, root.call)
+        task.label = root.label
+        if isinstance(task.origin, Origin):
+            task.origin = task.origin.substituted(TheActor, machine.value)
+    try:
+        execution.blocks_effects = True
+        with loop.running(scheduler):
+            loop.run_until_idle()
+            for root in record.roots:
+                if root.began is not None and root.number in loop.parked:
+                    with execution.replaying(), machine.method_context(replace(root.began, seed=int(root.seed))):
+                        loop.parked[root.number].release()
+                        loop.run_until_idle()
+            with execution.replaying():
+                for orphan in [task for task in loop.parked.values() if task.origin is None]:
+                    orphan.cancel()  # the state refers to it, but its parent has not created it again
+                loop.run_until_idle()
+    finally:
+        execution.blocks_effects, machine.moment, machine.outgoing, machine.seeded_at = False, moment, [], None
+        loop.stored_children, loop.stored_timers = {}, {}
+    loop.next_number = max(record.next_number, *(number + 1 for number in (0, *loop.tasks, *loop.timers)))
+    scheduler.table = record.table.copy()
+
+
+def undo_changes(value: Any, original: Any) -> None:
+    """Give an instance the attributes of ``original`` back, except those that its coroutines may be waiting for."""
+    attributes, originals = getattr(value, "__dict__", {}), getattr(original, "__dict__", {})
+    kept = {name: each for name, each in attributes.items() if _plain_digest(each, value) is None}
+    restored = {}
+    for name, each in originals.items():
+        expected = _plain_digest(each, original)
+        is_changed = name not in attributes or _plain_digest(attributes[name], value) != expected
+        if is_changed and expected is not None and name not in kept:
+            restored[name] = each
+        elif name in attributes:
+            restored[name] = attributes[name]
+    attributes.clear()
+    attributes.update(restored | kept)
+
+
+def _plain_digest(attribute: Any, actor: Any) -> int | None:
+    """Return an attribute's digest, or None if it leads to anything of asyncio's or back to the actor."""
+
+    def open_plain(part: Any) -> tuple[str, Any]:
+        if part is actor or isinstance(part, AWAITABLE_TYPES):
+            raise TypeError
+        return decompose_part(part)
+
+    with suppress(Exception):
+        return digest(attribute, open_plain)
+    return None
+
+
+read_image = msgspec.msgpack.Decoder(Image).decode

@@ -1,0 +1,450 @@
+"""The state machine of a stand-alone actor, which may have async methods and background tasks.
+
+Rules:
+    W1  Coroutines run on a deterministic event loop inside the state machine. A command starts one, and runs the loop
+        until it is idle. Every replica therefore holds the same suspended calls, and a failover needs nothing special.
+    W2  A command cancels a call whose caller has cancelled it, has timed out or has died.
+    W3  A coroutine cannot be pickled. A *base* is the state without its waiters, and the list of the calls and tasks,
+        which a restore runs again from their first lines. A base is valid only if a copy that was restored from it
+        equals the live actor. A snapshot is the last valid base, and the *tail* of commands since then.
+    W4  The tail is limited. At the limit the leader holds new calls back, so that running ones can finish. It then
+        cancels the calls, and restarts the background tasks, that still *block* a new base. See `planner`.
+    W5  Awaiting anything outside the actor is refused.
+    W6  Replication by state, and an upgrade, need a base without a tail.
+"""
+
+from __future__ import annotations
+
+import math
+import weakref
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from rayrdma.model.errors import UsageError
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.interface import CLASS_VERSION, READ_MOMENT, REFUSE, TICK, UPGRADE, Call, Moment
+from rayrdma.replication.coroutines.call_table import CallOrigin, CallTable
+from rayrdma.replication.coroutines.comparison import Fingerprint, fingerprint
+from rayrdma.replication.coroutines.image import (
+    Image,
+    LoopRecord,
+    Root,
+    read_image,
+    record_loop,
+    run_again,
+    undo_changes,
+    with_origins,
+)
+from rayrdma.replication.coroutines.protocol import THROUGH_RAY, Tick, read_tick
+from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
+from rayrdma.replication.coroutines.tail import Tail
+from rayrdma.replication.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.event_loop.origins import Origin
+from rayrdma.replication.event_loop.tasks import Task
+from rayrdma.replication.serde.awaitables import WithTasks, loading_into
+from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.instance import load_state, pack_state
+from rayrdma.replication.serde.state import portable_pieces
+from rayrdma.replication.serde.values import check_copyable, dump, load, load_snapshot
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.dry_run import dry_run_read, pack_refusal
+from rayrdma.replication.state_machine.methods import async_method, uses_event_loop
+from rayrdma.replication.state_machine.outbox import Outbox
+from rayrdma.replication.state_machine.outbox_records import Message, Receipt
+from rayrdma.replication.state_machine.snapshot_format import join_snapshot
+from rayrdma.replication.state_machine.upgrade import convert_state
+
+MAX_TASKS_FOR_EAGER_BASE = 256
+"""Up to this many tasks, every snapshot tries a new base. With more, only the tail's own schedule does."""
+MAX_SUSPECTED_METHODS = 8
+"""Up to this many methods are run again one by one, to find the one whose waiting changes the state."""
+_DISCARDED_MOMENT = Moment(1, 0, key=b"discarded")
+
+
+class CoroutineMachine(ActorMachine):
+    """An `ActorMachine` with an event loop. It adds nothing while the actor's class needs no loop.
+
+    Attributes:
+        scheduler: the host of the event loop; None if the actor has never needed one.
+        tail: the commands since the last valid base.
+    """
+
+    scheduler: Scheduler | None = None
+    _close_loop: Callable[[], object] = int
+    _message: Message | None = None
+    _is_in_command = False
+    _steps_before = 0  # the loop's step counter before the latest command
+    _base: Image | None
+    _blockers: list[Task] | None  # the result of `blockers`, until the next command
+    _pending_loop: tuple[ReplicatedLoop, LoopRecord] | None = None  # what belongs to the next state that is set
+
+    def _set_state(self, value: Any, version: bytes) -> None:
+        if value is None and self._pending_loop is not None:  # a huge state is freed before its successor is loaded
+            self.close()
+            return super()._set_state(value, version)
+        (loop, record), self._pending_loop = self._pending_loop or (None, None), None
+        self.close()
+        super()._set_state(value, version)
+        self.tail, self._base, self._blockers = Tail(), None, None
+        self.scheduler = self._run_on_loop = None
+        cls: type = type(value)
+        if uses_event_loop(cls) or (record is not None and (record.table.last_ticket or record.roots)):
+            loop, record = loop or new_loop(self), record or LoopRecord(CallTable())
+            self.scheduler, self._run_on_loop = Scheduler(self, loop, record.table.copy()), self._execute_on_loop
+            self._close_loop = weakref.finalize(self, _discard, loop)
+            run_again(self, self.scheduler, record)
+        return None
+
+    def close(self) -> None:
+        """Discard the coroutines. The garbage collector would run their ``finally`` blocks with real effects."""
+        self._close_loop()
+
+    def _prepare_loop(self, image: Image | None) -> ReplicatedLoop:
+        self._pending_loop = (loop := new_loop(self)), LoopRecord(CallTable()) if image is None else image.loop
+        return loop
+
+    # Commands
+
+    def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
+        if (scheduler := self.scheduler) is None or moment is READ_MOMENT or self._is_in_command or method == REFUSE:
+            return super().call(method, arguments, moment)
+        if self.tail.is_base_due(scheduler.loop.is_idle):
+            self._try_rebase()
+        if self._base is None:
+            self._adopt(self._capture([]))
+        return self._record((method, arguments, moment))
+
+    def _record(self, command: Call) -> bytes:
+        assert self.scheduler is not None
+        loop, tail, self._is_in_command, self._blockers = self.scheduler.loop, self.tail, True, None
+        self._steps_before = loop.steps
+        try:
+            result = super().call(*command)
+        finally:
+            self._is_in_command = False
+        tail.append(command, loop.steps - self._steps_before)  # after an upgrade, this is no longer the current tail
+        if command[0] == TICK and command[1] and (tick := read_tick(load(command[1])[0][0])).reset:
+            self._reset(tick.reason)
+        return result
+
+    def _execute_on_loop(self, method: str, arguments: bytes, args: Any, kwargs: Any) -> bytes | None:
+        scheduler = self.scheduler
+        cls: type = type(self.value)
+        if scheduler is None or self.moment is READ_MOMENT or method in (UPGRADE, REFUSE, CLASS_VERSION):
+            return None
+        if method == TICK:
+            scheduler.tick(read_tick(args[0]))
+            return dump(None, "the result")
+        if async_method(cls, method) is not None:
+            return scheduler.call_async(method, arguments, args, kwargs, self._message)
+        kwargs.pop(THROUGH_RAY, None)  # the caller's handle is from before an upgrade
+        if not (uses_event_loop(cls) or scheduler.loop.tasks):
+            return None
+        return scheduler.call_sync(self._methods.get(method) or self._bind_method(method), args, kwargs)
+
+    def _execute_message(self, message: Message, moment: Moment, is_own: bool) -> Receipt:
+        self._message = message
+        try:
+            return super()._execute_message(message, moment, is_own)
+        finally:
+            self._message = None
+
+    def try_read(self, method: str, arguments: bytes) -> bytes:
+        if self.scheduler is None:
+            return super().try_read(method, arguments)
+        self.drop_values_cached_by_reads()
+        plain = ActorMachine(None, self.is_interruptible, version=self.version)  # a read cannot run the loop
+        plain.replace_state(self.value, Outbox())
+        plain.execution = self.execution
+        return dry_run_read(plain, method, arguments)
+
+    @property
+    def next_due_ns(self) -> float:
+        """The log time at which the loop needs a `Tick`; infinite if it needs none."""
+        if self.scheduler is None:
+            return math.inf
+        loop = self.scheduler.loop
+        return 1 if loop.ready or loop.parked else max(1, loop.next_deadline * 1e9 + 1000)  # allow for rounding
+
+    def keep_alive_seconds(self, moment: Moment) -> float:
+        is_waiting = self.scheduler is not None and (self.scheduler.calls or self.next_due_ns < math.inf)
+        return math.inf if is_waiting else super().keep_alive_seconds(moment)
+
+    def digest(self) -> int:
+        return super().digest() ^ self._calls_digest()
+
+    def _calls_digest(self) -> int:
+        return 0 if self.scheduler is None else self.scheduler.table.last_ticket << 20 | len(self.scheduler.calls)
+
+    # Bases
+
+    def blockers(self) -> list[Task]:
+        """Take a new base if it is valid. Otherwise return the calls and background tasks that prevent that.
+
+        Raises:
+            UsageError: the state cannot be pickled.
+        """
+        if self._blockers is None:
+            self._blockers = self._rebase()
+        return self._blockers
+
+    def _try_rebase(self) -> None:
+        try:
+            is_blocked = bool(self.blockers())
+        except UsageError:  # the next snapshot reports it
+            is_blocked = True
+        if is_blocked:
+            self.tail.postpone()
+
+    def _rebase(self) -> list[Task]:
+        if (scheduler := self.scheduler) is None or not self.tail.commands:
+            return []
+        if scheduler.loop.is_idle:
+            self._adopt(self._capture([]))
+            return []
+        families = scheduler.roots()
+        roots = [family[0] for family in families.values()]
+        try:
+            base = self._capture(roots)
+        except UsageError:
+            return [task for task in roots if not self._can_restart(task)] or roots
+        live = fingerprint(self.value, scheduler.loop)
+        first_choice = self._base is not None and self._base.loop.undoes_changes
+        differing: list[set[int]] = []
+        for undoes_changes in first_choice, not first_choice:
+            candidate = replace(base, loop=replace(base.loop, undoes_changes=undoes_changes))
+            if live.matches(copy := self._fingerprint_of(candidate)):
+                self._adopt(candidate)
+                return []
+            differing.append(live.differing_tasks(copy))
+        numbers = min(differing, key=len)
+        blamed = [family[0] for family in families.values() if any(task.number in numbers for task in family)]
+        if not roots:  # only callbacks are left, which end by themselves
+            raise UsageError(f"the event loop of {type(self.value).__name__} is running callbacks; try again")
+        return blamed or self._changing_the_state(base, roots) or roots
+
+    def _capture(self, roots: Sequence[Task]) -> Image:
+        assert self.scheduler is not None
+        self.drop_values_cached_by_reads()
+        try:
+            state = b"".join(portable_pieces(with_origins(self.value, roots)(self.value)))
+        except Exception as error:
+            check_copyable(self.value)
+            raise UsageError(f"the arguments of a background task cannot be pickled: {error}") from error
+        return Image(record_loop(self.scheduler.loop, self.scheduler.table, roots), state, self.outbox.snapshot())
+
+    def _adopt(self, base: Image) -> None:
+        self._base, self.tail = base, Tail(len(base.state), len(base.loop.roots))
+
+    def _scratch(self, image: Image) -> CoroutineMachine:
+        scratch = CoroutineMachine(None, self.is_interruptible)
+        scratch.install(image)
+        return scratch
+
+    def _fingerprint_of(self, base: Image) -> Fingerprint:
+        try:
+            with closing(self._scratch(base)) as scratch:
+                assert scratch.scheduler is not None
+                return fingerprint(scratch.value, scratch.scheduler.loop)
+        except UsageError:
+            return Fingerprint(None, {})
+
+    def _changing_the_state(self, base: Image, roots: Sequence[Task]) -> list[Task]:
+        """Return the roots whose method, if it is run again, changes the state in a way that cannot be undone."""
+        labels, expected = [*dict.fromkeys(task.label for task in roots)], digest(self.value)
+
+        def changes(label: str) -> bool:
+            own = [root if root.label == label else _parked(root) for root in base.loop.roots]
+            with closing(self._scratch(replace(base, loop=replace(base.loop, roots=own, undoes_changes=True)))) as copy:
+                return digest(copy.value) != expected
+
+        blamed = [*filter(changes, labels)] if 1 < len(labels) <= MAX_SUSPECTED_METHODS else []
+        return [task for task in roots if task.label in blamed]
+
+    def _can_restart(self, task: Task) -> bool:
+        """Return whether a root can be stored with what it needs to start again."""
+        if not isinstance(task.origin, Origin):
+            return task.origin is not None
+        try:
+            portable_pieces(with_origins(self.value, [task])(None))
+        except Exception:
+            return False
+        return True
+
+    # Ending what blocks a base
+
+    def eviction(self, reason: str, aborts_latest: bool = False) -> Tick:
+        """Return the tick that cancels the blocking calls, and restarts the blocking background tasks.
+
+        Args:
+            aborts_latest: whether to cancel, instead of restarting, a task that has run in the latest command.
+        """
+        blockers = self.blockers()
+        restartable = [task for task in blockers if isinstance(task.origin, Origin) and self._can_restart(task)]
+        restarted = {task.number for task in restartable if not aborts_latest or task.last_step <= self._steps_before}
+        aborted = [task.number for task in blockers if task.number not in restarted]
+        return Tick(abort=aborted, restart=sorted(restarted), reason=reason)
+
+    def force_base(self, moment: Moment, reason: str, aborts_latest: bool = False) -> None:
+        """Evict whatever blocks a base, outside the log. The caller must then replicate or store the state."""
+        if self.blockers():
+            self.call(TICK, self.eviction(reason, aborts_latest).arguments, moment)
+        if self.blockers():
+            self._reset(reason)
+
+    def _reset(self, reason: str) -> None:
+        """Drop all coroutines, because some have ignored their cancellation. Background tasks start again."""
+        assert self.scheduler is not None
+        scheduler, roots = self.scheduler, []
+        for task, *_ in scheduler.roots().values():
+            if not isinstance(task.origin, CallOrigin):
+                roots += [task] * (is_kept := self._can_restart(task))
+                action = "restarted from its first line" if is_kept else "cancelled"
+                scheduler.table.add_failure(f"{scheduler.name(task)} was {action}, because {reason}")
+        scheduler.abandon_calls(reason)
+        base = self._capture(roots)
+        self.install(replace(base, loop=replace(base.loop, roots=[*map(_parked, base.loop.roots)])))
+
+    def undo_last_command(self) -> None:
+        """Return to the state before the latest command."""
+        assert self._base is not None
+        self.install(replace(self._base, tail=self.tail.commands[:-1]))
+
+    # Snapshots
+
+    def image(self) -> Image | None:
+        """Return the coroutines' part of a snapshot, with the tail as it is; None if there is no event loop."""
+        if (scheduler := self.scheduler) is None:
+            return None
+        if scheduler.loop.is_idle:
+            return Image(record_loop(scheduler.loop, scheduler.table, ()))
+        assert self._base is not None
+        tail = tuple(self.tail.commands)
+        return replace(self._base, tail=tail, digest=self.digest() if tail else 0)
+
+    def snapshot(self) -> bytes:
+        return super().snapshot() if self.scheduler is None else self.snapshot_as(self.version)
+
+    def pieces(self) -> Sequence[bytes]:
+        return super().pieces() if self.scheduler is None else (self.snapshot(),)
+
+    def snapshot_as(self, version: bytes, pickle: Callable[[], bytes] | None = None) -> bytes:
+        """Return a snapshot that names this class version. ``pickle`` replaces `pickled_state`."""
+        if self.scheduler is not None and 0 < len(self.scheduler.loop.tasks) <= MAX_TASKS_FOR_EAGER_BASE:
+            self._try_rebase()
+        if (image := self.image()) is not None and image.state:
+            return join_snapshot(version, image.state, image.outbox, ENCODE(replace(image, state=b"", outbox=b"")))
+        state = (pickle or self.pickled_state)()
+        return join_snapshot(version, state, self.outbox.snapshot(), b"" if image is None else ENCODE(image))
+
+    def restore(self, data: bytes) -> None:
+        version, state, outbox, coroutines = self._split(data)
+        image = read_image(coroutines) if coroutines else None
+        with loading_into(self._prepare_loop(image)):
+            self.restore_parts(version, state, outbox)
+        if image is not None and (image.loop.roots or image.tail):
+            self._finish_install(replace(image, state=state, outbox=outbox))
+
+    def install(self, image: Image | None, load_value: Callable[[], Any] | None = None, outbox: bytes = b"") -> None:
+        """Replace the state, and keep the class version. The other arguments apply if the image has no state."""
+        if image is not None and image.state:
+            load_value, outbox = partial(load_snapshot, image.state), image.outbox
+        assert load_value is not None
+        with loading_into(self._prepare_loop(image)):
+            value = load_value()
+        self.replace_state(value, Outbox(outbox))
+        if image is not None and image.state:
+            self._finish_install(image)
+
+    def _finish_install(self, image: Image) -> None:
+        if image.loop.undoes_changes:
+            with loading_into(ReplicatedLoop()):
+                undo_changes(self.value, load_snapshot(image.state))
+        self._adopt(replace(image, tail=(), digest=0))
+        for command in image.tail:
+            with self.execution.replaying():
+                self._record(command)
+        if image.digest and image.digest != self.digest():
+            self.execution.unreproduced.append(("", TICK))
+
+    # Upgrades
+
+    def try_upgrade(self, arguments: bytes, moment: Moment) -> int | bytes:
+        if (scheduler := self.scheduler) is None:
+            return super().try_upgrade(arguments, moment)
+        try:
+            origins = [family[0] for family in scheduler.roots().values() if isinstance(family[0].origin, Origin)]
+            for task in self.blockers() or [task for task in origins if task.origin.has_nested_function]:  # type: ignore[union-attr]
+                raise _not_upgraded(scheduler.name(task))
+        except UsageError as error:
+            return pack_refusal(error)
+        outcome = super().try_upgrade(arguments, moment)
+        self._prepared_upgrade = self._pending_loop = None
+        return outcome ^ self._calls_digest() if isinstance(outcome, int) else outcome
+
+    def _convert_state(self, version: bytes, trial: bool = False) -> Any:
+        if (scheduler := self.scheduler) is None:
+            return super()._convert_state(version, trial)
+        roots = [family[0] for family in scheduler.roots().values()]
+        record = record_loop(scheduler.loop, scheduler.table, roots)
+        target = CoroutineMachine(None, self.is_interruptible) if trial else self
+        wrap, loop = with_origins(self.value, roots), new_loop(target)
+        value = convert_state(self, self._load_version, self.version, version, trial, wrap, loop)
+        target._pending_loop = loop, record
+        if trial and roots:
+            try:
+                self._load_version(version)
+                return target._try_roots(value, {task.number: scheduler.name(task) for task in roots})
+            finally:
+                target.close()
+                self._load_version(self.version)
+        return value
+
+    def _try_roots(self, value: Any, names: dict[int, str]) -> Any:
+        """Run the roots on an upgraded state. Check that they wait again, and return a copy of the state."""
+        state = pack_state(value)
+        self._set_state(value, b"")
+        undo_changes(value, original := load_state(state, type(value)))
+        assert self.scheduler is not None
+        for number in names.keys() - self.scheduler.loop.tasks.keys():
+            raise _not_upgraded(names[number])
+        if digest(value) != digest(original):
+            raise _not_upgraded(next(iter(names.values())))
+        return original
+
+    def _upgrade(self, version: bytes) -> None:
+        if self.scheduler is None or self.scheduler.loop.is_idle:
+            return super()._upgrade(version)
+        value = self._convert_state(version)
+        self._load_version(version)
+        assert self._pending_loop is not None
+        loop, record = self._pending_loop
+        self._pending_loop = None
+        # Going through a pickle gives the new version a base, from which later snapshots start.
+        origins = [(task, task.origin) for task in loop.tasks.values() if isinstance(task.origin, Origin)]
+        state = b"".join(portable_pieces(WithTasks(value, origins)))
+        self.version = version
+        return self.install(Image(replace(record, undoes_changes=True), state, self.outbox.snapshot()))
+
+
+def _parked(root: Root) -> Root:
+    return replace(root, began=None, seed="")
+
+
+def _not_upgraded(name: str) -> UsageError:
+    return UsageError(
+        f"nothing was upgraded, because {name} is waiting where the new version cannot resume it; "
+        "wait until it has finished, or cancel it, and try again"
+    )
+
+
+def _discard(loop: ReplicatedLoop) -> None:
+    if loop.tasks:
+        silent = ActorMachine(None)
+        silent.execution.is_replay = silent.execution.blocks_effects = True
+        with silent.method_context(_DISCARDED_MOMENT):
+            loop.discard()

@@ -1,0 +1,154 @@
+"""Decides which `Tick` the leader must log next: for a timer, a lost caller (rule W2), or a full tail (rule W4).
+
+What a planner knows belongs to one term of one leader. Only its ticks are replicated.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import NamedTuple
+
+from rayrdma.replication.coroutines import tail
+from rayrdma.replication.coroutines.call_table import DIRECT, RESULT_OVERHEAD_BYTES, CallRecord
+from rayrdma.replication.coroutines.machine import CoroutineMachine
+from rayrdma.replication.coroutines.protocol import NO_RESULTS, Tick, read_tickets
+from rayrdma.replication.coroutines.scheduler import Scheduler, call_record
+
+CHECK_INTERVAL_NS = 500_000_000
+"""How often callers and results are checked. A longer gap counts as this long, because the leader was busy in it."""
+DISCONNECTED_NS = 5_000_000_000
+"""How long a direct caller may be disconnected before its call is cancelled."""
+SILENT_NS = 90_000_000_000
+"""How long any call may go without a poll. Ray needs a minute to restart an actor whose node is lost."""
+RESULT_CACHE_BYTES, MIN_RESULT_RETENTION_NS = 1 << 18, 2_000_000_000
+"""The size above which results that have been sent are dropped, and how long each is kept in any case."""
+DRAIN_NS, DRAIN_POLL_NS = 2_000_000_000, 50_000_000
+"""How long new calls are held back before the blockers are evicted, and how often a new base is tried meanwhile."""
+CLEANUP_NS = 1_000_000_000
+"""How long evicted tasks have to end, before they are dropped."""
+CALLER_LOST = "its caller has stopped polling for the result"
+REMEDY = "let it wait before it changes the state, and keep its progress in self instead of in local variables"
+STATE_NEEDED = f"a replica needs the actor's state, which cannot be copied while it waits there; {REMEDY}"
+
+
+class Poll(NamedTuple):
+    """The latest request for a call's result: when it arrived, and whether its sender is still connected."""
+
+    at_ns: int
+    is_connected: Callable[[], bool]
+
+
+class Planner:
+    """The planner of one term.
+
+    Attributes:
+        holds_until_ns: the log time until which the leader must not accept new calls.
+        state_needed_ns: the log time at which the leader last failed to give its state to a follower.
+    """
+
+    def __init__(self, machine: CoroutineMachine) -> None:
+        self._machine = machine
+        self.holds_until_ns = self.state_needed_ns = 0
+        self._polls: dict[int, Poll] = {}
+        self._expiry_ns: dict[int, int] = {}  # from when each result may be dropped
+        self._checked_ns = self._responsive_ns = 0  # the log time of the last check, and the time that has counted
+        self._draining_since_ns = self._evicted_ns = self._planned_ns = 0
+        self._reported = 0 if machine.scheduler is None else machine.scheduler.table.failed
+
+    def on_poll(self, arguments: bytes, is_connected: Callable[[], bool]) -> None:
+        """Record that a caller still waits for some calls."""
+        self._polls |= dict.fromkeys(read_tickets(arguments), Poll(self._responsive_ns, is_connected))
+
+    def respond(self, arguments: bytes) -> bytes:
+        """Return the response to a poll."""
+        if (scheduler := self._machine.scheduler) is None:
+            return NO_RESULTS
+        finished = (ticket for ticket in read_tickets(arguments) if ticket not in scheduler.calls)
+        response, sent = scheduler.table.respond(finished)
+        self._expiry_ns |= dict.fromkeys(sent, self._responsive_ns + CHECK_INTERVAL_NS + MIN_RESULT_RETENTION_NS)
+        return response
+
+    def take_failures(self) -> list[str]:
+        """Return the failures of background tasks since the last call of this method."""
+        if (scheduler := self._machine.scheduler) is None:
+            return []
+        count, self._reported = scheduler.table.failed - self._reported, scheduler.table.failed
+        return scheduler.table.failures[-count:] if count > 0 else []
+
+    @property
+    def next_plan_ns(self) -> float:
+        """The log time at which `plan` may have something to do."""
+        machine = self._machine
+        if (scheduler := machine.scheduler) is None:
+            return math.inf
+        if self._draining_since_ns:
+            return min(machine.next_due_ns, self._planned_ns + DRAIN_POLL_NS)
+        if machine.tail.is_full or self.state_needed_ns or scheduler.table.failed > self._reported:
+            return 0
+        needs_check = scheduler.calls or scheduler.table.result_bytes > RESULT_CACHE_BYTES or self._polls
+        return min(machine.next_due_ns, self._checked_ns + CHECK_INTERVAL_NS if needs_check else math.inf)
+
+    def plan(self, now_ns: int) -> Tick | None:
+        """Return the tick that is due at this log time, if any."""
+        if (scheduler := self._machine.scheduler) is None:
+            return None
+        self._planned_ns = now_ns
+        if (tick := self._limit_tail(now_ns)) is not None:
+            return tick
+        if now_ns >= self._checked_ns + CHECK_INTERVAL_NS:
+            self._checked_ns, self._responsive_ns = now_ns, self._responsive_ns + CHECK_INTERVAL_NS
+            lost, expired = self._lost_calls(scheduler), self._expired_results(scheduler)
+            if lost or expired:
+                return Tick(cancel=lost, forget=expired, reason=CALLER_LOST)
+        return Tick(int(due_ns)) if (due_ns := self._machine.next_due_ns) <= now_ns else None
+
+    def after_refusal(self, tick: Tick, error: Exception, now_ns: int) -> Tick | None:
+        """Return the tick that cancels the tasks whose steps the leader has refused. They would block all timers."""
+        if (scheduler := self._machine.scheduler) is None or not tick.due_ns:
+            return None
+        loop = scheduler.loop
+        due = {timer.owner for timer in loop.timers.values() if timer.when() * 1e9 <= now_ns}
+        due = {*due, *loop.parked} or {*loop.tasks}
+        families = scheduler.roots().items()
+        aborted = [number for number, family in families if any(task.number in due for task in family)]
+        return Tick(abort=aborted, reason=str(error))
+
+    def _lost_calls(self, scheduler: Scheduler) -> list[int]:
+        now_ns, unpolled = self._responsive_ns, Poll(self._responsive_ns, bool)
+        self._polls = {ticket: self._polls.get(ticket, unpolled) for ticket in scheduler.awaited_tickets()}
+
+        def is_lost(record: CallRecord, poll: Poll) -> bool:
+            if (silent_ns := now_ns - poll.at_ns) <= DISCONNECTED_NS or record.cancelled_because:
+                return False
+            return silent_ns > SILENT_NS or (record.caller == DIRECT and not poll.is_connected())
+
+        return [ticket for ticket, poll in self._polls.items() if is_lost(call_record(scheduler.calls[ticket]), poll)]
+
+    def _expired_results(self, scheduler: Scheduler) -> list[int]:
+        now_ns, results, expired = self._responsive_ns, scheduler.table.results, []
+        self._expiry_ns = {ticket: self._expiry_ns.get(ticket, now_ns + SILENT_NS) for ticket in results}
+        excess = scheduler.table.result_bytes - RESULT_CACHE_BYTES
+        for ticket, expiry_ns in self._expiry_ns.items():
+            if excess > 0 and expiry_ns <= now_ns:
+                excess -= len(results[ticket]) + RESULT_OVERHEAD_BYTES
+                expired.append(ticket)
+        return expired
+
+    def _limit_tail(self, now_ns: int) -> Tick | None:
+        machine, since_ns = self._machine, self._draining_since_ns
+        if now_ns > self.state_needed_ns + DRAIN_NS * 3 // 4:  # the follower would have asked again by now
+            self.state_needed_ns = 0
+        if not ((machine.tail.is_full or self.state_needed_ns) and machine.blockers()):
+            self.holds_until_ns = self.state_needed_ns = self._draining_since_ns = self._evicted_ns = 0
+            return None
+        if not since_ns:
+            self._draining_since_ns, self.holds_until_ns = now_ns, now_ns + DRAIN_NS + 2 * CLEANUP_NS
+            return None
+        limit = f"{tail.MAX_TAIL_COMMANDS:,} commands or {tail.MAX_TAIL_BYTES >> 20} MB"
+        reason = f"no snapshot of the actor was possible for {limit} while it waited; {REMEDY}"
+        reason = reason if machine.tail.is_full else STATE_NEEDED
+        if not self._evicted_ns and now_ns >= since_ns + DRAIN_NS:
+            self._evicted_ns = now_ns
+            return machine.eviction(reason)
+        return Tick(reset=True, reason=reason) if self._evicted_ns and now_ns >= self._evicted_ns + CLEANUP_NS else None

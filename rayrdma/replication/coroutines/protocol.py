@@ -1,0 +1,77 @@
+"""What callers and the leader exchange about suspended calls.
+
+A call that waits gets `CallSuspended` as the result of its command. The caller then long-polls `CALL_RESULTS` with the
+*ticket* in that exception. Cancellations and timers reach the event loop through `TICK` commands.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from rayrdma.model.errors import RayrdmaError
+from rayrdma.model.regions import ENCODE, Record
+from rayrdma.replication.consensus.interface import CALL_RESULTS
+from rayrdma.replication.consensus.waits import WaitCall, digest_of
+from rayrdma.replication.serde.calls import pack
+
+THROUGH_RAY = "through .remote()"
+"""The keyword argument that marks a ``.remote()`` call of an async method. Stored logs contain it."""
+NO_RESULTS = ENCODE([])
+"""The response to `CALL_RESULTS` while all the calls are suspended. Otherwise it lists tickets with packed results."""
+
+
+class CallCancelled(RayrdmaError, RuntimeError):
+    """A call of an async method was cancelled while it waited. Its earlier changes remain. Exit code 69."""
+
+    exit_code = 69
+
+
+class CallSuspended(RayrdmaError):
+    """A call is waiting inside the actor. A handle catches this exception, and polls for the call's result."""
+
+    def __init__(self, ticket: int) -> None:
+        super().__init__("an upgrade has made this method async; get a new handle with rayrdma.get_actor()")
+        self.ticket = ticket
+
+
+class Tick(Record, frozen=True):
+    """The argument of a `TICK` command, which runs the event loop without starting a call.
+
+    Attributes:
+        due_ns: fire the timers if this is not 0. It is the earliest deadline, so that a crash is blamed on one tick.
+        cancel: the tickets of the calls to cancel.
+        forget: the tickets of the results to drop.
+        abort: the numbers of the tasks to cancel, whether they are calls or background tasks.
+        restart: the numbers of the background tasks to restart from their first line.
+        reset: whether to drop all coroutines without running them further, and to restart the background tasks.
+        reason: why, as a clause that follows "because".
+    """
+
+    due_ns: int = 0
+    cancel: Sequence[int] = ()
+    forget: Sequence[int] = ()
+    abort: Sequence[int] = ()
+    restart: Sequence[int] = ()
+    reset: bool = False
+    reason: str = ""
+
+    @property
+    def args(self) -> tuple[bytes]:
+        """The arguments of the command."""
+        return (ENCODE(self),)
+
+    @property
+    def arguments(self) -> bytes:
+        """The packed arguments of the command."""
+        return pack(self.args)
+
+
+def results_poll(tickets: Iterable[int], waits: bool = True) -> WaitCall:
+    """Return the request for the results of some calls. If it ``waits``, the response has at least one."""
+    return WaitCall(CALL_RESULTS, ENCODE([*tickets]), digest_of(NO_RESULTS) if waits else b"")
+
+
+read_tick = msgspec.msgpack.Decoder(Tick).decode
+read_tickets = msgspec.msgpack.Decoder(list[int]).decode

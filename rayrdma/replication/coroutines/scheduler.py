@@ -1,0 +1,221 @@
+"""Runs an actor's commands on its event loop: it starts calls, cancels them, and records how they end."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import Any
+from weakref import proxy
+
+from msgspec.structs import replace
+
+from rayrdma.replication.consensus.interface import CodeUnavailable, Moment
+from rayrdma.replication.coroutines.call_table import (
+    DIRECT,
+    MAX_SUSPENDED_CALLS,
+    NOBODY,
+    REMOTE,
+    CallOrigin,
+    CallRecord,
+    CallTable,
+)
+from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallCancelled, CallSuspended, Tick
+from rayrdma.replication.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.event_loop.tasks import Task
+from rayrdma.replication.serde.awaitables import is_waiter
+from rayrdma.replication.serde.calls import error_in, pack_exception
+from rayrdma.replication.serde.values import dump
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.context import enter_context
+from rayrdma.replication.state_machine.interruption import find_interruption
+from rayrdma.replication.state_machine.outbox_records import Message
+
+READING_NS = 250
+"""How far ``loop.time()`` advances the command's clock: enough to change a float."""
+TOO_MANY_CALLS = (
+    f"{MAX_SUSPENDED_CALLS:,} calls of the actor are already waiting; keep fewer in flight, for example with ray.wait"
+)
+MESSAGE_NEEDS_RESULT = "a message with then= cannot wait; let the method send its result with rayrdma.send instead"
+
+
+class Scheduler:
+    """The host of one actor's event loop. It refers to the state machine weakly, as the loop's tasks do.
+
+    A *root* is a task that no other task would create again if it were run from its first line: a call, or a background
+    task.
+
+    Attributes:
+        calls: the tasks of the unfinished calls, by ticket.
+        semaphores: enforce the table's limits.
+        finished: a counter that grows whenever a call finishes.
+    """
+
+    def __init__(self, machine: ActorMachine, loop: ReplicatedLoop, table: CallTable) -> None:
+        self._machine: ActorMachine = proxy(machine)
+        self.loop, self.table, self.finished = loop, table, 0
+        self.calls: dict[int, Task] = {}
+        self.semaphores = {group: asyncio.Semaphore(limit) for group, limit in table.limits.items()}
+
+    def call_sync(self, method: Callable[..., Any], args: Any, kwargs: Any) -> bytes:
+        """Execute an ordinary method while the loop is running, and then whatever it has woken."""
+        with self.loop.running(self):
+            self._start_parked()
+            try:
+                return dump(self.loop.context.copy().run(method, *args, **kwargs), "the result")
+            finally:
+                self.loop.run_until_idle()
+
+    def call_async(self, method: str, arguments: bytes, args: Any, kwargs: Any, message: Message | None) -> bytes:
+        """Start a call of an async method. Return its result, or `CallSuspended` if it waits."""
+        loop, table = self.loop, self.table
+        ticket = table.last_ticket = table.last_ticket + 1
+        caller = REMOTE if THROUGH_RAY in kwargs else DIRECT
+        with loop.running(self):
+            self._start_parked()
+            task = self.add_call(loop.take_number(), CallRecord(ticket, method, arguments, caller), (args, kwargs))
+            task.release()
+            loop.run_until_idle()
+            if ticket in self.calls and (len(self.calls) > MAX_SUSPENDED_CALLS or (message and message.then)):
+                self._abort(task, MESSAGE_NEEDS_RESULT if message and message.then else TOO_MANY_CALLS)
+                loop.run_until_idle()
+        if (result := table.take_result(ticket)) is not None:
+            return result
+        if message is None:
+            return pack_exception(CallSuspended(ticket))
+        _update(task, caller=NOBODY)
+        return pack_exception(self._cancellation(task)) if message.then else dump(None, "the result")
+
+    def add_call(self, number: int, record: CallRecord, loaded: Any = None) -> Task:
+        """Create the parked task of a call."""
+        task = self.calls[record.ticket] = self.loop.task_numbered(number)
+        task.origin, task.label = CallOrigin(record, self._machine.value, self.semaphores, loaded), record.method
+        return task
+
+    def tick(self, tick: Tick) -> None:
+        """Execute a `Tick`, apart from its ``reset``."""
+        loop, moment = self.loop, self._machine.moment
+        for ticket in tick.forget:
+            self.table.take_result(ticket)
+        with loop.running(self):
+            for task in _found(self.calls, tick.cancel) + _found(loop.tasks, tick.abort):
+                self._abort(task, tick.reason)
+            for task in _found(loop.tasks, tick.restart):
+                self.table.add_failure(f"{self.name(task)} was restarted from its first line, because {tick.reason}")
+                task.restart()
+            if tick.due_ns:
+                self._start_parked()
+            if loop.run_until_idle() and tick.due_ns:
+                loop.fire_timers(max(moment.time_ns, moment.clock_ns) / 1e9)
+
+    def _start_parked(self) -> None:
+        if self.loop.parked:
+            for number in sorted(self.loop.parked):
+                self.loop.parked[number].release()
+            self.loop.run_until_idle()
+
+    def _abort(self, task: Task, reason: str) -> None:
+        if isinstance(task.origin, CallOrigin):
+            _update(task, cancelled_because=reason)
+        if not isinstance(task.origin, CallOrigin) or task.origin.record.caller == NOBODY:
+            self.table.add_failure(f"{self.name(task)} was cancelled, because {reason}")
+        task.cancel()
+
+    def abandon_calls(self, reason: str) -> None:
+        """Give all unfinished calls an error as their result, without running them further."""
+        for task in [*self.calls.values()]:
+            self._abort(task, reason)
+            self.on_task_end(task, asyncio.CancelledError())
+
+    def awaited_tickets(self) -> list[int]:
+        """Return the tickets of the unfinished calls that have a caller, unlike those of messages."""
+        return [ticket for ticket, task in self.calls.items() if call_record(task).caller != NOBODY]
+
+    def roots(self) -> dict[int, list[Task]]:
+        """Return each root's task followed by its descendants, by the root's number."""
+        tasks = self.loop.tasks.copy()
+        children = {number for task in tasks.values() for number in task.children}
+        families = {number: [task] for number, task in tasks.items() if number not in children}
+        for family in families.values():
+            for member in family:  # the loop appends to the list
+                family += _found(tasks, member.children)
+        return families
+
+    def name(self, task: Task) -> str:
+        """Return a root's name for a message."""
+        name = f"{type(self._machine.value).__name__}.{task.label}"
+        return f"a call of {name}" if isinstance(task.origin, CallOrigin) else f"the background task {task.label}"
+
+    def _cancellation(self, task: Task) -> CallCancelled:
+        reason = call_record(task).cancelled_because or "the actor has cancelled it, or a task that it awaited"
+        return CallCancelled(f"{self.name(task)} was cancelled, because {reason}")
+
+    # The loop's `Host`
+
+    def now_ns(self, is_reading: bool) -> int:
+        """Return the command's time, as the patched clocks do."""
+        execution, moment = self._machine.execution, self._machine.moment
+        now_ns = max(moment.time_ns, moment.clock_ns, execution.clock_ns)
+        if is_reading:
+            execution.clock_ns = now_ns + READING_NS
+        return now_ns
+
+    def mark_beginning(self) -> Moment:
+        """Return the moment with which a task that starts now would be run again."""
+        moment = self._machine.moment
+        return replace(moment, clock_ns=max(moment.clock_ns, self._machine.execution.clock_ns))
+
+    def on_task_end(self, task: Task, outcome: BaseException) -> None:
+        """Record a call's result, or the failure of a task that nobody waits for."""
+        is_error = not isinstance(outcome, StopIteration | asyncio.CancelledError)
+        if not isinstance(task.origin, CallOrigin):
+            if is_error and not any(is_waiter(callback) for callback, _ in task._callbacks or ()):
+                self.table.add_failure(f"{self.name(task)} raised {error_in(pack_exception(outcome))}")
+            return
+        record = task.origin.record
+        del self.calls[record.ticket]
+        if record.caller != NOBODY:
+            self.finished += 1
+            self.table.add_result(record.ticket, self._pack(task, outcome))
+        elif is_error:
+            self.table.add_failure(f"{self.name(task)} by a message raised {error_in(pack_exception(outcome))}")
+
+    def _pack(self, task: Task, outcome: BaseException) -> bytes:
+        if not isinstance(outcome, StopIteration):
+            return pack_exception(self._cancellation(task) if isinstance(outcome, asyncio.CancelledError) else outcome)
+        try:
+            return dump(outcome.value, "the result")
+        except Exception as error:
+            self.loop.check_interruption(error)
+            return pack_exception(error)
+
+    def on_callback_error(self, error: BaseException) -> None:
+        """Record the failure of a callback."""
+        self.table.add_failure(f"a callback raised {error_in(pack_exception(error))}")
+
+    def is_interruption(self, error: BaseException) -> bool:
+        """Return whether an exception must end the command, by the rule of `ActorMachine.call`."""
+        if isinstance(error, StopIteration | CodeUnavailable):
+            return isinstance(error, CodeUnavailable)
+        return self._machine.is_interruptible() and find_interruption(error) is not None
+
+
+def new_loop(machine: ActorMachine) -> ReplicatedLoop:
+    """Return an event loop whose tasks run as methods of a state machine."""
+    loop = ReplicatedLoop()
+    loop.context.run(enter_context, proxy(machine))
+    return loop
+
+
+def _found(tasks: dict[int, Task], keys: Iterable[int]) -> list[Task]:
+    return [tasks[key] for key in keys if key in tasks]
+
+
+def call_record(task: Task) -> CallRecord:
+    """Return the record of a call's task."""
+    assert isinstance(task.origin, CallOrigin)
+    return task.origin.record
+
+
+def _update(task: Task, **changes: Any) -> None:
+    assert isinstance(task.origin, CallOrigin)
+    task.origin.record = replace(task.origin.record, **changes)

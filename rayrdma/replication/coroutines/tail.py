@@ -1,0 +1,51 @@
+"""The commands since an actor's last valid base, and when to try another (rules W3 and W4 in `machine`)."""
+
+from __future__ import annotations
+
+from rayrdma.replication.consensus.interface import Call
+
+MAX_TAIL_COMMANDS, MAX_TAIL_BYTES = 50_000, 64 << 20
+"""The limits on a tail: its commands, and the size of their arguments. Replaying that many takes about two seconds."""
+STEPS_PER_COMMAND = 8
+"""How many steps of tasks count as one more command, because they take as long to replay."""
+MIN_COMMANDS_PER_BASE = 256
+STATE_BYTES_PER_COMMAND = 1024
+"""The state size that earns one more command between two bases, so that pickling takes a constant time per command."""
+CHECK_COST_FACTOR = 8
+"""By what factor a base with coroutines is rarer, because it must be loaded and compared."""
+
+
+class Tail:
+    """The commands since a base.
+
+    Args:
+        state_bytes, roots: the size of that base.
+    Attributes:
+        length: the number of commands, plus allowances for their arguments and their steps.
+    """
+
+    def __init__(self, state_bytes: int = 0, roots: int = 0) -> None:
+        self.commands: list[Call] = []
+        self.length = 0.0
+        half = MAX_TAIL_COMMANDS // 2
+        self._idle_interval = min(half, max(MIN_COMMANDS_PER_BASE, state_bytes // STATE_BYTES_PER_COMMAND))
+        self._interval = min(half, CHECK_COST_FACTOR * max(self._idle_interval, 4 * roots))
+        self._idle_due, self._due = float(self._idle_interval), float(self._interval)
+
+    def append(self, command: Call, steps: int) -> None:
+        """Add a command that has been executed, and has run this many steps of tasks."""
+        self.commands.append(command)
+        self.length += 1 + steps // STEPS_PER_COMMAND + len(command[1]) * MAX_TAIL_COMMANDS / MAX_TAIL_BYTES
+
+    def is_base_due(self, is_idle: bool) -> bool:
+        """Return whether to try a new base now, given whether the event loop is idle."""
+        return self.length >= (self._idle_due if is_idle else self._due)
+
+    def postpone(self) -> None:
+        """Record that a new base was not valid. One is still taken as soon as the loop is idle."""
+        self._due = self.length + self._interval
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the tail has reached its limit."""
+        return self.length >= MAX_TAIL_COMMANDS

@@ -1,0 +1,175 @@
+"""The executor of a stand-alone actor that may have an event loop: rules W2, W4 and W6 in `coroutines.machine`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
+from rayrdma.replication.consensus.interface import CALL_RESULTS, TICK, UPGRADE, Call, Moment
+from rayrdma.replication.coroutines.image import Image
+from rayrdma.replication.coroutines.machine import CoroutineMachine
+from rayrdma.replication.coroutines.planner import STATE_NEEDED, Planner
+from rayrdma.replication.executor.auditor import Host
+from rayrdma.replication.executor.commands import MAX_AUTOMATIC_STATE_BYTES, Actors, MethodInfo, Replaced, refusal
+from rayrdma.replication.executor.stand_alone import ITSELF, SavedState, StandAloneExecutor
+from rayrdma.replication.executor.trial import reproduces
+from rayrdma.replication.serde.instance import load_state
+
+MAX_TRIAL_TAIL_COMMANDS = 256
+"""A command gets no trial if the copy would first have to replay more commands than this."""
+UNREPEATABLE_STEP = (
+    "it waits after work that only the leader can do, such as file access; let a loop wait before that work, or "
+    "schedule the work with rayrdma.send(self.method, every=seconds)"
+)
+
+
+class CoroutineExecutor(StandAloneExecutor):
+    """The sessions of a `CoroutineMachine`."""
+
+    machine: CoroutineMachine
+
+    def __init__(
+        self, machine: CoroutineMachine, most: int, memories: MemorySet, room: int, tidy: int, host: Host
+    ) -> None:
+        super().__init__(machine, most, memories, room, tidy, host)
+        self._finished: tuple[object, int] = None, 0  # the scheduler and its counter at the last call of `touched`
+        self._on_new_state()
+
+    def _on_new_state(self) -> None:
+        """Record whether the replay of the state's tail has differed, and give a new event loop a planner."""
+        self.verifier.differences = self.take_rollback_differences() | self.verifier.differences
+        if self.planner is None and self.machine.scheduler is not None:
+            self.planner, self.is_held = Planner(self.machine), self._is_held
+
+    def begin_term(self) -> None:
+        super().begin_term()
+        self.planner = None
+        self._on_new_state()
+
+    def restore_extra_state(self, data: bytes) -> None:
+        super().restore_extra_state(data)
+        self._on_new_state()
+
+    def replay(self, method: str, arguments: bytes, moment: Moment) -> bytes:
+        result = super().replay(method, arguments, moment)
+        if method == UPGRADE:
+            self._on_new_state()
+        return result
+
+    # Suspended calls
+
+    def _is_held(self, request: Any) -> bool:
+        if self.planner is None or not self.planner.holds_until_ns or type(request) is not Command:
+            return False
+        is_call = request.method != TICK and bool(request.arguments)  # a no-op has no arguments
+        return is_call and self.current_time_ns() < self.planner.holds_until_ns
+
+    def on_wait(self, method: str, arguments: bytes, is_connected: Callable[[], bool]) -> None:
+        if method == CALL_RESULTS and self.planner is not None:
+            self.planner.on_poll(arguments, is_connected)
+
+    def read(self, method: str, arguments: bytes) -> bytes:
+        if method == CALL_RESULTS and self.planner is not None and not self.verifier.differences:
+            return self.planner.respond(arguments)
+        return super().read(method, arguments)
+
+    def touched(self) -> Callable[[str], bool]:
+        before, scheduler = self._finished, self.machine.scheduler
+        self._finished = scheduler, 0 if scheduler is None else scheduler.finished
+        return bool if self._finished != before else CALL_RESULTS.__ne__
+
+    # Savepoints and trials
+
+    def _image(self) -> Image | None:
+        return self.machine.image()
+
+    def _load(self, saved: SavedState) -> None:
+        self.machine.install(saved.image, partial(load_state, saved.state, type(self.machine.value)), saved.outbox)
+        self.size, self._saved = saved.size, None
+        self._on_new_state()
+
+    def _reproduces(self, command: Call, before: SavedState) -> bool:
+        if before.image is not None and len(before.image.tail) > MAX_TRIAL_TAIL_COMMANDS:
+            return True
+        with closing(CoroutineMachine(None, self.machine.is_interruptible)) as copy:
+            copy.install(before.image, partial(load_state, before.state, type(self.machine.value)), before.outbox)
+            return bool(copy.execution.unreproduced) or reproduces(self.machine, command, copy)
+
+    # Replication by state
+
+    def _blocker(self) -> str:
+        """Take a new base and return an empty string, or else return the name of a call or task that prevents that."""
+        with suppress(UsageError):  # the savepoint reports a state that cannot be pickled
+            for task in self.machine.blockers():
+                assert self.machine.scheduler is not None
+                return self.machine.scheduler.name(task)
+        return ""
+
+    def _refusal_if_required(self, info: MethodInfo, blocker: str) -> Replaced | None:
+        """Return the refusal of a call that only the leader can run. Return None if it only needs verification."""
+        if not (info.is_declared or any(name in self.findings for name in info.names)):  # type: ignore[attr-defined]
+            return None
+        return refusal(
+            UsageError(
+                f"{info.names[0]} was not executed, because it is replicated by state, and the state cannot be copied "
+                f"while {blocker} waits; try again later, or let that method wait before it changes anything"
+            )
+        )
+
+    def may_log_state(self, info: MethodInfo) -> bool:
+        if info.method == TICK:  # ticks run all timers, so one that needs its state logged says nothing of the next
+            return False
+        if (blocker := self._blocker()) and (refused := self._refusal_if_required(info, blocker)):
+            raise refused
+        return not blocker
+
+    def logs_state(self, info: MethodInfo, moment: Moment, by_state: bool) -> bool:
+        if self.machine.scheduler is None:
+            return by_state
+        if info.method == TICK and by_state:  # a timer cannot be refused
+            self._force_base(moment, UNREPEATABLE_STEP, aborts_latest=True)
+            return True
+        if info.method == TICK:
+            is_suspect = any(name in self.findings for name in info.names)
+            return is_suspect and self.is_below(ITSELF, MAX_AUTOMATIC_STATE_BYTES) and not self._blocker()
+        if not (by_state and (blocker := self._blocker())):
+            return by_state
+        if refused := self._refusal_if_required(info, blocker):
+            self.machine.undo_last_command()
+            self._saved = None
+            self._on_new_state()
+            raise refused
+        return False
+
+    def _force_base(self, moment: Moment, reason: str, aborts_latest: bool = False) -> None:
+        with suppress(UsageError):
+            self.machine.force_base(moment, reason, aborts_latest)
+        self._saved = None
+
+    def export_state(self, actors: Actors) -> bytes:
+        if self.machine.scheduler is None:
+            return super().export_state(actors)
+        if self._blocker():
+            return b""
+        if self._saved is not None:  # its image may be from before the latest base
+            self._saved = self._saved._replace(image=self.machine.image())
+        return super().export_state(actors)
+
+    def _publish_state(self, actors: Actors, needs_snapshot: bool = False) -> bytes | None:
+        if self.planner is not None and self._blocker():
+            self.planner.state_needed_ns = self.time
+            return None
+        return super()._publish_state(actors, needs_snapshot)
+
+    def _accept_state(self, actors: Actors) -> tuple[bytes, Outcome | None]:
+        if self.machine.scheduler is not None:
+            if (difference := self.verifier.differences.get("")) is not None:
+                self._host.on_diverged(difference)
+            self._force_base(replace(self.current_moment(), key=self.key), STATE_NEEDED)
+        return super()._accept_state(actors)

@@ -1,0 +1,331 @@
+"""Rules W1, W5 and W6 on one state machine, without a log."""
+
+import asyncio
+import concurrent.futures
+import gc
+import time
+from typing import ClassVar
+
+import pytest
+
+import rayrdma
+from rayrdma.replication.consensus.interface import UPGRADE
+from rayrdma.replication.coroutines import scheduler
+from rayrdma.replication.serde.calls import pack, unpack
+from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.methods import uses_event_loop
+from tests.replication.coroutines import patterns
+from tests.replication.coroutines.driver import Driven
+
+
+class Anything:
+    def __init__(self):
+        self.event, self.log = asyncio.Event(), []
+
+    async def run(self, function):
+        return await function(self)
+
+    def set(self):
+        self.event.set()
+        return self.log
+
+
+def test_an_ordinary_methods_result_is_from_before_the_calls_that_it_wakes():
+    async def waits(self):
+        await self.event.wait()
+        self.log.append("woken")
+        return self.log
+
+    actor = Driven(Anything)
+    ticket = actor.start("run", waits)
+    assert (actor.call("set"), actor.result(ticket)) == ([], ["woken"])
+
+
+def test_all_clocks_agree_across_a_sleep():
+    async def measures(self):
+        clocks = time.time, time.monotonic, asyncio.get_running_loop().time
+        before = [clock() for clock in clocks]
+        await asyncio.sleep(5)
+        return [clock() - start for clock, start in zip(clocks, before, strict=True)]
+
+    actor = Driven(Anything)
+    ticket = actor.start("run", measures)
+    actor.sleep(4.9)
+    actor.restore()
+    assert not actor.table.results
+    actor.sleep(0.2)
+    assert actor.result(ticket) == pytest.approx([5] * 3, abs=0.001)
+
+
+def test_a_task_that_keeps_yielding_lets_other_calls_in():
+    async def spins(self):
+        while not self.event.is_set():
+            await asyncio.sleep(0)
+        return "done"
+
+    actor = Driven(Anything)
+    ticket = actor.start("run", spins)
+    actor.sleep(0.01)
+    assert actor.blockers() == []
+    actor.restore()
+    actor.call("set")
+    assert actor.result(ticket) == "done"
+
+
+def test_to_thread_runs_the_function_at_once():
+    assert Driven(Anything).call("run", lambda self: asyncio.to_thread(divmod, 7, 2)) == (3, 1)
+
+
+async def connects(self):
+    await asyncio.open_connection("localhost", 1)
+
+
+async def starts_a_process(self):
+    await asyncio.create_subprocess_exec("true")
+
+
+async def awaits_a_thread(self):
+    await asyncio.wrap_future(concurrent.futures.Future())
+
+
+@pytest.mark.parametrize("function", [connects, starts_a_process, awaits_a_thread])
+def test_awaiting_the_outside_is_refused(function):
+    with pytest.raises(rayrdma.UsageError, match=r"^a replicated method cannot await .*; use rayrdma.send"):
+        Driven(Anything).call("run", function)
+
+
+def test_a_call_beyond_the_limit_may_run_but_not_wait(monkeypatch):
+    monkeypatch.setattr(scheduler, "MAX_SUSPENDED_CALLS", 2)
+    actor = Driven(patterns.BoundedQueue)
+    first, _ = actor.start("get", 0), actor.start("get", 0)
+    with pytest.raises(rayrdma.CallCancelled, match=r"BoundedQueue.get was cancelled, because .* already waiting"):
+        actor.call("get", 0)
+    actor.call("put", "item")
+    assert actor.result(first) == "item"
+
+
+def test_max_concurrency_queues_calls_in_order_also_across_a_restore():
+    actor = Driven(patterns.CountsAndSleeps, limits={"": 2})
+    tickets = [actor.start("work", number) for number in range(5)]
+    assert actor.value.log == [0, 1]
+    for started in [0, 1, 2, 3], [0, 1, 2, 3, 4]:
+        actor.restore()
+        actor.sleep(1.6)
+        assert actor.value.log == started
+    actor.sleep(1.6)
+    assert [*actor.table.results] == tickets
+
+
+def test_the_failure_of_a_background_task_is_recorded():
+    async def fails():
+        await asyncio.sleep(1)
+        raise KeyError("lost")
+
+    async def starts(self):
+        self.task = asyncio.create_task(fails())
+
+    actor = Driven(Anything)
+    actor.call("run", starts)
+    actor.sleep(2)
+    actor.restore()
+    assert actor.table.failures == ["the background task fails raised KeyError: 'lost'"]
+    assert isinstance(actor.value.task.exception(), KeyError)
+
+
+def test_an_unfinished_gather_in_the_state_is_refused():
+    async def stores(self):
+        self.both = asyncio.gather(asyncio.sleep(1))
+
+    actor = Driven(Anything)
+    actor.call("run", stores)
+    with pytest.raises(rayrdma.UsageError, match=r"^Anything.both cannot be copied .* store the tasks"):
+        actor.machine.snapshot()
+
+
+class Loud:
+    def __init__(self, path):
+        self.path = path
+
+    async def wait(self):
+        print("waiting")
+        try:
+            await asyncio.Event().wait()
+        finally:
+            print("cleaning up")
+            self.path.touch()
+
+
+def test_restored_and_discarded_coroutines_have_no_effects(tmp_path, capsys):
+    actor = Driven(Loud, tmp_path / "file")
+    actor.start("wait")
+    actor.restore()
+    assert actor.blockers() == []
+    del actor
+    gc.collect()
+    assert (capsys.readouterr().out, [*tmp_path.iterdir()]) == ("waiting\n", [])
+
+
+class Counting:
+    """Its background task keeps its progress in a local variable, and may ignore a cancellation."""
+
+    def __init__(self, is_stubborn):
+        self.log, self.is_stubborn = [], is_stubborn
+        self.task = asyncio.create_task(self._count())
+
+    async def _count(self):
+        for number in range(1000):
+            try:
+                await asyncio.sleep(1)
+                self.log.append(number)
+            except asyncio.CancelledError:
+                if not self.is_stubborn:
+                    raise
+
+    async def join(self):
+        await self.task
+
+
+@pytest.mark.parametrize("is_stubborn", [False, True])
+def test_a_blocking_background_task_is_restarted(is_stubborn):
+    actor = Driven(Counting, is_stubborn)
+    actor.sleep(2.5)
+    assert actor.blockers() == ["_count"]
+    actor.machine.force_base(actor.moment(), "of a test")
+    assert actor.blockers() == []
+    actor.restore()
+    actor.sleep(2.5)
+    assert (actor.value.log, actor.value.task.done()) == ([0, 1, 0, 1], False)
+    assert actor.table.failures[0] == "the background task _count was restarted from its first line, because of a test"
+
+
+class Mixed(patterns.Versions):
+    def __init__(self):
+        super().__init__()
+        self.futures = []
+
+    async def innocent(self):
+        await self.done.wait()
+
+    async def appends(self):
+        self.futures.append(future := asyncio.get_running_loop().create_future())
+        await future
+
+
+@pytest.mark.parametrize(("culprit", "args"), [("progress", [0]), ("appends", [])])
+def test_only_the_blocking_call_is_cancelled(culprit, args):
+    actor = Driven(Mixed)
+    tickets = actor.start("innocent"), actor.start(culprit, *args), actor.start("innocent")
+    actor.call("bump", 0)
+    assert actor.blockers() == [culprit]
+    actor.tick(actor.machine.eviction("of a test"))
+    actor.call("publish", 0)
+    with pytest.raises(rayrdma.CallCancelled, match=f"^a call of Mixed.{culprit} was cancelled, because of a test"):
+        actor.result(tickets[1])
+    assert [actor.result(tickets[0]), actor.result(tickets[2])] == [None, None]
+
+
+def test_a_tail_that_replays_differently_is_reported():
+    class Varying(patterns.Versions):
+        async def bump(self, n):
+            self.version += time.perf_counter_ns()
+
+    actor = Driven(Varying)
+    actor.start("progress", 0)
+    actor.call("bump", 0)
+    actor.restore()
+    assert actor.machine.execution.unreproduced
+
+
+def test_the_tail_stays_short_while_nothing_blocks():
+    actor = Driven(patterns.BoundedQueue)
+    ticket = actor.start("get", 0)
+    for _ in range(5_000):
+        actor.call("size", 0)
+    assert len(actor.machine.tail.commands) < 2_100
+    actor.call("put", 1)
+    assert actor.result(ticket) == 1
+
+
+def upgrade(actor):
+    """Upgrade as a leader does, and check the dry run's digest."""
+    moment = actor.moment()
+    if isinstance(outcome := actor.machine.try_upgrade(pack((b"new",)), moment), bytes):
+        unpack(load(outcome)[0][0])
+    unpack(actor.machine.call(UPGRADE, pack((b"new",)), moment))
+    assert actor.machine.digest() == outcome
+
+
+class NewQueue(patterns.BoundedQueue):
+    async def get(self, n):
+        return "new", await super().get(n)
+
+
+class NewTicker(patterns.Ticker):
+    async def _tick(self):
+        while True:
+            await asyncio.sleep(0.7)
+            self.ticks += 100
+
+    @classmethod
+    def migrate(cls, state):
+        vars(new := cls.__new__(cls)).update(state)
+        return new
+
+
+def test_an_upgrade_resumes_waiting_calls_in_the_new_code():
+    actor = Driven(patterns.BoundedQueue, versions={b"new": NewQueue})
+    first, second = actor.start("get", 0), actor.start("get", 0)
+    actor.sleep(5)
+    upgrade(actor)
+    actor.restore()
+    actor.call("put", 1)
+    actor.sleep(4.1)
+    assert actor.result(first) == ("new", 1)
+    with pytest.raises(TimeoutError):
+        actor.result(second)
+
+
+def test_an_upgrade_moves_a_background_task_to_the_migrated_instance():
+    actor = Driven(patterns.Ticker, versions={b"new": NewTicker})
+    actor.sleep(1)
+    upgrade(actor)
+    actor.sleep(0.5)
+    assert (actor.value.ticks, actor.value.task.done()) == (102, False)
+
+
+class WithoutWaiting(patterns.Versions):
+    async def progress(self, n):
+        return 0
+
+
+@pytest.mark.parametrize(("new", "bumps"), [(patterns.Versions, 1), (WithoutWaiting, 0), (patterns.Published, 0)])
+def test_an_upgrade_that_cannot_resume_a_call_is_refused(new, bumps):
+    actor = Driven(patterns.Versions, versions={b"new": new})
+    ticket = actor.start("progress", 0)
+    for _ in range(bumps):
+        actor.call("bump", 0)
+    with pytest.raises(
+        rayrdma.UsageError, match=r"^nothing was upgraded, because a call of Versions.progress is waiting"
+    ):
+        upgrade(actor)
+    actor.call("publish", 0)
+    assert actor.result(ticket) == bumps
+
+
+class OwnLoop:
+    async def _fetch(self):
+        return 1
+
+    def get(self):
+        return asyncio.run(self._fetch())
+
+
+class StartsPrivateTask(OwnLoop):
+    tasks: ClassVar[list] = []
+
+    def start(self):
+        self.tasks.append(asyncio.create_task(self._fetch()))
+
+
+def test_private_async_methods_get_a_loop_only_if_they_become_tasks():
+    assert (uses_event_loop(OwnLoop), uses_event_loop(StartsPrivateTask)) == (False, True)

@@ -1,0 +1,121 @@
+"""Rule W3: a replica that is restored at random points behaves like one that never is."""
+
+import random
+
+import pytest
+
+from rayrdma.replication.coroutines import comparison, frames
+from rayrdma.replication.coroutines.protocol import CallSuspended
+from rayrdma.replication.serde.calls import error_class_name, error_in, unpack
+from tests.replication.coroutines import patterns
+from tests.replication.coroutines.driver import Driven
+
+
+def outcome(packed):
+    return error_class_name(error_in(packed)) or unpack(packed)
+
+
+def play(cls, seed, restores):
+    """Return all results of a random run, and for each snapshot with coroutines whether it had a tail."""
+    rng, actor, results, tails = random.Random(seed), Driven(cls), [], []
+    methods = [name for name in dir(cls) if not name.startswith("_")]
+    for number in range(40):
+        actor.sleep(rng.choice([0.0, 0.25, 1.0]))
+        if rng.random() < 0.1 and (tickets := actor.machine.scheduler.awaited_tickets()):
+            actor.tick(cancel=[rng.choice(sorted(tickets))])
+        else:
+            try:
+                results.append(actor.call(rng.choice(methods), number))
+            except CallSuspended as suspended:
+                results.append(f"ticket {suspended.ticket}")
+        if rng.random() < 0.3 and restores:
+            snapshot, image = actor.machine.snapshot(), actor.machine.image()
+            tails += [bool(image.tail)] * bool(image.state)
+            actor.restore(snapshot)
+            assert not actor.machine.execution.unreproduced
+    results.append({ticket: outcome(packed) for ticket, packed in actor.table.results.items()})
+    results.append((actor.machine.digest(), actor.table.failures))
+    actor.machine.close()
+    return results, tails
+
+
+@pytest.mark.parametrize("cls", patterns.PATTERNS)
+def test_a_restored_replica_gives_the_same_results(cls):
+    tails = []
+    for seed in range(12):
+        results, with_tail = play(cls, seed, restores=True)
+        assert results == play(cls, seed, restores=False)[0], seed
+        assert not results[-1][1]
+        tails += with_tail
+    assert tails
+    assert any(tails) == (cls not in patterns.ALWAYS_VALID)
+
+
+def without_comparison(monkeypatch):
+    monkeypatch.setattr(comparison.Fingerprint, "matches", lambda self, other: True)
+
+
+def without_variables(monkeypatch):
+    monkeypatch.setattr(frames, "is_read_later", lambda *_: False)
+
+
+def without_aliases(monkeypatch):
+    monkeypatch.setattr(comparison, "_IMMUTABLE_TYPES", (*comparison._IMMUTABLE_TYPES, list))
+
+
+def without_value_stack(monkeypatch):
+    def content(owner):
+        return [each for each in frames.frame_content(owner) if "iterator" not in type(each).__name__]
+
+    monkeypatch.setattr(comparison, "frame_content", content)
+
+
+@pytest.mark.parametrize(
+    ("mutate", "cls"),
+    [
+        (without_comparison, patterns.SlowSection),
+        (without_variables, patterns.Versions),
+        (without_aliases, patterns.Batches),
+        (without_value_stack, patterns.Rounds),
+    ],
+)
+def test_a_weaker_comparison_is_caught(mutate, cls, monkeypatch):
+    mutate(monkeypatch)
+    assert any(play(cls, seed, restores=True)[0] != play(cls, seed, restores=False)[0] for seed in range(12))
+
+
+async def keeps_nothing(wait):
+    while True:
+        found = [wait]
+        await found[0]
+
+
+async def reads_in_a_handler(wait):
+    found = 1
+    try:
+        await wait
+    except KeyError:
+        return found
+
+
+async def reads_in_the_next_round(wait, found=1):
+    while found:
+        await wait
+
+
+async def reads_through_locals(wait):
+    found = 1
+    await wait
+    return locals()
+
+
+class Forever:
+    def __await__(self):
+        yield
+
+
+@pytest.mark.parametrize("function", [keeps_nothing, reads_in_a_handler, reads_in_the_next_round, reads_through_locals])
+def test_only_a_variable_that_is_never_read_again_is_ignored(function):
+    (coroutine := function(Forever())).send(None)
+    assert ("found" in frames.frame_content(coroutine)) == (function is not keeps_nothing)
+    coroutine.close()
