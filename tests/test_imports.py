@@ -37,7 +37,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("studies/scale", "studies/exploration", "studies/impossibility", "studies/mutation_score", "studies/topology"),
     ("studies/tradeoff",),
     ("studies/claims", "studies/doctor", "benchmarks"),
-    ("cli", "pytest_plugin"),
+    ("cli", "pytest_plugin", "mypy_plugin", "typed"),
     ("__main__", "__init__"),
 )
 """From the bottom up. Packages in the same layer do not import each other."""

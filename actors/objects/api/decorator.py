@@ -28,6 +28,8 @@ from typing import Any, TypeVar, cast, overload
 
 from ray.actor import ActorClass
 
+from rayrdma.actors.objects.api.generics import T_co
+
 # Stored pickles refer to `Handle` and `Method` through this module, so it must keep exporting both.
 from rayrdma.actors.objects.api.handle import Handle as Handle
 from rayrdma.actors.objects.api.handle import Method as Method
@@ -51,7 +53,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 @overload
-def replicated(replicas: type) -> ReplicatedClass: ...
+def replicated(replicas: type[T_co]) -> ReplicatedClass[type[T_co]]: ...
 @overload
 def replicated(
     replicas: int = 3,
@@ -71,7 +73,7 @@ def replicated(
     verify: bool = False,
     call_deadline: float | None = None,
     **ray_options: Any,
-) -> Callable[[type], ReplicatedClass]: ...
+) -> Callable[[type[T_co]], ReplicatedClass[type[T_co]]]: ...
 def replicated(
     replicas: int | type = 3,
     memories: int = 3,

@@ -19,6 +19,7 @@ from zlib import crc32
 import ray
 from ray.exceptions import GetTimeoutError
 
+from rayrdma.actors.objects.api.generics import Generic, T_co
 from rayrdma.actors.objects.api.joined import Joined, join_actor
 from rayrdma.actors.objects.api.precedence import unless_the_actor_has_it
 from rayrdma.actors.objects.api.subscriptions import watch
@@ -46,7 +47,7 @@ LOCATE_BEFORE_STOP_TIMEOUT_S = 2.0
 """How long `Handle.stop` waits to find a stored actor that is leaving its pool or being restored."""
 
 
-class Handle:
+class Handle(Generic[T_co]):
     """A reference to a replicated actor, returned by ``Class.remote()`` and `get_actor`.
 
     The actor's methods are attributes of the handle: ``inventory.add("apple", 3)``. Accessing one of its properties
@@ -55,6 +56,8 @@ class Handle:
 
     If the actor's class has its own ``join``, ``status``, ``stop`` or ``upgrade``, the handle calls that one. Reach the
     method below through the class then, as in ``rayrdma.Handle.stop(inventory)``.
+
+    In an annotation, ``Handle[Inventory]`` names the actor's class. A bare ``Handle`` accepts any handle.
     """
 
     def __init__(self, info: ActorRef) -> None:
@@ -194,12 +197,14 @@ class Termination:
         return ray.put(None)
 
 
-class Method:
+class Method(Generic[T_co]):
     """A method of a replicated actor, such as ``inventory.add``.
 
     Calling it blocks until the actor has executed the call, and then returns the method's result or raises its
     exception. `call_async` and `remote` do not block.
     """
+
+    # The type argument is the signature of the actor's method. Only `rayrdma.mypy_plugin` sets and reads it.
 
     _num_returns: int | None = None
 
@@ -213,7 +218,7 @@ class Method:
 
     def options(
         self, *, timeout: float | None = None, stale: bool = False, num_returns: int | None = None, **ray_options: Any
-    ) -> Method:
+    ) -> Method[T_co]:
         """Return a copy of this method with call options, as in ``inventory.count.options(stale=True)("apple")``.
 
         Args:

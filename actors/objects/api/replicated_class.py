@@ -11,12 +11,13 @@ from collections.abc import Mapping
 from dataclasses import replace
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, NoReturn, overload
 
 import msgspec
 import ray
 from ray.actor import ActorClass
 
+from rayrdma.actors.objects.api.generics import T_co
 from rayrdma.actors.objects.api.handle import Handle
 from rayrdma.actors.objects.api.options import (
     check_pool,
@@ -81,7 +82,7 @@ _warned_classes: set[type] = per_process(set)
 """The classes for which this process has already warned that an actor runs a different version."""
 
 
-class ReplicatedClass(ClassStandIn):
+class ReplicatedClass(ClassStandIn[T_co]):
     """A class decorated with `replicated`. Call `remote` to create an actor, as with a Ray actor class.
 
     Otherwise it stands for the undecorated class: it has that class's attributes, and can be a base class or the second
@@ -94,11 +95,18 @@ class ReplicatedClass(ClassStandIn):
         __wrapped__: the undecorated class, for unit tests that need no cluster.
     """
 
+    # The type argument is ``type[C]``, which pyright takes as the base of a subclass. If C is decorated, pyright reads
+    # ``Handle[C]`` as ``Handle[ReplicatedClass[type[C]]]``, so `remote` returns that. The mypy plugin unwraps it.
+
     _affinity: NodeAffinity | None = None
     # The decorator's values, for an `options` call that gives only a name.
     _default_get_if_exists = False
     _default_namespace: str | None = None
 
+    @overload
+    def __init__(self, kind: type, settings: Settings, storage_path: str | Path | None) -> None: ...
+    @overload
+    def __init__(self, *args: Any, **kwargs: Any) -> None: ...  # also covers ``Base.__init__(self)`` in a subclass
     def __init__(
         self,
         kind: type,
@@ -143,7 +151,7 @@ class ReplicatedClass(ClassStandIn):
         call_deadline: float | None = None,
         resources: Mapping[str, float] | None = None,
         **ray_options: Any,
-    ) -> ReplicatedClass:
+    ) -> ReplicatedClass[T_co]:
         """Return a copy of this class with different options, as in ``Class.options(name="x").remote()``.
 
         Args:
@@ -204,7 +212,7 @@ class ReplicatedClass(ClassStandIn):
             raise pool_conflict_error("scheduling_strategy")
         return configured
 
-    def _with_defaults(self, options: Mapping[str, Any]) -> ReplicatedClass:
+    def _with_defaults(self, options: Mapping[str, Any]) -> ReplicatedClass[T_co]:
         """Return a copy of this class with the options of Ray that were passed to the decorator."""
         configured = self.options(**options)
         configured._default_get_if_exists, configured._default_namespace = (
@@ -213,7 +221,7 @@ class ReplicatedClass(ClassStandIn):
         )
         return configured
 
-    def remote(self, *args: Any, **kwargs: Any) -> Handle:
+    def remote(self, *args: Any, **kwargs: Any) -> Handle[ReplicatedClass[T_co]]:
         """Create an actor, or get the existing one if ``get_if_exists`` is set, and return a handle to it.
 
         The actor outlives its handles and this job. It runs until it is stopped, its ``ttl`` expires, or the Ray

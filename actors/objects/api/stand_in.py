@@ -7,6 +7,7 @@ import sys
 from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any
 
+from rayrdma.actors.objects.api.generics import ClassLike, Generic, T_co
 from rayrdma.actors.ray_support.ray_private import is_called_by_ray_remote
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.state_machine.methods import CALLABLE_SPECIAL_METHODS
@@ -15,11 +16,11 @@ CALLED_ON_A_BASE = CALLABLE_SPECIAL_METHODS | {"__init__", "__post_init__"}
 """The special methods that resolve to the undecorated class, as in ``Base.__init__(self)``."""
 
 
-class ClassStandIn:
+class ClassStandIn(Generic[T_co], ClassLike):
     """Has the attributes of the class ``_kind``, and can be a base class or the second argument of ``isinstance``."""
 
     _kind: type
-    __wrapped__: type
+    __wrapped__: T_co
 
     def __mro_entries__(self, bases: tuple[Any, ...]) -> tuple[type]:
         """Return the undecorated class. Python calls this method when a class statement lists this object as a base."""
@@ -31,7 +32,12 @@ class ClassStandIn:
     def __subclasscheck__(self, cls: type) -> bool:
         return issubclass(cls, self._kind)
 
-    if not TYPE_CHECKING:  # type checkers would otherwise accept any attribute
+    if TYPE_CHECKING:  # a type checker cannot forward a lookup to the class, so it must accept any attribute
+
+        def __getattr__(self, name: str) -> Any: ...
+        def __setattr__(self, name: str, value: Any) -> None: ...
+
+    else:
 
         def __getattribute__(self, name: str) -> Any:
             if (cls := _user_class_for(self, name)) is not None and _defines(cls, name):
