@@ -79,6 +79,8 @@ class LocalCalls:
                 raise
         if incarnation.process.ready:  # run the tasks that this request has woken, such as another caller's wait
             supervisor.step()
+        if incarnation.executor.planner is not None:  # the supervisor's thread may be sleeping past a new timer
+            incarnation.socket.ring()
         is_inline = supervisor.log_dir.segments.single_node and not incarnation.executor.unverified
         try:  # local memories respond at once; responses of remote ones arrive on the supervisor's thread
             response = responses.get(timeout=0 if is_inline else REMOTE_COMMIT_TIMEOUT_S)

@@ -4,7 +4,6 @@
 * `LocalCalls` executes calls on the caller's thread.
 * `StatusReporter` collects the status.
 * A `Dispatcher`, started when the first message is sent, delivers the messages that it finds in the `OutboxView`.
-* A `LoopDriver`, started if the actor has async methods, logs the ticks of its event loop.
 
 Threads: a replica has the supervisor's thread and a heartbeat thread. A stored actor adds a storage thread, and an
 actor that sends messages adds the dispatcher's. One lock, `ReplicaSupervisor.lock`, protects the replica's state.
@@ -22,7 +21,6 @@ from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.objects.replica.directory_protocol import Directory, Dispatcher
 from rayrdma.actors.objects.replica.incarnation import Incarnation
 from rayrdma.actors.objects.replica.local_calls import LocalCalls
-from rayrdma.actors.objects.replica.loop_driver import LoopDriver, leading_planner
 from rayrdma.actors.objects.replica.machine_factory import build_machine
 from rayrdma.actors.objects.replica.outbox_view import OutboxView
 from rayrdma.actors.objects.replica.status_reporter import StatusReporter
@@ -59,10 +57,9 @@ class LocalReplica:
         install_ray_guard()
         self._directory = directory
         self._dispatcher: Dispatcher | None = None
-        self._loop_driver: LoopDriver | None = None
         # The leadership term and the outboxes' change counter when the dispatcher was last woken.
         self._woken_for: tuple[object, int] = None, 0
-        self._supervisor = ReplicaSupervisor(log_dir, spec, claim_id, on_leader_change, modules, self._on_progress)
+        self._supervisor = ReplicaSupervisor(log_dir, spec, claim_id, on_leader_change, modules, self._wake_dispatcher)
         self.calls = LocalCalls(self._supervisor)
         self.reporter = StatusReporter(self._supervisor, self._delivery_error)
         self._supervisor.start()
@@ -108,14 +105,9 @@ class LocalReplica:
     def leave(self) -> None:
         """Stop this replica permanently, and wait until its thread has exited. The actor's other replicas continue."""
         self._supervisor.stop()
-        if self._loop_driver is not None:
-            self._loop_driver.close()
 
-    def _on_progress(self, incarnation: Incarnation) -> None:
-        """Start or wake the loop driver and the dispatcher, if this replica leads. The caller holds the lock."""
-        if incarnation.executor.planner is not None and (planner := leading_planner(incarnation)) is not None:
-            self._loop_driver = self._loop_driver or LoopDriver(self._supervisor, self.calls)
-            self._loop_driver.schedule(incarnation, planner)
+    def _wake_dispatcher(self, incarnation: Incarnation) -> None:
+        """Start or wake the dispatcher if this replica leads and an outbox has changed. The caller holds the lock."""
         machine, term = incarnation.machine, incarnation.replica.leader
         if (
             machine.outbox_changes

@@ -40,6 +40,7 @@ from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE, StateTooLarge
+from rayrdma.replication.coroutines.protocol import StateNotCopyable
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, may_import, pack, pack_exception
 from rayrdma.replication.serde.values import load
@@ -444,9 +445,9 @@ def _deliver_to_actor(send: SendCommand, command: Receive, may_wait: bool) -> Se
     except NotHere as moved:
         raise Undelivered(str(moved)) from moved
     except (UsageError, *MISSING_CODE_ERRORS) as refusal:
-        if others or (isinstance(refusal, StateTooLarge) and may_wait):
+        if others or isinstance(refusal, StateNotCopyable) or (isinstance(refusal, StateTooLarge) and may_wait):
             # Retry later. After a batch, the next attempt starts with a single message, which isolates the refused one.
-            # A receiver that is full may have space by then.
+            # A receiver that is full may have space by then, and a suspended call may have finished.
             raise Undelivered(str(refusal)) from refusal
         # The refusal is final. Deliver it in the message's place and under the message's number, so that no other
         # dispatcher can still execute the message.

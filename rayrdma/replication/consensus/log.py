@@ -54,6 +54,7 @@ from rayrdma.replication.consensus.entries import (
 from rayrdma.replication.consensus.interface import StateMachine
 from rayrdma.replication.consensus.leader import COPY_BYTES_PER_MS, FIRST_TERM_NUMBER, Leader
 from rayrdma.replication.consensus.log_clock import LogClock
+from rayrdma.replication.consensus.own_commands import propose_own_commands
 from rayrdma.replication.consensus.reads import read_slot_from_majority
 from rayrdma.replication.consensus.requests import RequestQueue, ResultCallback, Submission, discard_result
 from rayrdma.replication.consensus.sessions import AskAgain, Sessions
@@ -160,6 +161,7 @@ class Replica:
                 term.start(self.establish_memories(leader))
                 if self.state.sessions.executes_first:
                     term.start(self.propose_audits())
+                    term.start(propose_own_commands(leader, self.submit))
                 await term.first(1)
             self._end_term(leader)
             while self.state.applied < leader.required_slot:

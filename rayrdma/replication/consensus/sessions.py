@@ -9,6 +9,7 @@ subclass with which the leader executes a batch before it proposes it.
 
 from __future__ import annotations
 
+import math
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
@@ -42,6 +43,9 @@ from rayrdma.replication.consensus.outages import Outages, with_outage
 
 POSITIONS_PER_SLOT = 1 << 20
 """An upper bound on the requests in a batch, so that ``slot * POSITIONS_PER_SLOT + position`` identifies a request."""
+
+OWN_SESSION = -1
+"""The session id of the commands that a leader proposes by itself. They are never retried, and have no responses."""
 
 SNAPSHOT_ARRAY_HEADER = b"\x97"
 """The MessagePack header of an array with seven elements, one for each field of `SessionsSnapshot`."""
@@ -152,6 +156,8 @@ class Sessions:
     """Whether `prepare` executes a batch. If it does, batches carry outcomes instead of periodic digests."""
     key = b""
     """The `Batch.key` of the batches that this replica proposes."""
+    has_own_commands = False
+    """Whether `next_own_command` may return one."""
     is_held: Callable[[Any], bool] | None = None
     """Returns whether the leader must make the sender of a request retry it later. None if that is never so."""
 
@@ -284,6 +290,10 @@ class Sessions:
             covered_slot: the last slot that a snapshot covers on a majority of the memories.
         """
         return None
+
+    def next_own_command(self) -> tuple[Command | None, float]:
+        """Return a command of `OWN_SESSION` that the leader should propose now, or else the log time to check again."""
+        return None, math.inf
 
     def receive_report(self, arguments: bytes) -> Sequence[Audit]:
         """Handle a follower's report on the slots that it has verified. Return the audits that the report calls for."""

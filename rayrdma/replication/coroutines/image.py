@@ -92,6 +92,11 @@ def _root(task: Task) -> Root:
     return Root(task.number, task.label, began, str(task.began.seed), call)
 
 
+def parked(root: Root) -> Root:
+    """Return a root that is not run again when it is restored, but starts from its first line in the next command."""
+    return replace(root, began=None, seed="")
+
+
 def with_origins(actor: Any, roots: Collection[Task]) -> Callable[[Any], WithTasks]:
     """Return a function that adds the origins of an actor's background tasks to its state, for pickling."""
     origins = [(task, task.origin.substituted(actor, TheActor)) for task in roots if isinstance(task.origin, Origin)]

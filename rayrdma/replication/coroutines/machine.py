@@ -17,8 +17,8 @@ from __future__ import annotations
 
 import math
 import weakref
-from collections.abc import Callable, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any
 
@@ -28,11 +28,10 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import CLASS_VERSION, READ_MOMENT, REFUSE, TICK, UPGRADE, Call, Moment
 from rayrdma.replication.coroutines.call_table import CallOrigin, CallTable
-from rayrdma.replication.coroutines.comparison import Fingerprint, fingerprint
 from rayrdma.replication.coroutines.image import (
     Image,
     LoopRecord,
-    Root,
+    parked,
     read_image,
     record_loop,
     run_again,
@@ -42,6 +41,7 @@ from rayrdma.replication.coroutines.image import (
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY, Tick, read_tick
 from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
 from rayrdma.replication.coroutines.tail import Tail
+from rayrdma.replication.coroutines.validation import can_restart, validate
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.event_loop.origins import Origin
 from rayrdma.replication.event_loop.tasks import Task
@@ -60,8 +60,6 @@ from rayrdma.replication.state_machine.upgrade import convert_state
 
 MAX_TASKS_FOR_EAGER_BASE = 256
 """Up to this many tasks, every snapshot tries a new base. With more, only the tail's own schedule does."""
-MAX_SUSPECTED_METHODS = 8
-"""Up to this many methods are run again one by one, to find the one whose waiting changes the state."""
 _DISCARDED_MOMENT = Moment(1, 0, key=b"discarded")
 
 
@@ -206,26 +204,18 @@ class CoroutineMachine(ActorMachine):
         if scheduler.loop.is_idle:
             self._adopt(self._capture([]))
             return []
-        families = scheduler.roots()
-        roots = [family[0] for family in families.values()]
+        roots = [family[0] for family in scheduler.roots().values()]
         try:
             base = self._capture(roots)
         except UsageError:
-            return [task for task in roots if not self._can_restart(task)] or roots
-        live = fingerprint(self.value, scheduler.loop)
-        first_choice = self._base is not None and self._base.loop.undoes_changes
-        differing: list[set[int]] = []
-        for undoes_changes in first_choice, not first_choice:
-            candidate = replace(base, loop=replace(base.loop, undoes_changes=undoes_changes))
-            if live.matches(copy := self._fingerprint_of(candidate)):
-                self._adopt(candidate)
-                return []
-            differing.append(live.differing_tasks(copy))
-        numbers = min(differing, key=len)
-        blamed = [family[0] for family in families.values() if any(task.number in numbers for task in family)]
-        if not roots:  # only callbacks are left, which end by themselves
-            raise UsageError(f"the event loop of {type(self.value).__name__} is running callbacks; try again")
-        return blamed or self._changing_the_state(base, roots) or roots
+            check_copyable(self.value)
+            return [task for task in roots if not can_restart(self.value, task)] or roots
+        undoes_changes = self._base is not None and self._base.loop.undoes_changes
+        found = validate(base, self.value, scheduler, self._restored_copy, undoes_changes)
+        if isinstance(found, Image):
+            self._adopt(found)
+            return []
+        return found
 
     def _capture(self, roots: Sequence[Task]) -> Image:
         assert self.scheduler is not None
@@ -240,40 +230,12 @@ class CoroutineMachine(ActorMachine):
     def _adopt(self, base: Image) -> None:
         self._base, self.tail = base, Tail(len(base.state), len(base.loop.roots))
 
-    def _scratch(self, image: Image) -> CoroutineMachine:
-        scratch = CoroutineMachine(None, self.is_interruptible)
-        scratch.install(image)
-        return scratch
-
-    def _fingerprint_of(self, base: Image) -> Fingerprint:
-        try:
-            with closing(self._scratch(base)) as scratch:
-                assert scratch.scheduler is not None
-                return fingerprint(scratch.value, scratch.scheduler.loop)
-        except UsageError:
-            return Fingerprint(None, {})
-
-    def _changing_the_state(self, base: Image, roots: Sequence[Task]) -> list[Task]:
-        """Return the roots whose method, if it is run again, changes the state in a way that cannot be undone."""
-        labels, expected = [*dict.fromkeys(task.label for task in roots)], digest(self.value)
-
-        def changes(label: str) -> bool:
-            own = [root if root.label == label else _parked(root) for root in base.loop.roots]
-            with closing(self._scratch(replace(base, loop=replace(base.loop, roots=own, undoes_changes=True)))) as copy:
-                return digest(copy.value) != expected
-
-        blamed = [*filter(changes, labels)] if 1 < len(labels) <= MAX_SUSPECTED_METHODS else []
-        return [task for task in roots if task.label in blamed]
-
-    def _can_restart(self, task: Task) -> bool:
-        """Return whether a root can be stored with what it needs to start again."""
-        if not isinstance(task.origin, Origin):
-            return task.origin is not None
-        try:
-            portable_pieces(with_origins(self.value, [task])(None))
-        except Exception:
-            return False
-        return True
+    @contextmanager
+    def _restored_copy(self, base: Image) -> Iterator[tuple[Any, ReplicatedLoop]]:
+        with closing(CoroutineMachine(None, self.is_interruptible)) as copy:
+            copy.install(base)
+            assert copy.scheduler is not None
+            yield copy.value, copy.scheduler.loop
 
     # Ending what blocks a base
 
@@ -284,10 +246,14 @@ class CoroutineMachine(ActorMachine):
             aborts_latest: whether to cancel, instead of restarting, a task that has run in the latest command.
         """
         blockers = self.blockers()
-        restartable = [task for task in blockers if isinstance(task.origin, Origin) and self._can_restart(task)]
-        restarted = {task.number for task in restartable if not aborts_latest or task.last_step <= self._steps_before}
+        restartable = [task for task in blockers if isinstance(task.origin, Origin) and can_restart(self.value, task)]
+        restarted = {task.number for task in restartable if not (aborts_latest and self.has_just_run(task))}
         aborted = [task.number for task in blockers if task.number not in restarted]
         return Tick(abort=aborted, restart=sorted(restarted), reason=reason)
+
+    def has_just_run(self, task: Task) -> bool:
+        """Return whether a task has taken a step in the latest command."""
+        return task.last_step > self._steps_before
 
     def force_base(self, moment: Moment, reason: str, aborts_latest: bool = False) -> None:
         """Evict whatever blocks a base, outside the log. The caller must then replicate or store the state."""
@@ -302,12 +268,12 @@ class CoroutineMachine(ActorMachine):
         scheduler, roots = self.scheduler, []
         for task, *_ in scheduler.roots().values():
             if not isinstance(task.origin, CallOrigin):
-                roots += [task] * (is_kept := self._can_restart(task))
+                roots += [task] * (is_kept := can_restart(self.value, task))
                 action = "restarted from its first line" if is_kept else "cancelled"
                 scheduler.table.add_failure(f"{scheduler.name(task)} was {action}, because {reason}")
         scheduler.abandon_calls(reason)
         base = self._capture(roots)
-        self.install(replace(base, loop=replace(base.loop, roots=[*map(_parked, base.loop.roots)])))
+        self.install(replace(base, loop=replace(base.loop, roots=[*map(parked, base.loop.roots)])))
 
     def undo_last_command(self) -> None:
         """Return to the state before the latest command."""
@@ -429,10 +395,6 @@ class CoroutineMachine(ActorMachine):
         state = b"".join(portable_pieces(WithTasks(value, origins)))
         self.version = version
         return self.install(Image(replace(record, undoes_changes=True), state, self.outbox.snapshot()))
-
-
-def _parked(root: Root) -> Root:
-    return replace(root, began=None, seed="")
 
 
 def _not_upgraded(name: str) -> UsageError:

@@ -9,6 +9,7 @@ import math
 from collections.abc import Callable
 from typing import NamedTuple
 
+from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines import tail
 from rayrdma.replication.coroutines.call_table import DIRECT, RESULT_OVERHEAD_BYTES, CallRecord
 from rayrdma.replication.coroutines.machine import CoroutineMachine
@@ -27,6 +28,8 @@ DRAIN_NS, DRAIN_POLL_NS = 2_000_000_000, 50_000_000
 """How long new calls are held back before the blockers are evicted, and how often a new base is tried meanwhile."""
 CLEANUP_NS = 1_000_000_000
 """How long evicted tasks have to end, before they are dropped."""
+RETRY_DELAY_NS = 5_000_000_000
+"""The pause after a refused tick that no cancellation can avoid."""
 CALLER_LOST = "its caller has stopped polling for the result"
 REMEDY = "let it wait before it changes the state, and keep its progress in self instead of in local variables"
 STATE_NEEDED = f"a replica needs the actor's state, which cannot be copied while it waits there; {REMEDY}"
@@ -54,6 +57,9 @@ class Planner:
         self._expiry_ns: dict[int, int] = {}  # from when each result may be dropped
         self._checked_ns = self._responsive_ns = 0  # the log time of the last check, and the time that has counted
         self._draining_since_ns = self._evicted_ns = self._planned_ns = 0
+        self._latest: Tick | None = None
+        self._refusal, self._paused_until_ns = "", 0
+        self._errors: list[str] = []
         self._reported = 0 if machine.scheduler is None else machine.scheduler.table.failed
 
     def on_poll(self, arguments: bytes, is_connected: Callable[[], bool]) -> None:
@@ -74,7 +80,8 @@ class Planner:
         if (scheduler := self._machine.scheduler) is None:
             return []
         count, self._reported = scheduler.table.failed - self._reported, scheduler.table.failed
-        return scheduler.table.failures[-count:] if count > 0 else []
+        errors, self._errors = self._errors, []
+        return errors + (scheduler.table.failures[-count:] if count > 0 else [])
 
     @property
     def next_plan_ns(self) -> float:
@@ -82,6 +89,8 @@ class Planner:
         machine = self._machine
         if (scheduler := machine.scheduler) is None:
             return math.inf
+        if self._refusal or self._planned_ns < self._paused_until_ns:
+            return self._paused_until_ns
         if self._draining_since_ns:
             return min(machine.next_due_ns, self._planned_ns + DRAIN_POLL_NS)
         if machine.tail.is_full or self.state_needed_ns or scheduler.table.failed > self._reported:
@@ -94,6 +103,16 @@ class Planner:
         if (scheduler := self._machine.scheduler) is None:
             return None
         self._planned_ns = now_ns
+        try:
+            self._latest = self._plan(scheduler, now_ns)
+        except UsageError as error:  # the state cannot be pickled
+            self._latest = None
+            self.on_refusal(str(error), now_ns)
+        return self._latest
+
+    def _plan(self, scheduler: Scheduler, now_ns: int) -> Tick | None:
+        if self._refusal:
+            return self._abort_due_tasks(scheduler, now_ns)
         if (tick := self._limit_tail(now_ns)) is not None:
             return tick
         if now_ns >= self._checked_ns + CHECK_INTERVAL_NS:
@@ -103,16 +122,23 @@ class Planner:
                 return Tick(cancel=lost, forget=expired, reason=CALLER_LOST)
         return Tick(int(due_ns)) if (due_ns := self._machine.next_due_ns) <= now_ns else None
 
-    def after_refusal(self, tick: Tick, error: Exception, now_ns: int) -> Tick | None:
-        """Return the tick that cancels the tasks whose steps the leader has refused. They would block all timers."""
-        if (scheduler := self._machine.scheduler) is None or not tick.due_ns:
-            return None
-        loop = scheduler.loop
+    def on_refusal(self, error: str, time_ns: int) -> None:
+        """Record that the latest tick was refused and rolled back, for example at the state's size limit."""
+        if self._latest is not None and self._latest.due_ns:
+            self._refusal = error
+        else:
+            self._paused_until_ns = time_ns + RETRY_DELAY_NS
+            self._errors.append(f"the event loop cannot continue, because {error}")
+
+    def _abort_due_tasks(self, scheduler: Scheduler, now_ns: int) -> Tick:
+        """Return the tick that cancels the tasks whose steps were refused. They would block all timers."""
+        loop, reason, self._refusal = scheduler.loop, self._refusal, ""
         due = {timer.owner for timer in loop.timers.values() if timer.when() * 1e9 <= now_ns}
         due = {*due, *loop.parked} or {*loop.tasks}
         families = scheduler.roots().items()
-        aborted = [number for number, family in families if any(task.number in due for task in family)]
-        return Tick(abort=aborted, reason=str(error))
+        return Tick(
+            abort=[root for root, family in families if any(task.number in due for task in family)], reason=reason
+        )
 
     def _lost_calls(self, scheduler: Scheduler) -> list[int]:
         now_ns, unpolled = self._responsive_ns, Poll(self._responsive_ns, bool)

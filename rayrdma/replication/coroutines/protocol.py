@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from rayrdma.model.errors import RayrdmaError
+from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.interface import CALL_RESULTS
 from rayrdma.replication.consensus.waits import WaitCall, digest_of
@@ -26,6 +26,10 @@ class CallCancelled(RayrdmaError, RuntimeError):
     """A call of an async method was cancelled while it waited. Its earlier changes remain. Exit code 69."""
 
     exit_code = 69
+
+
+class StateNotCopyable(UsageError):
+    """A call that is replicated by state was refused, because another call or task blocks a base. It may be retried."""
 
 
 class CallSuspended(RayrdmaError):

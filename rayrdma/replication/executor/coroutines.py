@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
@@ -12,13 +13,17 @@ from msgspec.structs import replace
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
 from rayrdma.replication.consensus.interface import CALL_RESULTS, TICK, UPGRADE, Call, Moment
+from rayrdma.replication.consensus.sessions import OWN_SESSION
 from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.planner import STATE_NEEDED, Planner
+from rayrdma.replication.coroutines.protocol import StateNotCopyable
+from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.commands import MAX_AUTOMATIC_STATE_BYTES, Actors, MethodInfo, Replaced, refusal
 from rayrdma.replication.executor.stand_alone import ITSELF, SavedState, StandAloneExecutor
 from rayrdma.replication.executor.trial import reproduces
+from rayrdma.replication.serde.calls import error_in
 from rayrdma.replication.serde.instance import load_state
 
 MAX_TRIAL_TAIL_COMMANDS = 256
@@ -39,13 +44,14 @@ class CoroutineExecutor(StandAloneExecutor):
     ) -> None:
         super().__init__(machine, most, memories, room, tidy, host)
         self._finished: tuple[object, int] = None, 0  # the scheduler and its counter at the last call of `touched`
+        self._ticks = 0
         self._on_new_state()
 
     def _on_new_state(self) -> None:
         """Record whether the replay of the state's tail has differed, and give a new event loop a planner."""
         self.verifier.differences = self.take_rollback_differences() | self.verifier.differences
         if self.planner is None and self.machine.scheduler is not None:
-            self.planner, self.is_held = Planner(self.machine), self._is_held
+            self.planner, self.is_held, self.has_own_commands = Planner(self.machine), self._is_held, True
 
     def begin_term(self) -> None:
         super().begin_term()
@@ -60,6 +66,30 @@ class CoroutineExecutor(StandAloneExecutor):
         result = super().replay(method, arguments, moment)
         if method == UPGRADE:
             self._on_new_state()
+        return result
+
+    # Ticks
+
+    def next_own_command(self) -> tuple[Command | None, float]:
+        if (planner := self.planner) is None or self.expired or self.has_diverged:  # every tick would be refused
+            return None, math.inf
+        if (due_ns := planner.next_plan_ns) > self.current_time_ns():
+            return None, due_ns
+        with self.working("a snapshot"):
+            tick = planner.plan(self.current_moment().time_ns)
+        for failure in planner.take_failures():
+            self._host.warn(f"{type(self.machine.value).__name__}: {failure}")
+        if tick is None:
+            return None, planner.next_plan_ns
+        self._ticks += 1
+        return Command(OWN_SESSION, self._ticks, 0, TICK, tick.arguments), 0
+
+    def _apply_command(self, request: Command, slot: int, moment: Moment) -> Any:
+        if request.session != OWN_SESSION or self.expired:
+            return super()._apply_command(request, slot, moment)
+        result = self.execute(request.method, request.arguments, moment)
+        if self._outcomes is not None and self.planner is not None and (error := error_in(result)):
+            self.planner.on_refusal(error.partition(": ")[2], moment.time_ns)
         return result
 
     # Suspended calls
@@ -103,31 +133,32 @@ class CoroutineExecutor(StandAloneExecutor):
 
     # Replication by state
 
-    def _blocker(self) -> str:
-        """Take a new base and return an empty string, or else return the name of a call or task that prevents that."""
-        with suppress(UsageError):  # the savepoint reports a state that cannot be pickled
-            for task in self.machine.blockers():
-                assert self.machine.scheduler is not None
-                return self.machine.scheduler.name(task)
-        return ""
+    def _blockers(self) -> list[Task]:
+        """Take a new base if that is possible, and return the calls and tasks that prevent it."""
+        try:
+            return self.machine.blockers()
+        except UsageError:  # the savepoint reports a state that cannot be pickled
+            return []
 
-    def _refusal_if_required(self, info: MethodInfo, blocker: str) -> Replaced | None:
+    def _refusal_if_required(self, info: MethodInfo, blocker: Task, is_temporary: bool) -> Replaced | None:
         """Return the refusal of a call that only the leader can run. Return None if it only needs verification."""
         if not (info.is_declared or any(name in self.findings for name in info.names)):  # type: ignore[attr-defined]
             return None
+        assert self.machine.scheduler is not None
         return refusal(
-            UsageError(
+            (StateNotCopyable if is_temporary else UsageError)(
                 f"{info.names[0]} was not executed, because it is replicated by state, and the state cannot be copied "
-                f"while {blocker} waits; try again later, or let that method wait before it changes anything"
+                f"while {self.machine.scheduler.name(blocker)} waits; {'try again later, or ' * is_temporary}let that "
+                "method wait before it changes anything"
             )
         )
 
     def may_log_state(self, info: MethodInfo) -> bool:
         if info.method == TICK:  # ticks run all timers, so one that needs its state logged says nothing of the next
             return False
-        if (blocker := self._blocker()) and (refused := self._refusal_if_required(info, blocker)):
+        if (blockers := self._blockers()) and (refused := self._refusal_if_required(info, blockers[0], True)):
             raise refused
-        return not blocker
+        return not blockers
 
     def logs_state(self, info: MethodInfo, moment: Moment, by_state: bool) -> bool:
         if self.machine.scheduler is None:
@@ -137,10 +168,11 @@ class CoroutineExecutor(StandAloneExecutor):
             return True
         if info.method == TICK:
             is_suspect = any(name in self.findings for name in info.names)
-            return is_suspect and self.is_below(ITSELF, MAX_AUTOMATIC_STATE_BYTES) and not self._blocker()
-        if not (by_state and (blocker := self._blocker())):
+            return is_suspect and self.is_below(ITSELF, MAX_AUTOMATIC_STATE_BYTES) and not self._blockers()
+        if not (by_state and (blockers := self._blockers())):
             return by_state
-        if refused := self._refusal_if_required(info, blocker):
+        own = [*filter(self.machine.has_just_run, blockers)]
+        if refused := self._refusal_if_required(info, (own or blockers)[0], is_temporary=not own):
             self.machine.undo_last_command()
             self._saved = None
             self._on_new_state()
@@ -155,14 +187,14 @@ class CoroutineExecutor(StandAloneExecutor):
     def export_state(self, actors: Actors) -> bytes:
         if self.machine.scheduler is None:
             return super().export_state(actors)
-        if self._blocker():
+        if self._blockers():
             return b""
         if self._saved is not None:  # its image may be from before the latest base
             self._saved = self._saved._replace(image=self.machine.image())
         return super().export_state(actors)
 
     def _publish_state(self, actors: Actors, needs_snapshot: bool = False) -> bytes | None:
-        if self.planner is not None and self._blocker():
+        if self.planner is not None and self._blockers():
             self.planner.state_needed_ns = self.time
             return None
         return super()._publish_state(actors, needs_snapshot)

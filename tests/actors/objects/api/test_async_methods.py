@@ -219,6 +219,7 @@ def test_a_full_tail_lets_short_calls_finish_and_evicts_the_rest(cluster, box, m
     with caplog.at_level(logging.WARNING):
         for _ in range(60):
             box.bump()
+            time.sleep(0.001)
     assert 0 < ray.get(short) < 60, "the remaining calls were held back"
     with pytest.raises(rayrdma.CallCancelled, match=r"Mailbox.progress was cancelled, because no snapshot .* 30 comm"):
         ray.get(endless)

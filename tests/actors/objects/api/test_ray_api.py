@@ -4,6 +4,7 @@ import asyncio
 import copy
 import os
 import re
+import signal
 import time
 import types
 from functools import partial
@@ -11,12 +12,14 @@ from pathlib import Path
 
 import pytest
 import ray
-from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
+from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError, TaskCancelledError
 from ray.util import ActorPool
 from ray.util.placement_group import PlacementGroup
+from ray.util.queue import Empty, _QueueActor
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy, PlacementGroupSchedulingStrategy
 
 import rayrdma
+from rayrdma.actors.ray_support.nodes import actors_of
 
 pytestmark = pytest.mark.live
 GUIDE = Path(__file__).parents[4] / "docs/guides/migrating.md"
@@ -316,3 +319,54 @@ def test_options_and_names(unpooled):
         ray.kill(store)
     wait_for(lambda: outcome(ray.get_actor, "store", "api") == "ValueError")
     wait_for(lambda: ray.available_resources().get("CPU") == cpus)
+
+
+class AsyncQueue(_QueueActor):
+    """Ray's own queue actor, with a background task and an ordinary method."""
+
+    def __init__(self, maxsize):
+        super().__init__(maxsize)
+        self.beats, self.cancelled = 0, asyncio.Event()
+        self.task = asyncio.get_event_loop().create_task(self._beat())
+
+    async def _beat(self):
+        while True:
+            await asyncio.sleep(0.05)
+            self.beats += 1
+
+    def count_beats(self):
+        return self.beats
+
+    async def hang(self):
+        try:
+            await asyncio.Event().wait()
+        finally:
+            self.cancelled.set()
+
+    async def wait_for_cancellation(self):
+        return await self.cancelled.wait()
+
+
+def test_async_methods(unpooled):
+    cls = unpooled.decorator(num_cpus=0, name="queue", namespace="api", lifetime="detached")(AsyncQueue)
+    queue = unpooled.create(1, cls=cls)
+    waiting = [queue.get.remote() for _ in range(200)]  # more than a gateway has threads
+    with pytest.raises(Empty):
+        ray.get(queue.get.remote(timeout=0.05))
+    if unpooled.kind == "alone":
+        os.kill(queue.status().leader.pid, signal.SIGKILL)
+        ray.kill(*actors_of("api::queue", r"/waiter-\w+").values(), no_restart=False)
+    ray.get([queue.put.remote(ray.put(number) if number == 7 else number) for number in range(200)])
+    assert sorted(ray.get(waiting)) == [*range(200)]
+
+    found = ray.get_actor("queue", "api")
+    for handle in queue, found:
+        waiting = handle.get.remote()
+        handle.put.remote("item")
+        assert ray.get(waiting) == "item"
+    hanging, beats = queue.hang.remote(), ray.get(queue.count_beats.remote())
+    wait_for(lambda: ray.get(queue.count_beats.remote()) > beats + 5)
+    ray.cancel(hanging)
+    with pytest.raises(TaskCancelledError):
+        ray.get(hanging)
+    assert ray.get(queue.wait_for_cancellation.remote(), timeout=30)

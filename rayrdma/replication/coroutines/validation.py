@@ -1,0 +1,78 @@
+"""Checks a base against the live actor, and finds the calls and tasks that block it (rule W3 in `machine`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from typing import Any, TypeAlias
+
+from msgspec.structs import replace
+
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.coroutines.comparison import Fingerprint, fingerprint
+from rayrdma.replication.coroutines.image import Image, parked, with_origins
+from rayrdma.replication.coroutines.scheduler import Scheduler
+from rayrdma.replication.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.event_loop.origins import Origin
+from rayrdma.replication.event_loop.tasks import Task
+from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.state import portable_pieces
+
+MAX_SUSPECTED_METHODS = 8
+"""Up to this many methods are run again one by one, to find the one whose waiting changes the state."""
+Restore: TypeAlias = Callable[[Image], AbstractContextManager[tuple[Any, ReplicatedLoop]]]
+"""Restores a base for the duration of a ``with`` block, and yields the copy's instance and event loop."""
+
+
+def validate(
+    base: Image, value: Any, scheduler: Scheduler, restore: Restore, undoes_changes: bool
+) -> Image | list[Task]:
+    """Return the variant of a base from which a copy equals the live actor, or else the roots that prevent that.
+
+    Args:
+        undoes_changes: the value of `LoopRecord.undoes_changes` to try first.
+    Raises:
+        UsageError: the loop has only callbacks left, which end by themselves.
+    """
+    live, differing = fingerprint(value, scheduler.loop), []
+    for undoes in undoes_changes, not undoes_changes:
+        candidate = replace(base, loop=replace(base.loop, undoes_changes=undoes))
+        if live.matches(copy := _fingerprint_of(candidate, restore)):
+            return candidate
+        differing.append(live.differing_tasks(copy))
+    if not (families := scheduler.roots().values()):
+        raise UsageError(f"the event loop of {type(value).__name__} is still running callbacks; try again")
+    numbers, roots = min(differing, key=len), [family[0] for family in families]
+    blamed = [family[0] for family in families if any(task.number in numbers for task in family)]
+    return blamed or _changing_the_state(base, value, roots, restore) or roots
+
+
+def _fingerprint_of(base: Image, restore: Restore) -> Fingerprint:
+    try:
+        with restore(base) as copy:
+            return fingerprint(*copy)
+    except Exception:  # the state does not load, which the snapshot of an idle actor reports by name
+        return Fingerprint(None, {})
+
+
+def _changing_the_state(base: Image, value: Any, roots: Sequence[Task], restore: Restore) -> list[Task]:
+    """Return the roots whose method, if it is run again, changes the state in a way that cannot be undone."""
+    if not 1 < len(labels := [*dict.fromkeys(task.label for task in roots)]) <= MAX_SUSPECTED_METHODS:
+        return []
+    expected, blamed = digest(value), set()
+    for label in labels:
+        own = [root if root.label == label else parked(root) for root in base.loop.roots]
+        with restore(replace(base, loop=replace(base.loop, roots=own, undoes_changes=True))) as (copy, _):
+            blamed |= {label} if digest(copy) != expected else set()
+    return [task for task in roots if task.label in blamed]
+
+
+def can_restart(value: Any, task: Task) -> bool:
+    """Return whether a root of the actor ``value`` can be stored with what it needs to start again."""
+    if not isinstance(task.origin, Origin):
+        return task.origin is not None
+    try:
+        portable_pieces(with_origins(value, [task])(None))
+    except Exception:
+        return False
+    return True
