@@ -9,6 +9,7 @@ source first, so every later head depends on the value.
 This module is shipped with the class, so it imports nothing else from the tests.
 """
 
+import asyncio
 import random
 import time
 import uuid
@@ -170,15 +171,61 @@ for _method in "append", "append_and_raise", "send", "receive", "ring":
         _add_variant(_method, _source)
 
 
-def ledger_class(number):
-    """Return version ``number`` of the ledger's class.
+class WaitingLedger(Ledger):
+    """A ledger with async methods. Each of their calls ends with one entry, which says how it has ended."""
+
+    def __init__(self):
+        super().__init__()
+        self.gate, self.openings, self.tasks = asyncio.Event(), 0, set()
+        self.opener = asyncio.create_task(self._open_periodically())
+
+    async def _open_periodically(self):
+        while True:
+            self.openings += 1
+            await asyncio.sleep(0.7)
+            self.gate.set()
+            self.gate.clear()
+
+    async def _wait(self, call, awaitable, *details):
+        try:
+            await awaitable
+        except asyncio.CancelledError:
+            self._record("gave up", call)
+            raise
+        return self._record("resumed", call, *details)
+
+    async def pass_gate(self, call, seconds):
+        """Wait without a change before that, so that snapshots need no tail."""
+        return await self._wait(call, asyncio.wait_for(self.gate.wait(), 100 + seconds))
+
+    async def hang(self, call, seconds):
+        return await self._wait(call, asyncio.Event().wait())
+
+    async def append_and_wait(self, call, seconds):
+        """Keep a value from before the wait in a local variable, so that snapshots need a tail."""
+        position, _ = self._record("call", call)
+        return await self._wait(call, asyncio.sleep(seconds), position)
+
+    def spawn(self, call, seconds):
+        self.tasks.add(task := asyncio.create_task(self._wake_later(call, seconds)))
+        task.add_done_callback(self.tasks.discard)
+        return self._record("call", call)
+
+    async def _wake_later(self, call, seconds):
+        await asyncio.sleep(seconds)
+        self._record("resumed", call)
+
+
+def ledger_class(number, waits=False):
+    """Return version ``number`` of the ledger's class. If it ``waits``, it is a `WaitingLedger`.
 
     Versions 0 and 1 differ only in a captured value, as do 2 and 3, and so on. From one such pair to the next, the
     signature of the timers' method changes, so that upgrade must be refused while a timer waits.
     """
+    base = WaitingLedger if waits else Ledger
     if number // 2 % 2:
 
-        class Versioned(Ledger):
+        class Versioned(base):
             version = number
 
             def _start_timer(self, timer, after):
@@ -189,7 +236,7 @@ def ledger_class(number):
 
     else:
 
-        class Versioned(Ledger):
+        class Versioned(base):
             version = number
 
             def _start_timer(self, timer, after):

@@ -63,7 +63,9 @@ class Auditor(Client):
         self.history.failed_messages[name] = status.messages.failures
         if dict(self.configuration.ledgers).get(name) and not status.pool:
             self.history.moved.append(name)
-        return status.whole and not (status.failures or status.messages.due or status.messages.timers)
+        waits = self.configuration.waits(name)
+        is_settled = not status.tasks.calls and [*status.tasks.background] == ["_open_periodically"] * waits
+        return status.whole and is_settled and not (status.failures or status.messages.due or status.messages.timers)
 
     def _read(self, name):
         self.history.ledgers[name] = self.handle(name).history()

@@ -13,9 +13,10 @@ from ray.exceptions import ActorDiedError
 import rayrdma
 from rayrdma.actors.objects.spec.actor_spec import NotRestored, OwnedElsewhere
 from rayrdma.replication.consensus.interface import StateTooLarge
+from rayrdma.replication.coroutines.protocol import StateNotCopyable
 from rayrdma.storage.journal import Moved
 from tests.simulation.actors import TICKS, Refused, extend
-from tests.simulation.configuration import ENDLESS_LEASE_S, TTL_S
+from tests.simulation.configuration import ENDLESS_LEASE_S, TTL_S, WAITING_LEDGER
 from tests.simulation.history import LOSSES, STORAGE_FAILURES, reports_divergence
 
 CAUSED_BY_CLIENTS = "call", "sent", "scheduled", "repeating"
@@ -27,6 +28,7 @@ LEADER_LOSSES = "kill", "kill_client", "pause", "pause_client", "partition", "st
 FLUSH_SLACK_S = 0.25
 CLOCK_PACE = 1.1
 """How much faster than elapsed time the log's time may run."""
+WAITER_RESTART_S = 2.0
 UNDO_WAIT_S = 5.0
 """An interrupted call waits this long for its undo, which then continues in the background."""
 
@@ -230,6 +232,24 @@ def _check_timer(history, name, call, started_at, delay, events, repeats):
                 require(witness.end >= due - 0.01, "a timer fired early in elapsed time", operation, witness)
 
 
+def check_suspended_calls(history):
+    """A suspended call or a background task ends once, with the variables that it had when it began to wait."""
+    entries, endings = history.ledgers.get(WAITING_LEDGER, []), defaultdict(list)
+    for kind, call, *details in entries:
+        if kind in ("resumed", "gave up"):
+            endings[call].append((kind, *details))
+    began = positions(history)
+    for operation in history.of_kind("pass_gate", "hang", "append_and_wait", "spawn"):
+        ends, position = endings[operation.id], began[operation.id].get(WAITING_LEDGER)
+        require(len(ends) <= 1, "a suspended call ended twice", operation, ends)
+        resumed = ("resumed", position) if operation.kind == "append_and_wait" else ("resumed",)
+        require(ends in ([], [resumed], [("gave up",)]), "a suspended call lost a variable", operation, ends, position)
+        if operation.kind in ("append_and_wait", "spawn"):
+            require(bool(ends) == bool(position), "a suspended call or a task never ended", operation, ends)
+        if isinstance(operation.error, rayrdma.CallCancelled) and not _may_be_rolled_back(history, operation):
+            require(ends != [resumed], "a suspended call continued after its cancellation", operation)
+
+
 def check_watches(history):
     """A watch receives only states that existed, and ends on the latest one."""
     for watch in history.watches:
@@ -398,6 +418,13 @@ def _is_explained_by_faults(history, operation):
             return True
     if isinstance(error, StateTooLarge):
         return after("full_shared_memory")
+    if isinstance(error, rayrdma.CallCancelled):
+        if "stopped polling" in str(error):
+            return bool(history.faults_during(LEADER_LOSSES, operation.start - WAITER_RESTART_S, operation.end))
+        is_needed = "a replica needs" in str(error) and history.configuration.verified
+        return operation.kind == "append_and_wait" and (is_needed or "no snapshot" in str(error))
+    if isinstance(error, StateNotCopyable):
+        return "append_and_wait" in str(error)
     if isinstance(error, rayrdma.UsageError) and "crashed its process twice" in str(error):
         # The framework cannot distinguish a kill during a call from a crash that the call has caused.
         return len(history.faults_during(("kill", "kill_client"), operation.start, operation.end)) >= 2
@@ -419,6 +446,7 @@ def _is_explained_by_faults(history, operation):
 
 CHECKS = (
     *(check_errors, check_exactly_once, check_durability, check_strict_serializability),
+    check_suspended_calls,
     *(check_messages, check_timers, check_watches, check_upgrades, check_findings, check_names),
     *(check_tokens, check_leases, check_refusals, check_queue, check_expiry, check_thread_order),
 )

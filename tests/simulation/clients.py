@@ -128,7 +128,8 @@ class Client:
         return self.handle("queue", lambda: rayrdma.Queue(name="queue", pool=self.configuration.primitives_pool))
 
     def new_ledger(self, **options):
-        return rayrdma.replicated(ledger_class(0)).options(**options).remote()
+        cls = ledger_class(0, self.configuration.waits(options["name"]))
+        return rayrdma.replicated(cls).options(**options).remote()
 
 
 class Founder(Client):
@@ -360,10 +361,10 @@ class Caller(Client):
             return
         self.run.upgrading.add(name)  # stays set after an unknown outcome, because that upgrade may still happen
         handle = self.handle(name)
-        refusal = (rayrdma.UsageError,) if "timers" in self.features else ()
+        refusal = (rayrdma.UsageError,) if "timers" in self.features or self.configuration.waits(name) else ()
         with self.operation("upgrade", name, expected=refusal) as upgrade:
             wanted = handle.class_version() + self.random.randint(1, 2)
-            handle.upgrade(ledger_class(wanted))
+            handle.upgrade(ledger_class(wanted, self.configuration.waits(name)))
             upgrade.value = wanted, handle.class_version()
         if upgrade.succeeded or isinstance(upgrade.error, refusal):
             self.run.upgrading.remove(name)

@@ -38,6 +38,8 @@ ENDLESS_LEASE_S = 1e6
 """A lease that never expires during a run, so that a leaked permit stays visible."""
 TTL_S = 3.0
 POOL = "simulated"
+WAITING_LEDGER = "a"
+"""The stand-alone ledger that may have async methods."""
 
 
 @dataclass(frozen=True)
@@ -53,6 +55,7 @@ class Configuration:
         sources: the sources of nondeterminism that calls use, as keys of `SOURCES`.
         verified: the ledgers that have ``verify=True``.
         dense: whether the nemesis prompts the clients' operations, and aims each fault at one or at a recovery.
+        max_tail: the limit on the tail of commands (rule W4), if `WAITING_LEDGER` has async methods; otherwise 0.
     """
 
     nodes: int = 1
@@ -69,7 +72,12 @@ class Configuration:
     fault_count: int = 0
     sources: tuple[str, ...] = ()
     verified: tuple[str, ...] = ()
+    max_tail: int = 0
     dense: bool = False
+
+    def waits(self, name):
+        """Return whether a ledger has async methods."""
+        return name == WAITING_LEDGER and bool(self.max_tail)
 
 
 def _fault_weights(nodes, stored):
@@ -93,6 +101,11 @@ def _with_nondeterminism(configuration, rng):
     if rng.random() < 0.5:
         return configuration
     return replace(configuration, faults=(*configuration.faults, "depose"), fault_count=configuration.fault_count + 1)
+
+
+def _with_async_methods(configuration, rng):
+    has_them = WAITING_LEDGER in dict(configuration.ledgers) and rng.random() < 0.6
+    return replace(configuration, max_tail=rng.choice([12, 40, 50_000])) if has_them else configuration
 
 
 def draw(seed):
@@ -123,7 +136,7 @@ def draw(seed):
         think_seconds=seconds / rng.choice([8, 20]),
         fault_count=len(faults) + rng.randint(0, 2),
     )
-    return _with_nondeterminism(configuration, rng)
+    return _with_async_methods(_with_nondeterminism(configuration, rng), rng)
 
 
 def draw_dense(seed):
@@ -153,4 +166,4 @@ def draw_dense(seed):
         fault_count=rng.randint(6, 12),
         dense=True,
     )
-    return _with_nondeterminism(configuration, rng)
+    return _with_async_methods(_with_nondeterminism(configuration, rng), rng)

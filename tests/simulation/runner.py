@@ -10,6 +10,7 @@ import traceback
 from dataclasses import dataclass
 from pathlib import Path
 
+from rayrdma.replication.coroutines import planner, tail
 from rayrdma.testing.world.kernel import WaitQueue
 from rayrdma.testing.world.world import World
 from tests.simulation.auditor import Auditor
@@ -19,12 +20,15 @@ from tests.simulation.configuration import draw, draw_dense
 from tests.simulation.history import History
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.primitive_clients import Holder, Tenant, Worker
+from tests.simulation.waiting_clients import Waiter
 
 RECOVERY_S = 120.0
 """The virtual time within which each phase must finish without faults. Ray needs a minute to notice a lost node."""
 MAX_SWITCHES = 1_500_000
 """The limit on thread switches in one run. A run that exceeds it is in a busy loop."""
 POLL_S = 0.25
+SILENT_NS = 8 * 10**9
+"""A shorter limit on the time for which nobody polls a call, because the real one would take most of a run's time."""
 
 
 @dataclass(frozen=True)
@@ -68,9 +72,13 @@ class Run:
 
     def execute(self):
         """Run the workload, and raise `Violation` if a guarantee is broken."""
+        if self.configuration.max_tail:
+            self.world.linker.patch(tail, "MAX_TAIL_COMMANDS", self.configuration.max_tail)
+            self.world.linker.patch(planner, "SILENT_NS", SILENT_NS)
         self.finish([self.start_client(Founder)], "creating the actors")
         roles = [Caller] * self._random.randint(2, 3) + [Tenant] * self._has("ttl")
         roles += [Holder] * (self.configuration.permits + 1) * self._has("leases") + [Worker] * 2 * self._has("queue")
+        roles += [Waiter] * 3 * bool(self.configuration.max_tail)
         for role in roles:
             self.start_client(role)
         Nemesis(self).inject_all()
@@ -85,7 +93,7 @@ class Run:
         client = role(self, f"{role.__name__.lower()} {len(self.clients)}")
         client.process = self.world.start_client(node or self._random.choice(self.nodes), client.name, client.main)
         self.clients[client.process] = client
-        if role in (Caller, Witness, Tenant, Holder, Worker):
+        if role in (Caller, Witness, Tenant, Holder, Worker, Waiter):
             self.working.append(client)
         return client
 

@@ -324,6 +324,20 @@ def test_an_error_needs_a_fault_that_explains_it(error, fault):
     story.accepted()
 
 
+@pytest.mark.parametrize(
+    ("endings", "violation"),
+    [([("resumed", 1), ("gave up",)], "ended twice"), ([("resumed", 2)], "lost a variable"), ([], "never ended")],
+)
+def test_a_suspended_call_ends_once_with_its_variables(endings, violation):
+    story = Story()
+    story.write(kind="append_and_wait")
+    for kind, *details in endings:
+        story.record("a", kind, 0, *details)
+    story.rejected(violation)
+    story.ledgers["a"][1:] = [("resumed", 0, 1)]
+    story.accepted()
+
+
 def test_only_two_kills_during_a_call_explain_its_refusal_as_fatal():
     story = Story()
     story.add("write", "a", at=(1, 4), error=rayrdma.UsageError("it crashed its process twice"))

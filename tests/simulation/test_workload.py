@@ -27,6 +27,7 @@ def test_every_guarantee_holds(seed):
 def test_the_fixed_seeds_use_every_feature():
     assert {feature for seed in SEEDS for feature in draw(seed).features} == {*CALLER_FEATURES, *INDEPENDENT_FEATURES}
     assert {source for seed in SEEDS for source in draw(seed).sources} == {*SOURCES}
+    assert len({draw(seed).max_tail for seed in SEEDS}) > 2
     assert any("depose" in draw(seed).faults for seed in SEEDS)
 
 

@@ -1,0 +1,39 @@
+"""The client of a ledger's async methods. It waits for calls in every way, and gives up on some."""
+
+import asyncio
+import time
+
+import ray
+from ray.exceptions import GetTimeoutError, TaskCancelledError
+
+from tests.simulation.clients import Client
+from tests.simulation.configuration import WAITING_LEDGER
+
+
+class Waiter(Client):
+    """Each call's kind is the name of its method."""
+
+    def step(self):
+        handle = self.handle(WAITING_LEDGER)
+        kind = self.random.choice(["pass_gate", "pass_gate", "append_and_wait", "append_and_wait", "spawn", "hang"])
+        seconds = self.random.choice([0.0, 0.02, 0.3, 1.0, 3.0])
+        patience = self.moment() if kind == "hang" or self.random.random() < 0.3 else None
+        call = self.random.choice([self.block, self.call_from_task, self.call_through_ray])
+        call(kind, getattr(handle, kind), seconds, patience)
+
+    def block(self, kind, method, seconds, patience):
+        with self.operation(kind, WAITING_LEDGER, expected=(GetTimeoutError,)) as call, self.interruptible():
+            call.heads[WAITING_LEDGER] = method.options(timeout=patience)(call.id, seconds)
+
+    def call_from_task(self, kind, method, seconds, patience):
+        with self.operation(kind, WAITING_LEDGER, expected=(TimeoutError,), thread=f"task {self.kernel.now}") as call:
+            call.heads[WAITING_LEDGER] = asyncio.run(asyncio.wait_for(method.call_async(call.id, seconds), patience))
+
+    def call_through_ray(self, kind, method, seconds, patience):
+        thread = f"reference {self.kernel.now}"  # a cancelled reference does not say whether its call has started
+        with self.operation(kind, WAITING_LEDGER, expected=(TaskCancelledError,), thread=thread) as call:
+            reference, call.through_ray = method.remote(call.id, seconds), True
+            if patience is not None:
+                time.sleep(patience)
+                ray.cancel(reference)
+            call.heads[WAITING_LEDGER] = ray.get(reference)
