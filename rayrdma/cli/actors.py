@@ -157,6 +157,11 @@ def _status_rows(status: Status) -> Iterator[tuple[str, str]]:
         yield "state", f"{status.size:,} bytes (limit {min(limits):,})"
     if status.storage:
         yield "storage", f"{status.storage}, {status.unstored:,} calls not yet stored"
+    if (tasks := status.tasks).calls or tasks.background or tasks.failed:
+        calls, background = sum(tasks.calls.values()), sum(tasks.background.values())
+        yield "tasks", f"{calls:,} suspended calls, {background:,} background tasks, {tasks.failed:,} failed"
+    for failure in tasks.failures:
+        yield "failed", failure
     if (messages := status.messages).due or messages.timers or messages.failed:
         yield "messages", f"{messages.due:,} in flight, {messages.timers:,} scheduled, {messages.failed:,} failed"
     for receiver, count, error in messages.receivers:
