@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
+import inspect
 import time
 import uuid
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import count
 from pathlib import Path
 from threading import BrokenBarrierError
 from typing import Unpack
@@ -15,9 +19,11 @@ import ray
 from rayrdma.actors.objects.api.decorator import read
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.primitives.base import Options, Primitive, deadline_after, until_true
-from rayrdma.actors.objects.primitives.claims import Claim
+from rayrdma.actors.objects.primitives.claims import Claim, Cleanup
 from rayrdma.actors.objects.primitives.lease_renewer import LeaseRenewer, Renewal
+from rayrdma.actors.objects.primitives.steps import Step, Steps, run, run_async
 from rayrdma.model.errors import require_integer
+from rayrdma.process_state import per_process_cache
 from rayrdma.replication.state_machine.context import forbid_in_method, lease_seconds_left, now
 
 PARTY_LEASE_S = 3.0
@@ -194,29 +200,71 @@ class Barrier(Primitive):
             UsageError: called from a replicated method.
         """
         forbid_in_method("wait for another actor")
-        task, deadline = _current_task_id(), deadline_after(self._timeout if timeout is None else timeout)
-        party = task or uuid.uuid4().hex
-        acts = () if self._action is None else (True,)
-        claim = Claim(self._actor, lambda _: self._call("leave", party), repeatable=True)
-        place: int
+        party = _current_task_id() or uuid.uuid4().hex
+        claim = self._claim_place(party)
         try:
-            round, place = claim.call("arrive", party, *acts)
-            opened, event = False, until_true("is_open", round, in_turn=False)
-            while not opened:
-                if self._action is not None and self._call("is_to_act", party):
-                    self._run_action(self._action, party, round, place)
-                next_heartbeat = min(deadline, time.monotonic() + PARTY_LEASE_S / 3)
-                opened, place = claim.call("hear", party, round, place, *acts, event=event, until=next_heartbeat)
-                if not opened and time.monotonic() >= deadline:
-                    opened = self._call("give_up", round)
-                    if not opened:
-                        raise BrokenBarrierError
-            return place
+            return run(self._wait_steps(claim, party, timeout))
         except BaseException:
             claim.roll_back()
             raise
 
+    async def wait_async(self, timeout: float | None = None) -> int:
+        """Wait for all parties as `wait` does, without blocking the event loop.
+
+        Each concurrent call is a party of its own, and a cancelled call no longer counts. If this party arrives last,
+        it calls the barrier's action on the event loop, and awaits the result if it is awaitable.
+        """
+        forbid_in_method("wait for another actor")
+        with _async_party(self._actor._info.name) as party:
+            claim = self._claim_place(party)
+            try:
+                return await run_async(self._wait_steps(claim, party, timeout))
+            except BaseException as error:
+                await claim.roll_back_async(error)
+                raise
+
+    def _claim_place(self, party: str) -> Claim:
+        return Claim(self._actor, lambda _: self._call("leave", party), repeatable=True)
+
+    def _wait_steps(self, claim: Claim, party: str, timeout: float | None) -> Steps[int]:
+        deadline = deadline_after(self._timeout if timeout is None else timeout)
+        acts = () if self._action is None else (True,)
+        place: int
+        round, place = yield claim.step("arrive", party, *acts)
+        opened, event = False, until_true("is_open", round, in_turn=False)
+        while not opened:
+            if self._action is not None and (yield self._step("is_to_act", party)):
+                args = self._action, party, round, place
+                yield Step(partial(self._run_action, *args), partial(self._run_action_async, *args))
+                yield self._step("open", round)
+            next_heartbeat = min(deadline, time.monotonic() + PARTY_LEASE_S / 3)
+            opened, place = yield claim.step("hear", party, round, place, *acts, event=event, until=next_heartbeat)
+            # If the round opens just before `give_up`, the next `hear` records that this party has been released.
+            if not opened and time.monotonic() >= deadline and not (yield self._step("give_up", round)):
+                raise BrokenBarrierError
+        return place
+
     def _run_action(self, action: Callable[[], object], party: str, round: int, place: int) -> None:
+        with self._heartbeats(party, round, place):
+            try:
+                action()
+            except BaseException:
+                self.abort()
+                raise
+
+    async def _run_action_async(self, action: Callable[[], object], party: str, round: int, place: int) -> None:
+        with self._heartbeats(party, round, place):
+            try:
+                if inspect.isawaitable(result := action()):
+                    await result
+            except BaseException as error:
+                await Cleanup(self._actor, self.abort).wait_async(error)
+                raise
+
+    @contextlib.contextmanager
+    def _heartbeats(self, party: str, round: int, place: int) -> Iterator[None]:
+        """Send a party's heartbeats in the background, while the party runs the action."""
+
         def stay(party: str, seconds: float) -> bool:
             try:
                 return self._heartbeat(seconds, "stay", party, round, place, True) is not None
@@ -226,13 +274,9 @@ class Barrier(Primitive):
         presence = LeaseRenewer()
         try:
             presence.begin(party, Renewal(self._actor._info.spec.origin, PARTY_LEASE_S, stay))
-            action()
-        except BaseException:
-            self.abort()
-            raise
+            yield
         finally:
             presence.end(party)
-        self._call("open", round)
 
     def abort(self) -> None:
         """Break the barrier. Current and future calls to `wait` raise BrokenBarrierError until `reset` is called."""
@@ -257,6 +301,30 @@ class Barrier(Primitive):
     def _summary(self) -> str:
         waiting, broken = self._call_for_repr("state")
         return "broken" if broken else f"waiters={waiting}/{self.parties}"
+
+
+@per_process_cache(maxsize=4096)
+def _used_parties(barrier: str, task: str) -> dict[str, object]:
+    """Return the party ids that a Ray task cannot use at a barrier now, each with a marker of the call that took it."""
+    return {}
+
+
+@contextlib.contextmanager
+def _async_party(barrier: str) -> Iterator[str]:
+    """Provide the party id for one call of `Barrier.wait_async`.
+
+    The coroutines of one Ray task need different ids, but a retry of the task must get the same ids again. Each call
+    therefore takes the task's lowest unused number. The id of a call that raises is not reused, because the barrier may
+    have released that party, and would let the next call with its id pass without waiting.
+    """
+    if (task := _current_task_id()) is None:
+        yield uuid.uuid4().hex
+        return
+    used, marker = _used_parties(barrier, task), object()
+    parties = (f"{task}/{number}" for number in count())
+    party = next(party for party in parties if used.setdefault(party, marker) is marker)
+    yield party
+    del used[party]
 
 
 def _current_task_id() -> str | None:

@@ -9,6 +9,8 @@ A blocking call, such as `jobs.get()`, works as follows:
 3. The leader executes one held command per item, in order of arrival, and skips callers that have died or given up.
 4. If a caller fails before it receives its item, the item is put back: see `rayrdma.actors.objects.primitives.claims`.
 
+Each async method shares its logic with the blocking method: see `rayrdma.actors.objects.primitives.steps`.
+
 A restore replays stored commands with the current state classes, not with those of the release that stored them. A
 command that has been released must therefore keep its behaviour for the arguments that it accepted then, and must not
 be removed even if clients no longer send it.
@@ -21,6 +23,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from threading import TIMEOUT_MAX
 from typing import Any, ClassVar, TypedDict, Unpack
@@ -40,10 +43,12 @@ from rayrdma.actors.objects.primitives.lease_renewer import (
     Renewal,
     shared_lease_renewer,
 )
+from rayrdma.actors.objects.primitives.steps import Step
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.waits import WaitCall, digest_of
 from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.serde.values import dump
+from rayrdma.replication.state_machine.context import in_replicated_method
 from rayrdma.storage.journal import Moved
 
 REPR_TIMEOUT_S = 1.0
@@ -148,6 +153,15 @@ class Primitive(ActorWrapper):
 
     def _call(self, method: str, *args: Any) -> Any:
         return getattr(self._actor, method)(*args)
+
+    async def _call_async(self, method: str, *args: Any) -> Any:
+        if in_replicated_method():  # The call is part of a pool transaction, and so does not wait.
+            return self._call(method, *args)
+        return await getattr(self._actor, method).call_async(*args)
+
+    def _step(self, method: str, *args: Any) -> Step:
+        """Return a call of a state method as a step of an operation."""
+        return Step(partial(self._call, method, *args), partial(self._call_async, method, *args))
 
     def _as_actor_call(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...]]:
         """Translate a client method call into the actor's method and its arguments, for `send` and `transaction`."""

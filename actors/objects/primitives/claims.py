@@ -38,6 +38,7 @@ from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS
+from rayrdma.actors.objects.primitives.steps import Step
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.ray_calls import get_result, has_object_refs
 from rayrdma.actors.ray_support.ray_private import never_start_ray
@@ -82,12 +83,22 @@ class Cleanup:
         """Wait until the first attempt has ended, for at most `CLEANUP_WAIT_S`."""
         self._running.acquire(timeout=CLEANUP_WAIT_S)
 
-    async def wait_async(self) -> None:
-        """Wait for the first attempt as `wait` does, without blocking the event loop. Cancellations are ignored."""
-        deadline = time.monotonic() + CLEANUP_WAIT_S
+    async def wait_async(self, cause: BaseException) -> None:
+        """Wait as `wait` does, without blocking the event loop. A cancellation is raised only after the wait.
+
+        Args:
+            cause: the exception that interrupted the caller. After GeneratorExit, a coroutine must not wait.
+        """
+        if isinstance(cause, GeneratorExit):
+            return
+        deadline, cancellation = time.monotonic() + CLEANUP_WAIT_S, None
         while self._running.locked() and time.monotonic() < deadline:
-            with contextlib.suppress(asyncio.CancelledError):
+            try:
                 await asyncio.sleep(POLL_INTERVAL_S)
+            except asyncio.CancelledError as error:
+                cancellation = error
+        if cancellation is not None:
+            raise cancellation
 
     def _run(self) -> None:
         never_start_ray()
@@ -175,8 +186,17 @@ class Claim:
 
     async def call_async(self, method: str, *args: Any, event: WaitCall | None = None, until: float = 0.0) -> Any:
         """Call a method as `call` does, without blocking the event loop."""
+        if in_replicated_method():
+            return self.call(method, *args, event=event, until=until)
         call = partial(self._call_async, method, args, event, until)
         return await self._actor._router.with_recovery_async(call, repeatable=self._repeatable)
+
+    def step(self, method: str, *args: Any, event: WaitCall | None = None, until: float = 0.0) -> Step:
+        """Return a call as a step of an operation. The arguments are those of `call`."""
+        return Step(
+            lambda: self.call(method, *args, event=event, until=until),
+            lambda: self.call_async(method, *args, event=event, until=until),
+        )
 
     def roll_back(self) -> None:
         """Undo whatever the calls have taken, including the one in flight."""
@@ -192,8 +212,8 @@ class Claim:
                     await asyncio.wait([future])
             if not future.done():
                 return future.add_done_callback(lambda _: self._start_rollback())
-        if (cleanup := self._start_rollback()) is not None and may_wait:
-            await cleanup.wait_async()
+        if (cleanup := self._start_rollback()) is not None:
+            await cleanup.wait_async(cause)
 
     def _call(
         self, method: str, args: tuple[Any, ...], event: WaitCall | None, until: float, router: CallRouter
@@ -233,7 +253,8 @@ class Claim:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(None if until == math.inf else until - time.monotonic()):
                         await info.wait_async(event)
-            reference = self._submit(router, method, args)
+            # A task is cancelled only at an `await`, so this call does not need the thread of `_submit`.
+            self._response = reference = router.remote_calls.call(method, args, {})
             with contextlib.suppress(Exception):  # `_fetch` below raises the same exception.
                 await reference
             return self._fetch(reference)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, ItemsView, Iterator, Mapping, MutableMapping, ValuesView
+from functools import partial
 from typing import Any, ClassVar
 
 from rayrdma.actors.objects.api.decorator import read
@@ -58,6 +59,10 @@ class Agreement(Primitive):
         """
         return self._call("agree", name, value)
 
+    async def agree_async(self, name: str, value: Any) -> Any:
+        """Propose a value as `agree` does, without blocking the event loop."""
+        return await self._call_async("agree", name, value)
+
     def forget(self, name: str) -> None:
         """Delete an agreed value to free its memory. A later `agree` under this name starts a new decision.
 
@@ -65,6 +70,10 @@ class Agreement(Primitive):
             name: identifies the decision. An unknown name is ignored.
         """
         self._call("forget", name)
+
+    async def forget_async(self, name: str) -> None:
+        """Delete an agreed value as `forget` does, without blocking the event loop."""
+        await self._call_async("forget", name)
 
 
 class Count:
@@ -120,9 +129,19 @@ class Counter(Primitive):
         total: int = self._call("add", amount, once)
         return total
 
+    async def add_async(self, amount: int = 1, once: Any = None) -> int:
+        """Add to the counter as `add` does, without blocking the event loop. A cancelled call may have been applied."""
+        total: int = await self._call_async("add", amount, once)
+        return total
+
     def value(self) -> int:
         """Return the current total."""
         total: int = self._call("get")
+        return total
+
+    async def value_async(self) -> int:
+        """Return the current total, without blocking the event loop."""
+        total: int = await self._call_async("get")
         return total
 
     def _summary(self) -> str:
@@ -306,6 +325,41 @@ class Dict(Primitive, MutableMapping[Any, Any]):
     def clear(self) -> None:
         """Remove all entries."""
         self._call("clear")
+
+    async def get_async(self, key: Any, default: Any = None) -> Any:
+        """Return the value of a key, or ``default`` if the key is missing, without blocking the event loop."""
+        try:
+            return await self._call_async("get", key)
+        except KeyError:
+            return default
+
+    async def set_async(self, key: Any, value: Any) -> None:
+        """Set a key as ``d[key] = value`` does, without blocking the event loop."""
+        await self._call_async("update", {key: value})
+
+    async def update_async(self, *args: Any, **kwargs: Any) -> None:
+        """Set several entries atomically as `update` does, without blocking the event loop."""
+        await self._call_async("update", dict(*args, **kwargs))
+
+    async def setdefault_async(self, key: Any, default: Any = None) -> Any:
+        """Return the value of a key as `setdefault` does, without blocking the event loop."""
+        return await self._call_async("setdefault", key, default)
+
+    async def pop_async(self, key: Any, *default: Any) -> Any:
+        """Remove a key as `pop` does, without blocking the event loop. A cancelled call puts the entry back."""
+        claim = Claim(self._actor, partial(self._call, "put_back", key))
+        try:
+            return await claim.call_async("pop", key)
+        except BaseException as error:
+            await claim.roll_back_async(error)
+            if isinstance(error, KeyError) and default:
+                return default[0]
+            raise
+
+    async def copy_async(self) -> dict[Any, Any]:
+        """Return a snapshot of all entries as a plain `dict`, without blocking the event loop."""
+        entries: dict[Any, Any] = await self._call_async("copy")
+        return entries
 
     def _summary(self) -> str:
         return f"entries={self._call_for_repr('size')}"

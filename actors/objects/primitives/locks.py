@@ -5,15 +5,21 @@ stop.
 
 A holder may lose its permit without noticing. Each grant therefore has a *fencing token* that is higher than all
 earlier ones. Writes made under the lock should carry the token, and their receiver should reject lower tokens.
+
+A permit records the thread and the asyncio task that acquired it, and a release prefers the caller's own permits. The
+async methods are plain functions that identify the caller and then return a coroutine, because `asyncio.wait_for` and
+`asyncio.shield` run that coroutine in another task.
 """
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
 import threading
 import time
 import uuid
+from collections.abc import Coroutine
 from datetime import datetime
 from operator import itemgetter
 from pathlib import Path
@@ -30,6 +36,7 @@ from rayrdma.actors.objects.primitives.base import (
 from rayrdma.actors.objects.primitives.claims import Claim, Cleanup
 from rayrdma.actors.objects.primitives.lease_renewer import LeaseRenewer
 from rayrdma.actors.objects.primitives.lock_state import Leases
+from rayrdma.actors.objects.primitives.steps import Steps, run, run_async
 from rayrdma.model.errors import UsageError, require_integer
 from rayrdma.process_state import per_process_cache
 from rayrdma.replication.state_machine.context import forbid_in_method
@@ -44,6 +51,13 @@ def _highest_token(name: str) -> list[int]:
 IS_FREE = until_true("is_free")
 
 
+class Caller(NamedTuple):
+    """The thread that acquires or releases a permit, and its current asyncio task if it has one."""
+
+    thread: int
+    task: asyncio.Task[Any] | None
+
+
 class Permit(NamedTuple):
     """A permit that this process holds.
 
@@ -51,11 +65,17 @@ class Permit(NamedTuple):
         holder: the permit's unique holder id, which is its key in `Leases.held`.
         thread: the id of the thread that acquired it.
         renewals: the background renewer that keeps its lease alive.
+        task: the asyncio task that acquired it, or None.
     """
 
     holder: str
     thread: int
     renewals: LeaseRenewer
+    task: asyncio.Task[Any] | None = None
+
+    def closeness_to(self, caller: Caller) -> int:
+        """Return 2 if ``caller`` acquired this permit, 1 if other code on its thread did, and 0 otherwise."""
+        return 0 if self.thread != caller.thread else 2 if self.task is caller.task else 1
 
 
 class LeasedPrimitive(Primitive):
@@ -106,19 +126,11 @@ class LeasedPrimitive(Primitive):
         Args:
             says: a description of this holder, which other processes can read.
         """
-        _forbid_lease_in_method()
-        permit, deadline, seen = self._new_permit(), deadline_after(timeout), _highest_token(self._actor._info.name)
-        claim = Claim(
-            self._actor, lambda _: self._call("release", permit.holder), itemgetter(0), repeatable=True, with_birth=True
-        )
-        call = "acquire_fenced", permit.holder, self.lease, says, seen[0]
-        token: int
+        permit = self._new_permit(_caller())
+        claim = self._claim_permit(permit)
         try:
-            token, seconds = claim.call(*call)
-            while not token and time.monotonic() < deadline:
-                token, seconds = claim.call(*call, event=IS_FREE, until=min(deadline, time.monotonic() + seconds))
+            token = run(self._acquire_steps(claim, permit.holder, says, timeout))
             if token:
-                seen[0] = max(seen[0], token)
                 self._hold_permit(permit)
             return token
         except BaseException:
@@ -126,8 +138,39 @@ class LeasedPrimitive(Primitive):
             claim.roll_back()
             raise
 
-    def _new_permit(self) -> Permit:
-        return Permit(uuid.uuid4().hex, threading.get_ident(), self._lease_renewer())
+    async def _acquire_async(self, caller: Caller, says: Any, timeout: float | None) -> int:
+        """Wait for a permit as `_acquire_permit` does, without blocking the event loop."""
+        permit = self._new_permit(caller)
+        claim = self._claim_permit(permit)
+        try:
+            token = await run_async(self._acquire_steps(claim, permit.holder, says, timeout))
+            if token:
+                self._hold_permit(permit)
+            return token
+        except BaseException as error:
+            self._forget(permit)
+            await claim.roll_back_async(error)
+            raise
+
+    def _acquire_steps(self, claim: Claim, holder: str, says: Any, timeout: float | None) -> Steps[int]:
+        deadline, seen = deadline_after(timeout), _highest_token(self._actor._info.name)
+        call = "acquire_fenced", holder, self.lease, says, seen[0]
+        token: int
+        token, seconds = yield claim.step(*call)
+        while not token and time.monotonic() < deadline:
+            token, seconds = yield claim.step(*call, event=IS_FREE, until=min(deadline, time.monotonic() + seconds))
+        if token:
+            seen[0] = max(seen[0], token)
+        return token
+
+    def _new_permit(self, caller: Caller) -> Permit:
+        _forbid_lease_in_method()
+        return Permit(uuid.uuid4().hex, caller.thread, self._lease_renewer(), caller.task)
+
+    def _claim_permit(self, permit: Permit) -> Claim:
+        return Claim(
+            self._actor, lambda _: self._call("release", permit.holder), itemgetter(0), repeatable=True, with_birth=True
+        )
 
     def _hold_permit(self, permit: Permit) -> None:
         """Record a permit as held, and renew its lease until it is released or this process ends."""
@@ -143,31 +186,57 @@ class LeasedPrimitive(Primitive):
 
     def _release_permits(self, count: int = 1) -> None:
         releasing: list[Permit] = []
-
-        def release() -> list[bool]:
-            self._forget(*releasing)
-            return [self._call("release", permit.holder) for permit in releasing]
-
         try:
-            with self._changing:
-                if len(self._held) < count:
-                    permits = "this" if count == 1 else f"{count} permits of this"
-                    raise RuntimeError(f"this process does not hold {permits} {type(self).__name__}")
-                # Release this thread's own permits first. If they have expired and another thread has acquired one
-                # since, that thread's valid permit must not be released in their place.
-                for permit in sorted(self._held, key=lambda permit: permit.thread == threading.get_ident())[::-1]:
-                    releasing.append(permit)
-                    try:
-                        self._held.remove(permit)
-                    except ValueError:  # A signal handler has just released it.
-                        releasing.pop()
-                    if len(releasing) == count:
-                        break
-            held = release()
+            self._select_permits(_caller(), count, releasing)
+            held = run(self._release_steps(releasing))
         except BaseException:
             if releasing:
-                Cleanup(self._actor, release).wait()
+                self._release_in_background(releasing).wait()
             raise
+        self._check_held(held)
+
+    async def _release_async(self, caller: Caller, count: int = 1) -> None:
+        releasing: list[Permit] = []
+        try:
+            self._select_permits(caller, count, releasing)
+            held = await run_async(self._release_steps(releasing))
+        except BaseException as error:
+            if releasing:
+                await self._release_in_background(releasing).wait_async(error)
+            raise
+        self._check_held(held)
+
+    def _select_permits(self, caller: Caller, count: int, releasing: list[Permit]) -> None:
+        """Move ``count`` held permits to ``releasing``. The caller owns that list, in case of an interruption."""
+        if count < 1:
+            raise ValueError("n must be one or more")
+        with self._changing:
+            if len(self._held) < count:
+                permits = "this" if count == 1 else f"{count} permits of this"
+                raise RuntimeError(f"this process does not hold {permits} {type(self).__name__}")
+            # Release the caller's own permits first. If they have expired and another thread or task has acquired one
+            # since, that valid permit must not be released in their place.
+            for permit in sorted(self._held, key=lambda permit: permit.closeness_to(caller))[::-1]:
+                releasing.append(permit)
+                try:
+                    self._held.remove(permit)
+                except ValueError:  # A signal handler has just released it.
+                    releasing.pop()
+                if len(releasing) == count:
+                    break
+
+    def _release_steps(self, permits: list[Permit]) -> Steps[list[bool]]:
+        """Release permits, and return for each whether it was still held."""
+        self._forget(*permits)
+        held = []
+        for permit in permits:
+            held.append((yield self._step("release", permit.holder)))
+        return held
+
+    def _release_in_background(self, permits: list[Permit]) -> Cleanup:
+        return Cleanup(self._actor, lambda: run(self._release_steps(permits)))
+
+    def _check_held(self, held: list[bool]) -> None:
         if not all(held):
             raise RuntimeError(
                 f"this process no longer holds this {type(self).__name__}: another process took it over, or its lease "
@@ -180,7 +249,7 @@ class Semaphore(LeasedPrimitive):
 
     A permit is held under a lease, which a background thread renews. If the holder dies, the permit is freed when its
     lease expires. Only the holder of a permit can release it. ``with semaphore as token:`` acquires and
-    releases one permit.
+    releases one permit, and so does ``async with``.
 
     Args:
         value: the number of permits, which is how many holders there can be at a time.
@@ -228,9 +297,14 @@ class Semaphore(LeasedPrimitive):
             ValueError: ``timeout`` is negative and not -1, or is given with ``blocking=False``.
             UsageError: called from a replicated method.
         """
-        if not blocking and timeout not in (None, -1):
-            raise ValueError("can't specify a timeout for a non-blocking call")
-        return self._acquire_permit(_this_process(), timeout if blocking else 0)
+        return self._acquire_permit(_this_process(), _wait_limit(blocking, timeout))
+
+    def acquire_async(self, blocking: bool = True, timeout: float | None = None) -> Coroutine[Any, Any, int]:
+        """Acquire a permit as `acquire` does, without blocking the event loop. Await the result.
+
+        The permit belongs to the task that calls this method. If the call is cancelled, no permit stays acquired.
+        """
+        return self._acquire_async(_caller(), _this_process(), _wait_limit(blocking, timeout))
 
     def take_over(self, token: int) -> None:
         """Transfer a permit from another process to this one, which must then release it.
@@ -242,8 +316,7 @@ class Semaphore(LeasedPrimitive):
         Raises:
             RuntimeError: no permit with this token is held, because it was released or its lease expired.
         """
-        _forbid_lease_in_method()
-        permit = self._new_permit()
+        permit = self._new_permit(_caller())
         claim = Claim(self._actor, lambda _: self._call("hand_back", permit.holder), bool)
         try:
             if not claim.call("take_over", token, permit.holder, self.lease, _this_process()):
@@ -255,7 +328,7 @@ class Semaphore(LeasedPrimitive):
             raise
 
     def release(self, n: int = 1) -> None:
-        """Release permits that this process holds.
+        """Release permits that this process holds, starting with those of the calling task or thread.
 
         Args:
             n: the number of permits to release.
@@ -264,15 +337,26 @@ class Semaphore(LeasedPrimitive):
                 another process took it over.
             ValueError: ``n`` is less than 1.
         """
-        if n < 1:
-            raise ValueError("n must be one or more")
         self._release_permits(n)
+
+    def release_async(self, n: int = 1) -> Coroutine[Any, Any, None]:
+        """Release permits as `release` does, without blocking the event loop. Await the result.
+
+        A release that has started completes even if its task is cancelled.
+        """
+        return self._release_async(_caller(), n)
 
     def __enter__(self) -> int:
         return self.acquire()
 
     def __exit__(self, *_: object) -> None:
         self.release()
+
+    async def __aenter__(self) -> int:
+        return await self.acquire_async()
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.release_async()
 
     def _summary(self) -> str:
         holders = self._call_for_repr("holders")
@@ -285,6 +369,8 @@ class Lock(Semaphore):
     ``with lock as token:`` holds the lock and provides its fencing token, which is higher than all earlier ones. The
     lock is held under a lease, which a background thread renews. A paused holder can lose the lock without noticing, so
     send the token with each protected write, and have the receiver reject lower tokens than it has already seen.
+
+    On an event loop, use ``async with lock as token:``. Tasks exclude each other even if they share one `Lock` object.
 
     Args:
         name: the name under which other processes find the lock. It is created if the name is free. None creates a new,
@@ -363,9 +449,20 @@ class Election(LeasedPrimitive):
         """
         return self._acquire_permit(says, timeout)
 
+    def campaign_async(self, says: Any, timeout: float | None = None) -> Coroutine[Any, Any, int]:
+        """Wait to be elected as `campaign` does, without blocking the event loop. Await the result.
+
+        If the call is cancelled, this process does not stay elected.
+        """
+        return self._acquire_async(_caller(), says, timeout)
+
     def leader(self) -> Any:
         """Return the value that the current leader passed to `campaign`, or None if there is no leader."""
         return _leader(self._call("holders"))
+
+    async def leader_async(self) -> Any:
+        """Return the current leader's value as `leader` does, without blocking the event loop."""
+        return _leader(await self._call_async("holders"))
 
     def resign(self) -> None:
         """Give up the leadership, so that another candidate can be elected.
@@ -375,8 +472,30 @@ class Election(LeasedPrimitive):
         """
         self._release_permits()
 
+    def resign_async(self) -> Coroutine[Any, Any, None]:
+        """Give up the leadership as `resign` does, without blocking the event loop. Await the result.
+
+        A call that has started completes even if its task is cancelled.
+        """
+        return self._release_async(_caller())
+
     def _summary(self) -> str:
         return f"leader={_leader(self._call_for_repr('holders'))!r}"
+
+
+def _caller() -> Caller:
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:  # This thread has no running event loop.
+        task = None
+    return Caller(threading.get_ident(), task)
+
+
+def _wait_limit(blocking: bool, timeout: float | None) -> float | None:
+    """Return the maximum seconds to wait, given the arguments of `Semaphore.acquire`."""
+    if not blocking and timeout not in (None, -1):
+        raise ValueError("can't specify a timeout for a non-blocking call")
+    return timeout if blocking else 0
 
 
 def _forbid_lease_in_method() -> None:

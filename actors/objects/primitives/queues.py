@@ -5,15 +5,13 @@ from __future__ import annotations
 import contextlib
 import math
 import time
-import uuid
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, ClassVar, Unpack
 
 from ray.exceptions import RaySystemError
 from ray.util.queue import Empty, Full
 
-from rayrdma.actors.objects.common.background_failures import describe
 from rayrdma.actors.objects.primitives.base import (
     Options,
     Primitive,
@@ -21,9 +19,11 @@ from rayrdma.actors.objects.primitives.base import (
     deadline_after,
     until_true,
 )
-from rayrdma.actors.objects.primitives.claims import Claim, Cleanup
+from rayrdma.actors.objects.primitives.borrowing import Attempt, Borrowing
+from rayrdma.actors.objects.primitives.claims import Claim
 from rayrdma.actors.objects.primitives.dead_letters import DeadLetter, ids_of
 from rayrdma.actors.objects.primitives.queue_state import Items
+from rayrdma.actors.objects.primitives.steps import Steps, run, run_async
 from rayrdma.model.errors import EnvironmentProblem, UsageError, require_integer
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS
@@ -79,14 +79,9 @@ class Queue(Primitive):
             Full: the queue is still full after ``timeout``, or is full and ``block`` is False.
             ValueError: ``timeout`` is negative.
         """
-        until = _deadline(block, timeout)
-        if self._call("put", [item]):
-            return
-        claim = Claim(self._actor)
+        until, claim = _deadline(block, timeout), Claim(self._actor)
         try:
-            raise_if_expired(until, Full)
-            while not claim.call("put", [item], event=HAS_CAPACITY, until=until):
-                raise_if_expired(until, Full)
+            run(self._put_steps(claim, until, item))
         except BaseException:
             claim.roll_back()
             raise
@@ -111,14 +106,14 @@ class Queue(Primitive):
             claim.roll_back()
             raise
 
-    @contextlib.contextmanager
     def take(
         self, block: bool = True, timeout: float | None = None, lease: float = 10.0, max_attempts: int | None = None
-    ) -> Iterator[Any]:
-        """Borrow the first item for a ``with`` block, as in ``with jobs.take() as job:``.
+    ) -> Borrowing:
+        """Borrow the first item for a block, as in ``with jobs.take() as job:`` or ``async with jobs.take() as job:``.
 
-        The item is removed only when the block completes. An attempt fails if the block raises, if the lease expires,
-        or if the item cannot be unpickled in this process. The item then returns to the front of the queue.
+        The item is removed only when the block completes. An attempt fails if the block raises or is cancelled, if the
+        lease expires, or if the item cannot be unpickled in this process. The item then returns to the front of the
+        queue.
 
         Args:
             block: if False, do not wait for an item, and ignore ``timeout``.
@@ -127,8 +122,8 @@ class Queue(Primitive):
                 while the block runs.
             max_attempts: the number of failed attempts after which the item moves to the `dead_letters` instead of
                 returning. Only attempts that were made with a ``max_attempts`` count. None retries without limit.
-        Yields:
-            The item.
+        Returns:
+            A context manager that provides the item.
         Raises:
             Empty: no item arrived within ``timeout``, or there is none and ``block`` is False.
             RuntimeError: at the end of the block, if the lease has expired. Another worker may have the item.
@@ -136,47 +131,16 @@ class Queue(Primitive):
                 replicated method.
             ValueError: ``timeout`` is negative.
         """
-        forbid_in_method("use a lease, which belongs to a process")
-        check_lease_duration(lease)
-        limit, until = _attempt_limit(max_attempts), _deadline(block, timeout)
-        holder, renewals = uuid.uuid4().hex, self._lease_renewer()
 
-        def undo(_: Any) -> None:
-            if claim.decode_error:
-                self._call("done", holder, False, claim.decode_error)
-            else:
-                self._call("cancel_loan", holder)
-
-        def finish() -> Any:
-            renewals.end(holder)
-            return self._call("done", holder, not failure, failure)
-
-        claim: Claim = Claim(self._actor, undo, bool, repeatable=True)
-        try:
-            item = self._wait_for_item(claim, until, "lend", holder, lease, limit)
-            renewals.begin(holder, self._renewal(lease))
-        except BaseException:
-            renewals.end(holder)
-            claim.roll_back()
-            raise
-        failure = "the worker was interrupted"
-        try:
-            yield item
-            failure = ""
-        except BaseException as error:
-            failure = _describe(error)
-            raise
-        finally:
-            try:
-                held = finish()
-            except BaseException:
-                Cleanup(self._actor, finish).wait()
-                raise
-        if not held:
-            raise RuntimeError(
-                f"the item's lease expired after {lease:g} s without a renewal, so another worker may have it. "
-                "Pass a longer lease= to take()."
+        def new_attempt() -> Attempt:
+            forbid_in_method("use a lease, which belongs to a process")
+            check_lease_duration(lease)
+            limit, until = _attempt_limit(max_attempts), _deadline(block, timeout)
+            return Attempt(
+                self, lease, lambda claim, holder: self._get_steps(claim, until, "lend", holder, lease, limit)
             )
+
+        return Borrowing(self, timeout, new_attempt)
 
     def dead_letters(self) -> list[DeadLetter]:
         """Return a `DeadLetter` for each item that has used up its ``max_attempts`` in `take`, oldest first.
@@ -226,12 +190,23 @@ class Queue(Primitive):
         return Claim(self._actor, lambda items: self._call("give_back", items), bool)
 
     def _wait_for_item(self, claim: Claim, until: float, method: str, *args: Any) -> Any:
-        items = claim.call(method, *args)
+        return run(self._get_steps(claim, until, method, *args))
+
+    def _get_steps(self, claim: Claim, until: float, method: str, *args: Any) -> Steps[Any]:
+        """Call a state method until it provides an item, and return the item. Raise Empty after ``until``."""
+        items = yield claim.step(method, *args)
         while not items:
             raise_if_expired(until, Empty)
-            event, at = _consumer_wait(self._call("first_back"), until)
-            items = claim.call(method, *args, event=event, until=at)
+            event, at = _consumer_wait((yield self._step("first_back")), until)
+            items = yield claim.step(method, *args, event=event, until=at)
         return items[0]
+
+    def _put_steps(self, claim: Claim, until: float, item: Any) -> Steps[None]:
+        """Add an item as soon as it fits. Raise Full after ``until``."""
+        added = yield self._step("put", [item])
+        while not added:
+            raise_if_expired(until, Full)
+            added = yield claim.step("put", [item], event=HAS_CAPACITY, until=until)
 
     async def put_async(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
         """Add an item to the back of the queue, without blocking the event loop.
@@ -246,14 +221,9 @@ class Queue(Primitive):
             Full: the queue is still full after ``timeout``, or is full and ``block`` is False.
             ValueError: ``timeout`` is negative.
         """
-        until = _deadline(block, timeout)
-        if await self._actor.put.call_async([item]):
-            return
-        claim = Claim(self._actor)
+        until, claim = _deadline(block, timeout), Claim(self._actor)
         try:
-            raise_if_expired(until, Full)
-            while not await claim.call_async("put", [item], event=HAS_CAPACITY, until=until):
-                raise_if_expired(until, Full)
+            await run_async(self._put_steps(claim, until, item))
         except BaseException as error:
             await claim.roll_back_async(error)
             raise
@@ -270,12 +240,7 @@ class Queue(Primitive):
         """
         until, claim = _deadline(block, timeout), self._claim_items()
         try:
-            items = await claim.call_async("get", 1)
-            while not items:
-                raise_if_expired(until, Empty)
-                event, at = _consumer_wait(await self._actor.first_back.call_async(), until)
-                items = await claim.call_async("get", 1, event=event, until=at)
-            return items[0]
+            return await run_async(self._get_steps(claim, until, "get", 1))
         except BaseException as error:
             await claim.roll_back_async(error)
             raise
@@ -383,14 +348,6 @@ def _attempt_limit(max_attempts: Any) -> int:
     if isinstance(max_attempts, bool):
         raise UsageError(f"max_attempts must be an integer >= 1, not {max_attempts!r}")
     return 0 if max_attempts is None else require_integer(max_attempts, "max_attempts", least=1)
-
-
-def _describe(error: BaseException) -> str:
-    """Describe an exception in one line, with characters that are invalid in UTF-8 escaped."""
-    try:
-        return describe(error).encode(errors="backslashreplace").decode()
-    except Exception:  # The exception's own __str__ raised.
-        return type(error).__name__
 
 
 def _deadline(block: bool, timeout: float | None) -> float:
