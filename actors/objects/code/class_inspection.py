@@ -11,6 +11,7 @@ from typing import Any, TypeAlias
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.call_table import MAX_SUSPENDED_CALLS
 from rayrdma.replication.serde.awaitables import PRIMITIVE_TYPES
+from rayrdma.replication.serde.values import used_globals
 from rayrdma.replication.state_machine.methods import (
     async_method,
     function_of,
@@ -36,7 +37,7 @@ def methods_of(cls: type) -> dict[str, bool]:
 
     Raises:
         UsageError: an async method is read-only, a method has an option of ``@ray.method`` that cannot be honoured, or
-            a class attribute is one of asyncio's locks or queues.
+            a class attribute or a global is one of asyncio's locks or queues.
     """
     waiting = async_methods_of(cls)
     for name, member in _members(cls):
@@ -45,6 +46,11 @@ def methods_of(cls: type) -> dict[str, bool]:
             raise UsageError(f"{cls.__name__}.{name} is async, and a read cannot wait. Remove @rayrdma.read from it.")
         if waiting and isinstance(member, PRIMITIVE_TYPES):
             raise UsageError(f"{cls.__name__}.{name} is a class attribute, and is not replicated. Set it in __init__.")
+        for used, value in used_globals(function).items() if waiting and inspect.isfunction(function) else ():
+            if isinstance(value, PRIMITIVE_TYPES):
+                raise UsageError(
+                    f"{cls.__name__}.{name} uses the global {used}, which is not replicated. Keep it in self."
+                )
         check_method_options(
             f"{cls.__name__}.{name}",
             getattr(function, "__ray_num_returns__", None) if is_command(member) or name in waiting else None,

@@ -178,6 +178,7 @@ class CallRouter:
 
     async def call_async(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], stale: bool) -> Any:
         """Call a method wherever the actor is and return its result, without blocking the event loop."""
+        forbid_call_in_method()
 
         async def attempt(router: CallRouter, logged: bool) -> Any:
             ref = router.ref

@@ -45,6 +45,9 @@ class Mailbox:
         await (asyncio.Event().wait() if seconds is None else asyncio.sleep(seconds))
         return self.version - before
 
+    async def call(self, other, how):
+        return await getattr(other.get, how)()
+
     def bump(self):
         self.version += 1
 
@@ -135,6 +138,12 @@ def test_results_and_exceptions_arrive_as_with_ray(box):
     for call in box.fail_later, lambda: ray.get(box.fail_later.remote()):
         with pytest.raises(KeyError, match="late"):
             call()
+
+
+@pytest.mark.parametrize("how", ["remote", "call_async"])
+def test_awaiting_another_actor_is_refused(box, how):
+    with pytest.raises(rayrdma.UsageError, match=r"cannot call replicated actors, .* use rayrdma.send"):
+        box.call(box, how)
 
 
 def test_a_joined_replica_waits_and_fires_timers(box):

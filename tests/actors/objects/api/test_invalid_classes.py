@@ -27,7 +27,7 @@ def test_a_nested_class_is_accepted() -> None:
 @pytest.mark.parametrize(
     ("wrong", "message"),
     [
-        (lambda: rayrdma.replicated(Waiting), r"^Waiting\.wait is an async method and cannot be replicated\. "),
+        (lambda: rayrdma.replicated(atomic=True)(Waiting), r"^Waiting has async methods, whose calls overlap "),
         (lambda: rayrdma.replicated(replicas="3"), r"^replicas and memories must be integers >= 1, not '3' and 3\. "),
         (lambda: rayrdma.replicated(state_bytes=0), r"^a log cannot have state_bytes=0; give at least 1$"),
         (lambda: rayrdma.replicated(state_bytes="1 MB"), r"^state_bytes must be an integer, not '1 MB'$"),

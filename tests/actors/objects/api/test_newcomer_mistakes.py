@@ -71,6 +71,17 @@ def test_an_async_read() -> None:
         rayrdma.replicated(shop(items=rayrdma.read(items)))
 
 
+GLOBAL_LOCK = asyncio.Lock()
+
+
+def test_an_asyncio_lock_as_a_global() -> None:
+    async def items(self: Any) -> None:
+        await GLOBAL_LOCK.acquire()
+
+    with pytest.raises(rayrdma.UsageError, match=r"^Shop.items uses the global GLOBAL_LOCK, .* Keep it in self\.$"):
+        rayrdma.replicated(shop(items=items))
+
+
 def test_an_asyncio_lock_as_a_class_attribute() -> None:
     with pytest.raises(rayrdma.UsageError, match=r"^Shop.lock is a class attribute, .* Set it in __init__\.$"):
         rayrdma.replicated(shop(items=coroutine, lock=asyncio.Lock()))
