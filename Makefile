@@ -110,7 +110,7 @@ $(STAMP): requirements.lock pyproject.toml $(KERNELS)
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || \
 		{ echo "setup: $(PYTHON) cannot create virtual environments; apt install python3-venv" >&2; exit 2; }
 	@test -e $@ || { echo "setup: creating .venv with $$($(PYTHON) --version)"; $(PYTHON) -m venv --clear $(VENV); }
-	@echo "setup: installing $$(grep -c == requirements.lock) pinned packages (about 270 MB to fetch the first time)"
+	@echo "setup: installing $$(grep -c == requirements.lock) pinned packages (about 335 MB to fetch the first time)"
 	@awk '/^[^ ]/ { uv = /^uv==/ } uv' requirements.lock >$(VENV)/uv.lock
 	@$(BIN)/python -m pip install --quiet --require-hashes -r $(VENV)/uv.lock
 	@rm -f $(VENV)/complete; \
