@@ -134,7 +134,8 @@ class Auditor(Follower):
         self._has_verifier = False
 
     def apply(self, slot: int, batch: Batch) -> list[Any]:
-        if self.unverified and batch.key != self.key:  # another leader has replayed those slots, and continued
+        # Another leader that executes a command has reproduced those slots. One that has diverged only logs refusals.
+        if self.unverified and batch.key != self.key and any(each is not None for each in batch.outcomes):
             self.unverified = {}
         return super().apply(slot, batch)
 

@@ -11,7 +11,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import mutate
-from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
+from rayrdma.replication.consensus.entries import Audit, Batch, Command, MemorySet, Open, Outcome
 from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT
 from rayrdma.replication.executor import auditor, executor, factory, follower, stand_alone
 from rayrdma.replication.executor.auditor import Host
@@ -105,6 +105,16 @@ def test_a_mutant_is_caught(bug):
     names = mutate(factory, bug.name, bug.edits, {}, [outcomes, verifier, follower, auditor, executor, stand_alone])
     with rejecting_missing_names(), pytest.raises(AssertionError, match=bug.told_by):
         check(names["create_sessions"])
+
+
+@pytest.mark.parametrize(("outcome", "is_held_back"), [(None, True), (Outcome(state=1), False)])
+def test_only_a_leader_that_executes_a_command_confirms_the_results_of_its_predecessor(outcome, is_held_back):
+    LIBRARY.function, sessions = int, started(host=Host(verify=True))
+    sessions.receive_report(ENCODE(follower.Report(1, {})))
+    executed(sessions, [KEEP])
+    assert sessions.unverified
+    sessions.apply(3, Batch(3, 0, (Audit(""),), 0, b"another", (outcome,)))
+    assert bool(sessions.unverified) == is_held_back
 
 
 def defined(name, base=object, module="rayrdma.some_module"):
