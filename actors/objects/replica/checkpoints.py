@@ -166,6 +166,7 @@ class Checkpoints:
             run_storage_steps(self._files, write_snapshot(self._storage.epoch, slot, state))
         except Exception as error:
             background_failures.report(self._actor_id, SNAPSHOT_JOB, error)
+            self._is_requested = True  # an actor with frequent timers never becomes idle
             self._store_after = time.monotonic() + RETRY_AFTER_S + 10 * (time.monotonic() - started_at)
         else:
             background_failures.resolve(self._actor_id, SNAPSHOT_JOB)

@@ -299,6 +299,7 @@ def test_calls_continue_while_a_snapshot_does_not_fit_on_the_disk(cluster, monke
         failures = wait_for(lambda: background_failures.failures(cluster.spec.origin), "the failure")
         assert failures == {checkpoints.SNAPSHOT_JOB: "No space left on device"}
         cluster.call("scale", 4)
+        monkeypatch.setattr(checkpoints, "IDLE_AFTER_S", 3600)  # the retry does not wait until the actor is idle
         is_full = False
         wait_for(lambda: not read_stored_state(cluster.place).batches, "the snapshot")
         wait_for(lambda: not background_failures.failures(cluster.spec.origin), "the failure to clear")
