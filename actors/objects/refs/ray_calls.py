@@ -325,7 +325,10 @@ class RemoteCalls(HandleCalls):
         except GetTimeoutError:  # there is no leader; move on, because other actors may have overdue calls too
             return True
         except AskAgain:
-            self._resend_in_order(callers, overdue)
+            if not self._resend_in_order(callers, overdue):  # an earlier call was cancelled before it reached the log
+                with self._lock:
+                    if self._session.id == overdue[0].session:
+                        self._last_unordered = max(self._last_unordered, overdue[0].number)
             return True
         with self._lock:
             if self._session.id == overdue[-1].session:
@@ -360,14 +363,21 @@ class RemoteCalls(HandleCalls):
         self._resend_in_order(self._ref.callers, overdue)
         return True
 
-    def _resend_in_order(self, callers: SessionPool, overdue: list[Command]) -> None:
+    def _resend_in_order(self, callers: SessionPool, overdue: list[Command]) -> bool:
         """Send these commands to the leader in order, and stop at the first that has to wait for a missing one.
 
         After a gateway's death Ray may retry calls in a different order, and a call that arrives early blocks the rest.
+
+        Returns:
+            False if a command was missing.
         """
-        with contextlib.suppress(AskAgain, GetTimeoutError), callers.borrow() as caller:
-            for command in overdue:
-                caller.ask(command, RESEND_TIMEOUT_S)
+        try:
+            with contextlib.suppress(GetTimeoutError), callers.borrow() as caller:
+                for command in overdue:
+                    caller.ask(command, RESEND_TIMEOUT_S)
+        except AskAgain:
+            return False
+        return True
 
     @property
     def any_in_flight(self) -> bool:
