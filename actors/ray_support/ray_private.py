@@ -59,6 +59,8 @@ AUTO_INIT = "ray._private.auto_init_hook.auto_init_ray", "ray._private.client_mo
 """If Ray lacks these names, a watch or a lease renewal that runs during ``ray.shutdown()`` may start a new Ray."""
 REMOTE_DECORATOR = "ray._private.worker._make_remote"
 """If Ray lacks this name, ``@ray.remote`` above ``@rayrdma.replicated`` raises Ray's own, less helpful TypeError."""
+HAS_WARNED_OF_BLOCKING = "ray._private.worker.blocking_get_inside_async_warned"
+"""If Ray lacks this name, it warns once that a waiter or a proxy blocks its event loop, when another thread waits."""
 
 _in_background = ContextVar("whether this thread or task must not start a Ray", default=False)
 

@@ -23,6 +23,7 @@ from rayrdma.actors.objects.hosting.reservation import environment_options
 from rayrdma.actors.objects.persistence.pool_replay import is_stored
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR
+from rayrdma.actors.ray_support import ray_private
 from rayrdma.replication.coroutines.call_table import MAX_SUSPENDED_CALLS
 from rayrdma.replication.serde.calls import make_portable
 from rayrdma.storage.journal import Moved
@@ -38,6 +39,7 @@ class Proxy:
 
     def __init__(self, ref: ActorRef) -> None:
         self._rayrdma_router = CallRouter(ref)
+        ray_private.replace(ray_private.HAS_WARNED_OF_BLOCKING, True)
         job = Job(ref.spec.origin, "stop check of a proxy", self._rayrdma_exit_if_stopped, STOP_CHECK_INTERVAL_S)
         job.run_in(STOP_CHECK_INTERVAL_S)
 

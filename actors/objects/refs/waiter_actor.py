@@ -25,6 +25,7 @@ from rayrdma.actors.objects.hosting.reservation import environment_options
 from rayrdma.actors.objects.node.errors import MajorityLost
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.ray_calls import Results
+from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.ray_support.nodes import pinned_actor_options
 from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.interface import TICK
@@ -72,6 +73,7 @@ class ResultWaiter:
 
     def __init__(self, ref: ActorRef) -> None:
         self._ref, self._is_connected = ref, False
+        ray_private.replace(ray_private.HAS_WARNED_OF_BLOCKING, True)
         Job(ref.spec.origin, "stop check of a waiter", self._exit_if_gone, STOP_CHECK_INTERVAL_S).run_in(0)
 
     def __repr__(self) -> str:
