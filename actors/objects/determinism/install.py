@@ -8,7 +8,15 @@ from contextlib import contextmanager
 from functools import cache
 from typing import Any
 
-from rayrdma.actors.objects.determinism import clock, effects, entropy, generators, output, torch_generator
+from rayrdma.actors.objects.determinism import (
+    clock,
+    completion_order,
+    effects,
+    entropy,
+    generators,
+    output,
+    torch_generator,
+)
 from rayrdma.actors.objects.determinism.construction import CONSTRUCTION
 from rayrdma.actors.objects.determinism.patches import PatchGroup
 from rayrdma.actors.objects.determinism.seeded import keep_generator
@@ -27,10 +35,12 @@ _FOR_METHODS = PatchGroup({
     "random": generators.drawing_patches,
     "numpy.random": generators.drawing_patches,
     "torch": torch_generator.torch_patches,
+    "asyncio.tasks": completion_order.as_completed_patches,
     "builtins": output.print_patches,
     "contextlib": output.redirection_patches,
     "logging": output.logging_patches,
     "warnings": output.warning_patches,
+    "ray.util.metrics": output.metric_patches,
 })  # fmt: skip
 
 

@@ -1,4 +1,4 @@
-"""Silences ``print``, `logging` and `warnings` in a replayed method, so that its output appears only once.
+"""Silences ``print``, `logging`, `warnings` and Ray's metrics in a replay, so that a method's output appears only once.
 
 Output that the method captures itself may become part of its result or state, so that is never silenced.
 """
@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from functools import wraps
 from io import StringIO
 from logging import FileHandler, Handler, StreamHandler
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from typing import Any
 
 from rayrdma.actors.objects.determinism import seeded
@@ -116,3 +116,17 @@ def warning_patches(module: ModuleType) -> Iterator[Patch]:
 
     yield replace_attribute(module, "_showwarnmsg", show_once)
     yield replace_attribute(module.catch_warnings, "__enter__", enter_and_record)
+
+
+def metric_patches(metrics: ModuleType) -> Iterator[Patch]:
+    """Yield the patch for recording a value of ``ray.util.metrics``. A replay still validates the tags."""
+    record, discarding = metrics.Metric._record, SimpleNamespace(record=lambda *args, **kwargs: None)
+
+    @wraps(record)
+    def record_once(self: Any, *args: Any, **kwargs: Any) -> None:
+        if _is_silenced(self):
+            attributes, self = vars(self), object.__new__(type(self))
+            vars(self).update(attributes, _metric=discarding)
+        record(self, *args, **kwargs)
+
+    yield replace_attribute(metrics.Metric, "_record", record_once)

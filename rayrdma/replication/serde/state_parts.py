@@ -80,6 +80,8 @@ def _refuse_thread(thread: Any) -> Any:
 
 def drops_attributes(kind: type) -> bool:
     """Return whether a class inherits a ``__reduce__`` that omits the attributes of an instance."""
+    if (metrics := sys.modules.get("ray.util.metrics")) and issubclass(kind, metrics.Metric):
+        return bool(kind.__reduce__.__module__ == metrics.__name__)
     return issubclass(kind, dict) and any(
         kind is not base and all(getattr(kind, name) is getattr(base, name) for name in _PICKLE_METHODS)
         for base in (Counter, defaultdict)
@@ -88,8 +90,10 @@ def drops_attributes(kind: type) -> bool:
 
 def reduce_with_attributes(part: Any) -> Any:
     """Reduce an instance of a class for which `drops_attributes` is true."""
-    reduced = part.__reduce__()
-    return *reduced[:2], part.__getstate__(), *reduced[3:]
+    reduced, state = part.__reduce__(), part.__getstate__()
+    if not isinstance(part, dict):  # a metric of Ray, whose constructor creates its compiled part
+        state = {name: value for name, value in state.items() if type(value).__module__ != "ray._raylet"}
+    return *reduced[:2], state, *reduced[3:]
 
 
 def rebound_variables(function: FunctionType) -> set[str]:

@@ -3,6 +3,7 @@
 from collections import Counter, defaultdict
 
 import pytest
+from ray.util.metrics import Gauge
 
 from rayrdma.replication.serde.conversion import SerializedInstance
 from rayrdma.replication.serde.instance import load_state, pack_state
@@ -125,3 +126,10 @@ def test_a_subclass_of_counter_or_defaultdict_keeps_its_attributes(copied):
     tally, groups, plain = copied(Cell(tally, groups, Tally("c"))).values
     assert (tally, tally.limit, plain) == ({"a": 2, "b": 1}, 5, {"c": 1})
     assert (groups["b"], groups, groups.limit) == ([], {"a": [1], "b": []}, 6)
+
+
+@COPIES
+def test_a_metric_of_ray_keeps_its_default_tags(copied):
+    gauge = Gauge("level", tag_keys=("site",)).set_default_tags({"site": "a"})
+    (copy,) = copied(Cell(gauge)).values
+    assert copy.info == gauge.info

@@ -2,12 +2,14 @@
 
 import logging
 import random
+import sys
 import threading
 import time
 import uuid
 import warnings
 from functools import cached_property, partial
 from itertools import count
+from types import SimpleNamespace
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -90,6 +92,11 @@ class Notes:
     def shout(self):
         print("printed")
         logging.getLogger("notes").warning("logged")
+
+    def measure(self, tags):
+        hits = ray.util.metrics.Metric("hits", tag_keys=("site",))
+        hits._metric = SimpleNamespace(record=lambda value, tags: sys.stdout.write("recorded\n"))
+        hits._record(1, tags)
 
     def nap(self, seconds):
         time.sleep(seconds)
@@ -195,6 +202,15 @@ def test_output_appears_once(cluster, pool, capsys, caplog):
     notes.shout()
     assert_lasts(cluster, notes, [])
     assert (capsys.readouterr().out.count("printed"), caplog.messages.count("logged")) == (1, 1)
+
+
+def test_a_metric_is_recorded_once_and_validated_by_every_replica(cluster, capsys):
+    notes = create(None)
+    notes.measure({"site": "a"})
+    with pytest.raises(ValueError, match="Missing value for tag"):
+        notes.measure({})
+    assert_lasts(cluster, notes, [])
+    assert (capsys.readouterr().out.count("recorded"), notes.status().nondeterministic) == (1, {})
 
 
 @POOLS
