@@ -421,7 +421,7 @@ def _is_explained_by_faults(history, operation):
     if isinstance(error, rayrdma.CallCancelled):
         if "stopped polling" in str(error):
             return bool(history.faults_during(LEADER_LOSSES, operation.start - WAITER_RESTART_S, operation.end))
-        is_needed = "a replica needs" in str(error) and history.configuration.verified
+        is_needed = "needs the actor's state" in str(error) and history.configuration.verified
         return operation.kind == "append_and_wait" and (is_needed or "no snapshot" in str(error))
     if isinstance(error, StateNotCopyable):
         return "append_and_wait" in str(error)

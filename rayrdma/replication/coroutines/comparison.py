@@ -15,6 +15,7 @@ from datetime import date, time, timedelta, tzinfo
 from decimal import Decimal
 from hashlib import blake2b
 from marshal import dumps
+from operator import itemgetter
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -23,7 +24,14 @@ from rayrdma.replication.coroutines.call_table import CallOrigin
 from rayrdma.replication.coroutines.frames import FRAME_ATTRIBUTES, frame_content
 from rayrdma.replication.event_loop.loop import ReplicatedLoop, Timer
 from rayrdma.replication.event_loop.tasks import FinishedTask, Task
-from rayrdma.replication.serde.awaitables import PRIMITIVE_TYPES, outcome_of
+from rayrdma.replication.serde.awaitables import (
+    PRIMITIVE_TYPES,
+    attributes_of,
+    is_waiter,
+    outcome_of,
+    outer_future,
+    user_variables,
+)
 from rayrdma.replication.serde.digest import MARSHAL_TYPES, MARSHAL_VERSION, decompose_part, digest
 
 _IMMUTABLE_TYPES = (
@@ -70,14 +78,15 @@ def fingerprint(value: Any, loop: ReplicatedLoop) -> Fingerprint:
 
 
 def _task_content(task: Any, timers: list[Timer]) -> list[Any]:
-    variables = sorted(((each.name, value) for each, value in task.context.items()), key=lambda item: item[0])
-    flags = task.get_name(), task.cancelling(), task._must_cancel, task.restarts, task.gate is None
-    user_variables = [item for item in variables if not hasattr(item[1], "call_pool_member")]
-    return [*flags, task.coroutine, task._fut_waiter, _callbacks(task), timers, *user_variables]
+    flags = task.get_name(), task.cancelling(), task._must_cancel, task.restarts, task.is_doomed, task.gate is None
+    variables = sorted(user_variables(task.context).items(), key=itemgetter(0))
+    return [*flags, task.coroutine, task._fut_waiter, _callbacks(task), timers, attributes_of(task), *variables]
 
 
 def _callbacks(future: Any) -> list[Any]:
-    return [callback for callback, _ in future._callbacks or ()]
+    """Return a future's callbacks, except that of a ``gather`` whose result nothing waits for."""
+    pairs = ((callback, outer_future(callback)) for callback, _ in future._callbacks or ())
+    return [callback for callback, outer in pairs if outer is None or outer._callbacks or not is_waiter(callback)]
 
 
 class _Walker:
@@ -152,7 +161,7 @@ def _open_awaitable(part: Any) -> tuple[str, list[Any]]:
     if isinstance(part, asyncio.Future):
         if part.done():
             return "done", [part.number if isinstance(part, Task | FinishedTask) else 0, *outcome_of(part)]
-        return type(part).__name__, [_callbacks(part), *getattr(part, "__dict__", {}).items()]
+        return type(part).__name__, [_callbacks(part), *attributes_of(part).items()]
     # Both the link to the loop and an empty list of waiters are created on first use.
     state = part.__getstate__()
     if type(state) is not dict:

@@ -5,7 +5,9 @@ The constructor runs in the creator's process. The tasks that it creates do not 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping
+from contextvars import copy_context
 from typing import Any
 
 from rayrdma.model.errors import UsageError
@@ -13,7 +15,7 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.replication.coroutines.call_table import CallTable
 from rayrdma.replication.coroutines.image import Image, record_loop, with_origins
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.event_loop.tasks import Task
+from rayrdma.replication.serde.awaitables import warn_if_variables_are_lost
 from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot
 
@@ -27,14 +29,20 @@ class ConstructionLoop(ReplicatedLoop):
 
     def __init__(self, clock_ns: Callable[[], int]) -> None:
         super().__init__()
-        self._clock_ns = clock_ns
+        self._clock_ns, self._ambient = clock_ns, copy_context()
+
+    @property
+    def runs_waiters_again(self) -> bool:
+        return False
 
     def now_ns(self, is_reading: bool) -> int:
         """Return the time of the loop."""
         return self._clock_ns()
 
     def call_soon(self, callback: Any, *args: Any, context: Any = None) -> Any:
-        if isinstance(getattr(callback, "__self__", None), Task):  # a task's first step, which must not run here
+        if isinstance(
+            getattr(callback, "__self__", None), asyncio.Task
+        ):  # a task's first step, which must not run here
             return super().call_soon(callback, *args, context=context)
         return self.call_later(0, callback, *args, context=context)
 
@@ -46,6 +54,7 @@ class ConstructionLoop(ReplicatedLoop):
         """
         roots = [task for task in self.tasks.values() if not task._must_cancel]  # type: ignore[attr-defined]
         for task in roots:
+            warn_if_variables_are_lost(f"the task {task.label}", task.context, self._ambient)
             try:
                 if task.origin is None:
                     raise TypeError("it is not a call of an async def function")

@@ -33,6 +33,8 @@ def frame_content(owner: Any) -> list[Any]:
     others = [each for each in gc.get_referents(owner) if each is not frame and each is not variables]
     for value in plain.values():
         del others[next(index for index, each in enumerate(others) if each is value)]
+    if type(variables) is dict:  # up to Python 3.12 it is a copy, which would keep the values alive
+        variables.clear()
     live = [name for name in plain if is_read_later(code, frame.f_lasti, name)]
     return [frame.f_lasti, *live, *map(plain.__getitem__, live), *others]
 

@@ -27,11 +27,10 @@ from msgspec.structs import replace
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import CLASS_VERSION, READ_MOMENT, REFUSE, TICK, UPGRADE, Call, Moment
-from rayrdma.replication.coroutines.call_table import CallOrigin, CallTable
+from rayrdma.replication.coroutines.call_table import CallTable
 from rayrdma.replication.coroutines.image import (
     Image,
     LoopRecord,
-    parked,
     read_image,
     record_loop,
     run_again,
@@ -49,7 +48,7 @@ from rayrdma.replication.serde.awaitables import WithTasks, loading_into
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.instance import load_state, pack_state
 from rayrdma.replication.serde.state import portable_pieces
-from rayrdma.replication.serde.values import check_copyable, dump, load, load_snapshot
+from rayrdma.replication.serde.values import check_copyable, dump, load_snapshot
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.dry_run import dry_run_read, pack_refusal
 from rayrdma.replication.state_machine.methods import async_method, uses_event_loop
@@ -60,6 +59,7 @@ from rayrdma.replication.state_machine.upgrade import convert_state
 
 MAX_TASKS_FOR_EAGER_BASE = 256
 """Up to this many tasks, every snapshot tries a new base. With more, only the tail's own schedule does."""
+MAX_FORCED_EVICTIONS = 16
 _DISCARDED_MOMENT = Moment(1, 0, key=b"discarded")
 
 
@@ -125,8 +125,6 @@ class CoroutineMachine(ActorMachine):
         finally:
             self._is_in_command = False
         tail.append(command, loop.steps - self._steps_before)  # after an upgrade, this is no longer the current tail
-        if command[0] == TICK and command[1] and (tick := read_tick(load(command[1])[0][0])).reset:
-            self._reset(tick.reason)
         return result
 
     def _execute_on_loop(self, method: str, arguments: bytes, args: Any, kwargs: Any) -> bytes | None:
@@ -239,17 +237,28 @@ class CoroutineMachine(ActorMachine):
 
     # Ending what blocks a base
 
-    def eviction(self, reason: str, aborts_latest: bool = False) -> Tick:
+    def eviction(self, reason: str, rounds: int = 0, force: bool = False, aborts_latest: bool = False) -> Tick:
         """Return the tick that cancels the blocking calls, and restarts the blocking background tasks.
 
         Args:
+            rounds: how many evictions have just failed to allow a base. The next waiter for a lock may have become a
+                blocker, so a further one includes all calls of the blockers' methods.
+            force: as in `Tick`.
             aborts_latest: whether to cancel, instead of restarting, a task that has run in the latest command.
         """
-        blockers = self.blockers()
-        restartable = [task for task in blockers if isinstance(task.origin, Origin) and can_restart(self.value, task)]
-        restarted = {task.number for task in restartable if not (aborts_latest and self.has_just_run(task))}
-        aborted = [task.number for task in blockers if task.number not in restarted]
-        return Tick(abort=aborted, restart=sorted(restarted), reason=reason)
+        assert self.scheduler is not None
+        evicted, labels = self.blockers(), {task.label for task in self.blockers()}
+        if rounds:
+            evicted = [family[0] for family in self.scheduler.roots().values() if family[0].label in labels]
+
+        def is_restarted(task: Task) -> bool:
+            if not isinstance(task.origin, Origin) or (aborts_latest and self.has_just_run(task)):
+                return False
+            return can_restart(self.value, task) and not (task.gate is not None and task in self.blockers())
+
+        restarted = [task.number for task in evicted if is_restarted(task) and task.gate is None]
+        aborted = [task.number for task in evicted if not is_restarted(task)]
+        return Tick(abort=aborted, restart=restarted, force=force, reason=reason)
 
     def has_just_run(self, task: Task) -> bool:
         """Return whether a task has taken a step in the latest command."""
@@ -257,23 +266,11 @@ class CoroutineMachine(ActorMachine):
 
     def force_base(self, moment: Moment, reason: str, aborts_latest: bool = False) -> None:
         """Evict whatever blocks a base, outside the log. The caller must then replicate or store the state."""
-        if self.blockers():
-            self.call(TICK, self.eviction(reason, aborts_latest).arguments, moment)
-        if self.blockers():
-            self._reset(reason)
-
-    def _reset(self, reason: str) -> None:
-        """Drop all coroutines, because some have ignored their cancellation. Background tasks start again."""
-        assert self.scheduler is not None
-        scheduler, roots = self.scheduler, []
-        for task, *_ in scheduler.roots().values():
-            if not isinstance(task.origin, CallOrigin):
-                roots += [task] * (is_kept := can_restart(self.value, task))
-                action = "restarted from its first line" if is_kept else "cancelled"
-                scheduler.table.add_failure(f"{scheduler.name(task)} was {action}, because {reason}")
-        scheduler.abandon_calls(reason)
-        base = self._capture(roots)
-        self.install(replace(base, loop=replace(base.loop, roots=[*map(parked, base.loop.roots)])))
+        for rounds in range(MAX_FORCED_EVICTIONS):
+            if self.blockers():
+                self.call(
+                    TICK, self.eviction(reason, rounds, rounds > 1, aborts_latest and not rounds).arguments, moment
+                )
 
     def undo_last_command(self) -> None:
         """Return to the state before the latest command."""

@@ -15,6 +15,8 @@ from rayrdma.replication.coroutines.call_table import DIRECT, RESULT_OVERHEAD_BY
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.protocol import NO_RESULTS, Tick, read_tickets
 from rayrdma.replication.coroutines.scheduler import Scheduler, call_record
+from rayrdma.replication.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.event_loop.tasks import Task
 
 CHECK_INTERVAL_NS = 500_000_000
 """How often callers and results are checked. A longer gap counts as this long, because the leader was busy in it."""
@@ -26,13 +28,15 @@ RESULT_CACHE_BYTES, MIN_RESULT_RETENTION_NS = 1 << 18, 2_000_000_000
 """The size above which results that have been sent are dropped, and how long each is kept in any case."""
 DRAIN_NS, DRAIN_POLL_NS = 2_000_000_000, 50_000_000
 """How long new calls are held back before the blockers are evicted, and how often a new base is tried meanwhile."""
-CLEANUP_NS = 1_000_000_000
-"""How long evicted tasks have to end, before they are dropped."""
+CLEANUP_NS = 3_000_000_000
+"""How long evicted tasks have to end, before their coroutines are closed."""
+MAX_DEFERRAL_NS, DEFERRAL_POLL_NS = 5_000_000_000, 5_000_000
+"""How long a timer with outside effects waits for the blockers to end by themselves, and how often that is checked."""
 RETRY_DELAY_NS = 5_000_000_000
 """The pause after a refused tick that no cancellation can avoid."""
 CALLER_LOST = "its caller has stopped polling for the result"
 REMEDY = "let it wait before it changes the state, and keep its progress in self instead of in local variables"
-STATE_NEEDED = f"a replica needs the actor's state, which cannot be copied while it waits there; {REMEDY}"
+STATE_NEEDED = f"a replica or a timer needs the actor's state, which cannot be copied while it waits there; {REMEDY}"
 
 
 class Poll(NamedTuple):
@@ -57,6 +61,9 @@ class Planner:
         self._expiry_ns: dict[int, int] = {}  # from when each result may be dropped
         self._checked_ns = self._responsive_ns = 0  # the log time of the last check, and the time that has counted
         self._draining_since_ns = self._evicted_ns = self._planned_ns = 0
+        self._evicted: set[Task] = set()
+        self._with_effects: set[str] = set()  # the labels of the tasks whose timers have had outside effects
+        self._deferred_since_ns, self._is_deferred = 0, False
         self._latest: Tick | None = None
         self._refusal, self._paused_until_ns = "", 0
         self._errors: list[str] = []
@@ -91,6 +98,8 @@ class Planner:
             return math.inf
         if self._refusal or self._planned_ns < self._paused_until_ns:
             return self._paused_until_ns
+        if self._deferred_since_ns:
+            return self._planned_ns + DEFERRAL_POLL_NS
         if self._draining_since_ns:
             return min(machine.next_due_ns, self._planned_ns + DRAIN_POLL_NS)
         if machine.tail.is_full or self.state_needed_ns or scheduler.table.failed > self._reported:
@@ -120,11 +129,33 @@ class Planner:
             lost, expired = self._lost_calls(scheduler), self._expired_results(scheduler)
             if lost or expired:
                 return Tick(cancel=lost, forget=expired, reason=CALLER_LOST)
-        return Tick(int(due_ns)) if (due_ns := self._machine.next_due_ns) <= now_ns else None
+        if (due_ns := self._machine.next_due_ns) > now_ns:
+            self._deferred_since_ns = 0
+            return None
+        return self._fire_timers(scheduler.loop, int(due_ns), now_ns)
+
+    def _fire_timers(self, loop: ReplicatedLoop, due_ns: int, now_ns: int) -> Tick | None:
+        """Return the tick for the timers. One with outside effects waits while the state could not be logged."""
+        due = _due_owners(loop, now_ns) if self._with_effects else set()
+        skip = sorted(task.number for task in map(loop.tasks.get, due) if task and task.label in self._with_effects)
+        if not (skip and self._machine.blockers()):
+            self._deferred_since_ns = 0
+            return Tick(due_ns)
+        self._deferred_since_ns = self._deferred_since_ns or now_ns
+        if now_ns > self._deferred_since_ns + MAX_DEFERRAL_NS:
+            self.state_needed_ns = now_ns
+        return Tick(due_ns, skip=skip) if len(due) > len(skip) or loop.ready or loop.parked else None
+
+    def on_effect(self, tasks: list[Task], is_rolled_back: bool) -> None:
+        """Record that the timers of these tasks have had an outside effect in the latest tick."""
+        self._with_effects |= {task.label for task in tasks}
+        self._is_deferred = is_rolled_back
 
     def on_refusal(self, error: str, time_ns: int) -> None:
         """Record that the latest tick was refused and rolled back, for example at the state's size limit."""
-        if self._latest is not None and self._latest.due_ns:
+        if self._is_deferred:
+            self._is_deferred = False
+        elif self._latest is not None and self._latest.due_ns:
             self._refusal = error
         else:
             self._paused_until_ns = time_ns + RETRY_DELAY_NS
@@ -133,8 +164,7 @@ class Planner:
     def _abort_due_tasks(self, scheduler: Scheduler, now_ns: int) -> Tick:
         """Return the tick that cancels the tasks whose steps were refused. They would block all timers."""
         loop, reason, self._refusal = scheduler.loop, self._refusal, ""
-        due = {timer.owner for timer in loop.timers.values() if timer.when() * 1e9 <= now_ns}
-        due = {*due, *loop.parked} or {*loop.tasks}
+        due = {*_due_owners(loop, now_ns), *loop.parked} or {*loop.tasks}
         families = scheduler.roots().items()
         return Tick(
             abort=[root for root, family in families if any(task.number in due for task in family)], reason=reason
@@ -166,15 +196,23 @@ class Planner:
         if now_ns > self.state_needed_ns + DRAIN_NS * 3 // 4:  # the follower would have asked again by now
             self.state_needed_ns = 0
         if not ((machine.tail.is_full or self.state_needed_ns) and machine.blockers()):
-            self.holds_until_ns = self.state_needed_ns = self._draining_since_ns = self._evicted_ns = 0
+            self.holds_until_ns = self.state_needed_ns = self._draining_since_ns = 0
+            self._evicted = set()
             return None
         if not since_ns:
-            self._draining_since_ns, self.holds_until_ns = now_ns, now_ns + DRAIN_NS + 2 * CLEANUP_NS
+            self._draining_since_ns, self.holds_until_ns = now_ns, now_ns + DRAIN_NS + CLEANUP_NS + DRAIN_POLL_NS
             return None
         limit = f"{tail.MAX_TAIL_COMMANDS:,} commands or {tail.MAX_TAIL_BYTES >> 20} MB"
         reason = f"no snapshot of the actor was possible for {limit} while it waited; {REMEDY}"
         reason = reason if machine.tail.is_full else STATE_NEEDED
-        if not self._evicted_ns and now_ns >= since_ns + DRAIN_NS:
-            self._evicted_ns = now_ns
-            return machine.eviction(reason)
-        return Tick(reset=True, reason=reason) if self._evicted_ns and now_ns >= self._evicted_ns + CLEANUP_NS else None
+        force = now_ns >= since_ns + DRAIN_NS + CLEANUP_NS
+        is_new = any(task not in self._evicted for task in machine.blockers())
+        if now_ns < since_ns + DRAIN_NS or not (is_new or (force and now_ns >= self._evicted_ns + DRAIN_POLL_NS)):
+            return None
+        tick = machine.eviction(reason, len(self._evicted), force)
+        self._evicted_ns, self._evicted = now_ns, self._evicted | {*machine.blockers()}
+        return tick
+
+
+def _due_owners(loop: ReplicatedLoop, now_ns: int) -> set[int]:
+    return {timer.owner for timer in loop.timers.values() if timer.when() * 1e9 <= now_ns}

@@ -49,8 +49,9 @@ class Tick(Record, frozen=True):
         forget: the tickets of the results to drop.
         abort: the numbers of the tasks to cancel, whether they are calls or background tasks.
         restart: the numbers of the background tasks to restart from their first line.
-        reset: whether to drop all coroutines without running them further, and to restart the background tasks.
+        force: whether to close the coroutines of those tasks, because they have ignored an earlier cancellation.
         reason: why, as a clause that follows "because".
+        skip: the numbers of the tasks whose timers must not fire yet.
     """
 
     due_ns: int = 0
@@ -58,8 +59,9 @@ class Tick(Record, frozen=True):
     forget: Sequence[int] = ()
     abort: Sequence[int] = ()
     restart: Sequence[int] = ()
-    reset: bool = False
+    force: bool = False
     reason: str = ""
+    skip: Sequence[int] = ()
 
     @property
     def args(self) -> tuple[bytes]:

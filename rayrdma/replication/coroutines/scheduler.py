@@ -9,6 +9,7 @@ from weakref import proxy
 
 from msgspec.structs import replace
 
+from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import CodeUnavailable, Moment
 from rayrdma.replication.coroutines.call_table import (
     DIRECT,
@@ -21,7 +22,7 @@ from rayrdma.replication.coroutines.call_table import (
 )
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallCancelled, CallSuspended, Tick
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.event_loop.tasks import Task
+from rayrdma.replication.event_loop.tasks import Task, close_coroutine
 from rayrdma.replication.serde.awaitables import is_waiter
 from rayrdma.replication.serde.calls import error_in, pack_exception
 from rayrdma.replication.serde.values import dump
@@ -48,12 +49,14 @@ class Scheduler:
         calls: the tasks of the unfinished calls, by ticket.
         semaphores: enforce the table's limits.
         finished: a counter that grows whenever a call finishes.
+        with_effect: the tasks whose timers have caused the first outside effect of the latest tick.
     """
 
     def __init__(self, machine: ActorMachine, loop: ReplicatedLoop, table: CallTable) -> None:
         self._machine: ActorMachine = proxy(machine)
         self.loop, self.table, self.finished = loop, table, 0
         self.calls: dict[int, Task] = {}
+        self.with_effect: list[Task] = []
         self.semaphores = {group: asyncio.Semaphore(limit) for group, limit in table.limits.items()}
 
     def call_sync(self, method: Callable[..., Any], args: Any, kwargs: Any) -> bytes:
@@ -61,7 +64,12 @@ class Scheduler:
         with self.loop.running(self):
             self._start_parked()
             try:
-                return dump(self.loop.context.copy().run(method, *args, **kwargs), "the result")
+                if asyncio.iscoroutine(result := self.loop.context.copy().run(method, *args, **kwargs)):
+                    close_coroutine(result)
+                    raise UsageError(
+                        f"{method.__qualname__} returned a coroutine; make it, or its decorator, async def"
+                    )
+                return dump(result, "the result")
             finally:
                 self.loop.run_until_idle()
 
@@ -92,20 +100,29 @@ class Scheduler:
         return task
 
     def tick(self, tick: Tick) -> None:
-        """Execute a `Tick`, apart from its ``reset``."""
-        loop, moment = self.loop, self._machine.moment
+        """Execute a `Tick`."""
+        loop, moment, self.with_effect = self.loop, self._machine.moment, []
         for ticket in tick.forget:
             self.table.take_result(ticket)
         with loop.running(self):
             for task in _found(self.calls, tick.cancel) + _found(loop.tasks, tick.abort):
                 self._abort(task, tick.reason)
             for task in _found(loop.tasks, tick.restart):
-                self.table.add_failure(f"{self.name(task)} was restarted from its first line, because {tick.reason}")
+                if not task.restarts:
+                    self.table.add_failure(
+                        f"{self.name(task)} was restarted from its first line, because {tick.reason}"
+                    )
                 task.restart()
+            for number, family in self.roots().items() if tick.force else ():
+                for task in family if number in tick.abort or number in tick.restart else ():
+                    task.is_doomed = True
             if tick.due_ns:
                 self._start_parked()
-            if loop.run_until_idle() and tick.due_ns:
-                loop.fire_timers(max(moment.time_ns, moment.clock_ns) / 1e9)
+            loop.run_until_idle()
+            has_effect, now = self._machine.execution.effect, max(moment.time_ns, moment.clock_ns) / 1e9
+            for owners in loop.fire_timers(now, {*tick.skip}) if tick.due_ns else ():
+                if not has_effect and (has_effect := self._machine.execution.effect):
+                    self.with_effect = owners
 
     def _start_parked(self) -> None:
         if self.loop.parked:
@@ -116,15 +133,9 @@ class Scheduler:
     def _abort(self, task: Task, reason: str) -> None:
         if isinstance(task.origin, CallOrigin):
             _update(task, cancelled_because=reason)
-        if not isinstance(task.origin, CallOrigin) or task.origin.record.caller == NOBODY:
+        if not (task.cancelling() or (isinstance(task.origin, CallOrigin) and task.origin.record.caller != NOBODY)):
             self.table.add_failure(f"{self.name(task)} was cancelled, because {reason}")
         task.cancel()
-
-    def abandon_calls(self, reason: str) -> None:
-        """Give all unfinished calls an error as their result, without running them further."""
-        for task in [*self.calls.values()]:
-            self._abort(task, reason)
-            self.on_task_end(task, asyncio.CancelledError())
 
     def awaited_tickets(self) -> list[int]:
         """Return the tickets of the unfinished calls that have a caller, unlike those of messages."""

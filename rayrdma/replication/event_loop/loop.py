@@ -7,24 +7,22 @@ the same steps in the same order.
 from __future__ import annotations
 
 import asyncio
-import inspect
 import math
 import sys
 from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Container, Iterator
+from contextlib import contextmanager
 from contextvars import Context, copy_context
 from heapq import heapify, heappop, heappush
 from typing import Any, Protocol
 
+from rayrdma.model.errors import UsageError
 from rayrdma.replication.event_loop.origins import origin_of
 from rayrdma.replication.event_loop.refusals import RefusingLoop, refuse_waiting
-from rayrdma.replication.event_loop.tasks import Task
+from rayrdma.replication.event_loop.tasks import Task, close_coroutine
 
 MAX_PASSES = 256
 """How often one command goes through the ready callbacks. A task that keeps yielding continues in the next command."""
-MAX_CLOSE_ATTEMPTS = 8
-"""How often a discarded coroutine is closed. Each ``await`` in its ``finally`` blocks takes another attempt."""
 
 
 class Host(Protocol):
@@ -119,7 +117,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         self.host = host
         try:
             asyncio._set_running_loop(self)
-            sys.set_asyncgen_hooks(None, None)  # an outer loop would otherwise finalize this one's generators
+            sys.set_asyncgen_hooks(None, self._finalize_generator)
             yield
         finally:
             self._last_time_ns, self.host = host.now_ns(False), None
@@ -139,14 +137,35 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
                     raise self._interruption
         return not ready
 
-    def fire_timers(self, now: float) -> None:
-        """Fire the timers that are due, the earliest first. The loop becomes idle between different deadlines."""
-        first_new = self.next_number
+    def _finalize_generator(self, generator: Any) -> None:
+        """Let an async generator that a method has abandoned run its ``finally`` blocks, as asyncio does."""
+        if self.host is not None and asyncio._get_running_loop() is self:
+            self.create_task(generator.aclose()).label = generator.__name__
+
+    def fire_timers(self, now: float, skipped: Container[int] = ()) -> Iterator[list[Task]]:
+        """Fire the timers that are due, the earliest first. The loop becomes idle between different deadlines.
+
+        Args:
+            skipped: the numbers of the tasks whose timers must wait.
+        Yields:
+            The tasks whose timers have just fired.
+        """
+        first_new, waiting, is_idle = self.next_number, [], not self.ready
         while (when := self.next_deadline) <= now and self._deadlines[0][1] < first_new:
-            while self.next_deadline == when and self._deadlines[0][1] < first_new:
-                self.ready.append(self.timers.pop(heappop(self._deadlines)[1]))
-            if not self.run_until_idle():
-                return
+            owners: list[Task] = []
+            # If a task never stops yielding, fire all timers together, so that the command still ends soon.
+            while self.next_deadline <= (when if is_idle else now) and self._deadlines[0][1] < first_new:
+                timer = self.timers[heappop(self._deadlines)[1]]
+                if timer.owner in skipped:
+                    waiting.append(timer)
+                else:
+                    owners += [self.tasks[timer.owner]] if timer.owner in self.tasks else []
+                    self.ready.append(self.timers.pop(timer.number))
+            is_idle = self.run_until_idle()
+            yield owners
+        for timer in waiting:
+            if (timer.when(), timer.number) not in self._deadlines:  # rebuilding the heap has put it back
+                heappush(self._deadlines, (timer.when(), timer.number))
 
     @property
     def next_deadline(self) -> float:
@@ -160,6 +179,11 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
     def is_idle(self) -> bool:
         """Whether the loop holds nothing, so that the actor's instance is its whole state."""
         return not (self.tasks or self.ready or self.timers)
+
+    @property
+    def runs_waiters_again(self) -> bool:
+        """Whether a restore may add asyncio's callbacks to the futures again, by running a task."""
+        return bool(self.tasks)
 
     def task_numbered(self, number: int) -> Task:
         """Return the unfinished task with this number. If there is none, create a parked one."""
@@ -181,11 +205,8 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         try:
             asyncio._set_running_loop(self)
             while self.tasks:
-                coroutine = self.tasks.popitem()[1].coroutine
-                for _ in range(MAX_CLOSE_ATTEMPTS if coroutine is not None else 0):
-                    with suppress(BaseException):
-                        _close(coroutine)
-                        break
+                if (coroutine := self.tasks.popitem()[1].coroutine) is not None:
+                    close_coroutine(coroutine)
         finally:
             asyncio._set_running_loop(outer)
         for container in self.parked, self.ready, self.timers:
@@ -216,6 +237,8 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         return (self._last_time_ns if self.host is None else int(self.host.now_ns(is_reading))) / 1e9
 
     def call_soon(self, callback: Any, *args: Any, context: Any = None) -> Any:
+        if type(getattr(callback, "__self__", None)) is asyncio.Task:
+            raise UsageError("a replicated method cannot instantiate asyncio.Task; use asyncio.create_task")
         self.ready.append(handle := asyncio.Handle(callback, args, self, context))
         return handle
 
@@ -233,7 +256,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
     def _schedule(self, when: float, callback: Any, args: tuple[Any, ...], context: Any) -> Timer | DelayedCall:
         if str(sys._getframe(2).f_globals.get("__name__")).startswith("asyncio."):
             return self.add_timer(when, callback, *args, context=context)
-        task = self.create_task(call_when_due(when, callback, args), context=context)
+        task = self.create_task(call_when_due(when, callback, *args), context=context)
         task.label = getattr(callback, "__name__", "a callback")
         return DelayedCall(task, when)
 
@@ -298,7 +321,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         return None
 
 
-async def call_when_due(when: float, callback: Callable[..., object], args: tuple[Any, ...]) -> None:
+async def call_when_due(when: float, callback: Callable[..., object], *args: Any) -> None:
     """Call a callback at the loop's time ``when``. Stored pickles refer to this function by name."""
     loop: Any = asyncio.get_running_loop()
     timer = loop.add_timer(when, _set_unless_done, due := loop.create_future())
@@ -312,11 +335,3 @@ async def call_when_due(when: float, callback: Callable[..., object], args: tupl
 def _set_unless_done(future: asyncio.Future[None]) -> None:
     if not future.done():
         future.set_result(None)
-
-
-def _close(coroutine: Any) -> None:
-    """Close a coroutine, and any that it has as arguments but has not started. Python would warn about those."""
-    if inspect.iscoroutine(coroutine) and inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
-        for argument in filter(inspect.iscoroutine, inspect.getcoroutinelocals(coroutine).values()):
-            _close(argument)
-    coroutine.close()

@@ -6,12 +6,25 @@ import gc
 import inspect
 from collections.abc import Coroutine
 from dataclasses import dataclass
-from types import CoroutineType, FunctionType
+from types import CoroutineType, FunctionType, MethodType
 from typing import Any
 
 
 class TheActor:
     """Stands for the actor's instance in a stored `Origin`, because an upgrade may replace that instance."""
+
+
+@dataclass(frozen=True)
+class OwnMethod:
+    """Stands for a bound method of the actor in a stored `Origin`."""
+
+    name: str
+
+
+def is_named_method(method: MethodType) -> bool:
+    """Return whether a bound method can be found again under its name."""
+    function = getattr(type(method.__self__), method.__name__, None)
+    return getattr(function, "__code__", ()) == getattr(method.__func__, "__code__", None)
 
 
 @dataclass(frozen=True)
@@ -38,6 +51,10 @@ class Origin:
         """Return this origin with ``new`` in place of each argument that is ``old``."""
 
         def substitute(each: Any) -> Any:
+            if type(each) is MethodType and each.__self__ is old and is_named_method(each):
+                return OwnMethod(each.__name__)
+            if type(each) is OwnMethod:
+                return getattr(new, each.name)
             return new if each is old else each.substituted(old, new) if type(each) is Origin else each
 
         kwargs = {name: substitute(each) for name, each in self.kwargs.items()}

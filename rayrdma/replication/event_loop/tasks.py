@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Coroutine, Generator
+from contextlib import suppress
 from contextvars import Context
 from typing import Any, Protocol
+
+MAX_CLOSE_ATTEMPTS = 8
+"""How often a coroutine is closed. Each ``await`` in its ``finally`` blocks takes another attempt."""
 
 
 class Startable(Protocol):
@@ -29,7 +34,14 @@ class Task(asyncio.Task[Any]):
         last_step: the loop's step counter at the task's latest step.
         children: the numbers of the tasks that this one has created in its latest step.
         restarts: whether the task is parked again when its coroutine ends.
+        is_doomed: whether the coroutine is closed at its next step, because it has ignored its cancellation.
     """
+
+    # The instance's dictionary holds only the user's attributes.
+    __slots__ = (
+        *("began", "children", "context", "coroutine", "gate", "is_doomed", "label", "last_step", "number", "origin"),
+        "restarts",
+    )
 
     def __init__(
         self, loop: Any, number: int, context: Context, coroutine: Coroutine[Any, Any, Any] | None = None
@@ -38,7 +50,7 @@ class Task(asyncio.Task[Any]):
         self.origin: Startable | None = None
         self.gate: asyncio.Future[None] | None = None
         self.began: Any = None
-        self.last_step, self.restarts = 0, False
+        self.last_step, self.restarts, self.is_doomed = 0, False, False
         self.children: list[int] = []
         super().__init__(_Driver(self, loop), loop=loop, name=f"Task-{number}", context=context)
         self._log_destroy_pending = False
@@ -65,11 +77,13 @@ class Task(asyncio.Task[Any]):
 
     def _park(self, loop: Any) -> None:
         self.gate, self.coroutine, self.began, self.restarts = asyncio.Future(loop=loop), None, None, False
-        self.children, loop.parked[self.number] = [], self
+        self.children, self.is_doomed, loop.parked[self.number] = [], False, self
 
 
 class FinishedTask(asyncio.Future[Any]):
     """The copy of a task that had finished when the state was pickled."""
+
+    __slots__ = "_name", "number"
 
     def __init__(self, loop: asyncio.AbstractEventLoop, number: int) -> None:
         super().__init__(loop=loop)
@@ -85,6 +99,10 @@ class FinishedTask(asyncio.Future[Any]):
     def set_name(self, value: object) -> None:
         """Set the task's name."""
         self._name = str(value)
+
+    def cancelling(self) -> int:
+        """Return the number of pending cancellations."""
+        return int(self.cancelled())
 
 
 class _Driver(Coroutine[Any, Any, Any]):
@@ -117,6 +135,9 @@ class _Driver(Coroutine[Any, Any, Any]):
         try:
             if task.began is None:
                 task.began = loop.host.mark_beginning()
+            if task.is_doomed and task.coroutine is not None:
+                close_coroutine(task.coroutine)
+                raise asyncio.CancelledError
             if task.coroutine is None:
                 if error is not None or task.origin is None:
                     raise error or asyncio.CancelledError
@@ -141,6 +162,17 @@ class _Driver(Coroutine[Any, Any, Any]):
         if isinstance(outcome, Exception | asyncio.CancelledError):
             raise outcome
         raise RuntimeError(f"the task raised {outcome!r}")  # asyncio would stop the loop for a SystemExit
+
+
+def close_coroutine(coroutine: Any) -> None:
+    """Close a coroutine, and any that it has as arguments but has not started. Python would warn about those."""
+    if inspect.iscoroutine(coroutine) and inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
+        for argument in filter(inspect.iscoroutine, inspect.getcoroutinelocals(coroutine).values()):
+            close_coroutine(argument)
+    for _ in range(MAX_CLOSE_ATTEMPTS):
+        with suppress(Exception, asyncio.CancelledError):
+            return coroutine.close()  # type: ignore[no-any-return]
+    return None
 
 
 STEP_CODE = _Driver._step.__code__

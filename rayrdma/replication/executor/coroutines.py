@@ -18,6 +18,7 @@ from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.planner import STATE_NEEDED, Planner
 from rayrdma.replication.coroutines.protocol import StateNotCopyable
+from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.commands import MAX_AUTOMATIC_STATE_BYTES, Actors, MethodInfo, Replaced, refusal
@@ -163,8 +164,8 @@ class CoroutineExecutor(StandAloneExecutor):
     def logs_state(self, info: MethodInfo, moment: Moment, by_state: bool) -> bool:
         if self.machine.scheduler is None:
             return by_state
-        if info.method == TICK and by_state:  # a timer cannot be refused
-            self._force_base(moment, UNREPEATABLE_STEP, aborts_latest=True)
+        if info.method == TICK and by_state:
+            self._prepare_tick_for_logging(self.machine.scheduler, moment)
             return True
         if info.method == TICK:
             is_suspect = any(name in self.findings for name in info.names)
@@ -173,11 +174,27 @@ class CoroutineExecutor(StandAloneExecutor):
             return by_state
         own = [*filter(self.machine.has_just_run, blockers)]
         if refused := self._refusal_if_required(info, (own or blockers)[0], is_temporary=not own):
-            self.machine.undo_last_command()
-            self._saved = None
-            self._on_new_state()
+            self._undo_last_command()
             raise refused
         return False
+
+    def _undo_last_command(self) -> None:
+        self.machine.undo_last_command()
+        self._saved = None
+        self._on_new_state()
+
+    def _prepare_tick_for_logging(self, scheduler: Scheduler, moment: Moment) -> None:
+        """Make a base possible after a tick that only the leader can run, or else roll it back, to be tried later."""
+        assert self.planner is not None
+        families, acting = scheduler.roots(), scheduler.with_effect
+        blocking = [task for blocker in self._blockers() for task in families[blocker.number]]
+        if any(task in blocking for task in acting) or not acting:
+            return self._force_base(moment, UNREPEATABLE_STEP, aborts_latest=True)
+        self.planner.on_effect(acting, is_rolled_back=bool(blocking))
+        if blocking:
+            self._undo_last_command()
+            raise refusal(StateNotCopyable("the timer must wait until the state can be copied"))
+        return None
 
     def _force_base(self, moment: Moment, reason: str, aborts_latest: bool = False) -> None:
         with suppress(UsageError):

@@ -10,20 +10,21 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from functools import partial
 from typing import Any
 
-from rayrdma.replication.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.event_loop.loop import ReplicatedLoop, Timer
 from rayrdma.replication.event_loop.origins import Origin
 from rayrdma.replication.event_loop.tasks import FinishedTask, Task
-from rayrdma.replication.serde.refusals import CannotKeep
+from rayrdma.replication.serde.refusals import CannotKeep, warn_safely
 
 PRIMITIVE_TYPES = asyncio.Lock, asyncio.Event, asyncio.Condition, asyncio.Semaphore, asyncio.Queue, asyncio.Barrier
 LOOP_TYPES = asyncio.Future, ReplicatedLoop
 """The types from which references lead out of a state, to its event loop and its coroutines."""
 AWAITABLE_TYPES = *PRIMITIVE_TYPES, *LOOP_TYPES
 _WAITER_ATTRIBUTES = "_waiters", "_getters", "_putters"
+_GATHER_ATTRIBUTES = "_children", "_cancel_requested"
 _LOADING_LOOP: ContextVar[ReplicatedLoop] = ContextVar("the event loop of the state that is loaded")
 
 
@@ -69,9 +70,11 @@ def new_future(number: int, is_done: bool) -> asyncio.Future[Any]:
     return FinishedTask(loading_loop(), number) if is_done else loading_loop().task_numbered(number)
 
 
-def fill_future(future: Any, state: tuple[str, Any, str | None]) -> None:
-    """Give a future from `new_future` its outcome or its callbacks, and its name."""
-    kind, content, name = state
+def fill_future(future: Any, state: tuple[str, Any, dict[str, Any], str | None]) -> None:
+    """Give a future from `new_future` its outcome or its callbacks, the user's attributes, and its name."""
+    kind, content, attributes, name = state
+    for attribute, value in attributes.items():
+        setattr(future, attribute, value)
     if name is not None:
         future.set_name(name)
     if kind == "pending":
@@ -85,6 +88,8 @@ def awaitable_reducer(kind: type) -> Callable[[Any], Any] | None:
     """Return the reducer for one of the `AWAITABLE_TYPES`, and None for any other type."""
     if issubclass(kind, ReplicatedLoop):
         return lambda loop: (loading_loop, ())
+    if kind is Timer:
+        return _refuse_timer
     if issubclass(kind, asyncio.Future):
         return _reduce_future
     return _reduce_primitive if issubclass(kind, PRIMITIVE_TYPES) else None
@@ -106,17 +111,53 @@ def _reduce_future(future: Any) -> Any:
     number = future.number if isinstance(future, Task | FinishedTask) else 0
     if not (number or future.done() or type(future) is asyncio.Future):
         raise CannotKeep("it is an unfinished gather", "store the tasks, and gather them in the method that waits")
+    for callback, context in () if future.done() else future._callbacks or ():
+        if not is_waiter(callback):
+            warn_if_variables_are_lost("a future's callback", context)
+        elif not future.get_loop().runs_waiters_again and getattr(outer_future(callback), "_callbacks", None):
+            raise CannotKeep("a shield or gather that nobody awaits depends on it", "await that inside a task")
     name = future.get_name() if number and future.get_name() != f"Task-{number}" else None
     return new_future, (number, future.done()), (*outcome_of(future), name), None, None, fill_future
 
 
-def outcome_of(future: asyncio.Future[Any]) -> tuple[str, Any]:
-    """Return a future's state, and its result, its exception, or the callbacks that the user's code has added."""
+def _refuse_timer(timer: Timer) -> Any:
+    raise CannotKeep("it is the timer of a running timeout", "keep the timeout in a local variable")
+
+
+def outcome_of(future: Any) -> tuple[str, Any, dict[str, Any]]:
+    """Return a future's state; its result, exception or the user's callbacks; and the user's attributes on it."""
+    attributes = {name: value for name, value in attributes_of(future).items() if name not in _GATHER_ATTRIBUTES}
     if not future.done():
-        return "pending", [callback for callback, _ in future._callbacks or () if not is_waiter(callback)]
+        return "pending", [callback for callback, _ in future._callbacks or () if not is_waiter(callback)], attributes
     if future.cancelled():
-        return "cancelled", None
-    return ("result", future.result()) if future.exception() is None else ("exception", future.exception())
+        return "cancelled", future._cancel_message, attributes
+    error = future.exception()
+    return ("result", future.result(), attributes) if error is None else ("exception", error, attributes)
+
+
+def attributes_of(future: asyncio.Future[Any]) -> dict[str, Any]:
+    """Return a future's instance attributes. It has a dictionary for them, but no ``__dict__``."""
+    state: Any = object.__getstate__(future)
+    return (state[0] if type(state) is tuple else state) or {}
+
+
+def outer_future(callback: Any) -> asyncio.Future[Any] | None:
+    """Return the result of ``gather`` or ``shield`` if asyncio has added this callback to complete it."""
+    names = getattr(getattr(callback, "__code__", None), "co_freevars", ())
+    return callback.__closure__[names.index("outer")].cell_contents if "outer" in names else None
+
+
+def user_variables(context: Context, ambient: Context | None = None) -> dict[str, Any]:
+    """Return the context variables that the user's code has set, apart from those in ``ambient``, by name."""
+    # The names of rayrdma's own variables are phrases.
+    found = ((variable, value) for variable, value in context.items() if not variable.name.startswith("the "))
+    return {each.name: value for each, value in found if ambient is None or ambient.get(each, ...) is not value}
+
+
+def warn_if_variables_are_lost(what: str, context: Context, ambient: Context | None = None) -> None:
+    """Warn if something that is pickled has context variables, which pickle cannot name."""
+    for name in user_variables(context, ambient).keys() - {"decimal_context"}:
+        warn_safely(f"{what} will not see the context variable {name} in other replicas; pass it as an argument")
 
 
 def is_waiter(callback: Any) -> bool:

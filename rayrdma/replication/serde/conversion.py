@@ -12,11 +12,12 @@ from contextvars import ContextVar
 from dataclasses import fields, is_dataclass
 from functools import partial
 from inspect import getattr_static, getclosurevars
-from types import FunctionType
+from types import FunctionType, MethodType
 from typing import Any
 from weakref import WeakSet
 
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.event_loop.origins import is_named_method
 from rayrdma.replication.serde.pickling import CloudPickler, is_importable
 from rayrdma.replication.serde.state import state_pieces
 
@@ -28,10 +29,12 @@ class SerializedInstance:
         value: the instance of the old version.
         kind: the new version of the class. If it has a class method ``migrate``, that gets the old state, as
             ``__getstate__`` returns it, and must return the new instance. Otherwise the instance is simply unpickled.
-        wrap: returns what to pickle in place of the state. It must load as the state.
+        wrap: adds the tasks of an actor with an event loop to its state. Bound methods are then converted too.
+    Attributes:
+        keeps_old_instance: whether the result of ``migrate`` may refer to a copy of the instance that it replaces.
     """
 
-    def __init__(self, value: Any, kind: type, wrap: Callable[[Any], Any] = lambda state: state) -> None:
+    def __init__(self, value: Any, kind: type, wrap: Callable[[Any], Any] | None = None) -> None:
         self._new_class = kind
         has_migrate = isinstance(getattr_static(kind, "migrate", None), classmethod)
         self._migrates = has_migrate and kind not in _ALREADY_MIGRATED
@@ -41,7 +44,14 @@ class SerializedInstance:
             )
         self._classes = [type(value)]
         state = value.__getstate__() or {} if self._migrates else value
-        self._parts = state_pieces(wrap(state), partial(_Writer, self._classes))
+        self.keeps_old_instance = False
+        if wrap is None:
+            self._parts = state_pieces(state, partial(_Writer, self._classes))
+        else:
+            self._parts = state_pieces(wrap(state), partial(_MethodWriter, partial(self._see, value), self._classes))
+
+    def _see(self, actor: Any, part: Any) -> None:
+        self.keeps_old_instance |= self._migrates and part is actor
 
     def rebuild(self) -> Any:
         """Return an instance of the new class version. Call this after that version's modules have been loaded."""
@@ -104,6 +114,20 @@ class _Writer(CloudPickler):
         if part not in self.classes:
             self.classes.append(part)
         return _class, (self.classes.index(part),)
+
+
+class _MethodWriter(_Writer):
+    """A `_Writer` that writes bound methods by name, so that they load as the new version's. It reports each part."""
+
+    def __init__(self, see: Callable[[Any], None], classes: list[type], file: Any, protocol: int) -> None:
+        self._see = see
+        super().__init__(classes, file, protocol)
+
+    def reducer_override(self, part: Any) -> Any:
+        self._see(part)
+        if type(part) is MethodType and not is_importable(type(part.__self__)) and is_named_method(part):
+            return getattr, (part.__self__, part.__name__)
+        return super().reducer_override(part)
 
 
 def _class(place: int) -> type:

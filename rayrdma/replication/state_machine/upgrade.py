@@ -31,7 +31,7 @@ def convert_state(
     old: bytes,
     new: bytes,
     dry_run: bool,
-    wrap: Callable[[Any], Any] = lambda state: state,
+    wrap: Callable[[Any], Any] | None = None,
     loop: ReplicatedLoop | None = None,
 ) -> Any:
     """Return a copy of an actor's state as an instance of a new class version.
@@ -56,6 +56,11 @@ def convert_state(
         load(new)
         with loading_into(loop or ReplicatedLoop()):
             value = old_state.rebuild()
+        if dry_run and old_state.keeps_old_instance and loop is not None and loop.tasks:
+            raise UsageError(
+                "nothing was upgraded, because a background task or its callback refers to the instance that migrate "
+                "replaces; wait until the task has finished, or convert the state in __setstate__"
+            )
         check_copyable(value)
         if dry_run:
             check_pending_messages(actor.outbox, value, lambda: load(new), lambda: load(old))

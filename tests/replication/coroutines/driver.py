@@ -18,8 +18,10 @@ class Driven:
         install()
         self.versions, self.now_ns, self.seed = {b"": cls, **(versions or {})}, START_NS, 0
         loop = ConstructionLoop(lambda: START_NS)
-        first = loop.first_snapshot(construct(cls, args, {}, loop=loop), limits or {})
-        loop.discard()
+        try:
+            first = loop.first_snapshot(construct(cls, args, {}, loop=loop), limits or {})
+        finally:
+            loop.discard()
         self.machine = None
         self.restore(first)
 

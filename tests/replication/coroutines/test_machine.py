@@ -2,6 +2,8 @@
 
 import asyncio
 import concurrent.futures
+import contextlib
+import contextvars
 import gc
 import time
 from typing import ClassVar
@@ -68,8 +70,101 @@ def test_a_task_that_keeps_yielding_lets_other_calls_in():
     actor.sleep(0.01)
     assert actor.blockers() == []
     actor.restore()
+    napping = actor.start("run", lambda self: asyncio.sleep(0.002, "rested"))
+    actor.sleep(0.01)
     actor.call("set")
-    assert actor.result(ticket) == "done"
+    assert (actor.result(ticket), actor.result(napping)) == ("done", "rested")
+
+
+def test_as_completed_starts_coroutines_in_their_order():
+    async def note(self, number):
+        self.log.append(number)
+
+    async def completes(self):
+        for each in asyncio.as_completed([note(self, number) for number in range(50)]):
+            await each
+        return self.log
+
+    assert Driven(Anything).call("run", completes) == [*range(50)]
+
+
+def test_an_abandoned_async_generator_cleans_up():
+    async def numbers(self):
+        try:
+            yield 1
+        finally:
+            await asyncio.sleep(1)
+            self.log.append("closed")
+
+    async def breaks(self):
+        async for _ in numbers(self):
+            break
+
+    actor = Driven(Anything)
+    actor.call("run", breaks)
+    actor.restore()
+    actor.sleep(2)
+    assert actor.value.log == ["closed"]
+
+
+def test_a_restore_keeps_the_attributes_and_the_message_of_a_future():
+    async def stores(self):
+        self.task, self.future = asyncio.create_task(self.event.wait()), asyncio.Future()
+        self.task.job = "first"
+        self.future.cancel("why")
+
+    actor = Driven(Anything)
+    actor.call("run", stores)
+    assert actor.blockers() == []
+    actor.restore()
+    assert actor.value.task.job == "first"
+    with pytest.raises(asyncio.CancelledError, match="why"):
+        actor.value.future.result()
+
+
+class Shielded(Anything):
+    def __init__(self):
+        self.result = asyncio.shield(asyncio.sleep(1))
+
+
+def test_a_shield_that_no_restore_would_complete_is_refused():
+    async def shields(self):
+        self.inner = asyncio.Future()
+        self.outer = asyncio.shield(self.inner)
+
+    with pytest.raises(rayrdma.UsageError, match="a shield or gather that nobody awaits"):
+        Driven(Shielded)
+    (actor := Driven(Anything)).call("run", shields)
+    with pytest.raises(rayrdma.UsageError, match="await that inside a task"):
+        actor.machine.snapshot()
+
+
+def test_a_gather_that_nobody_awaits_does_not_block():
+    async def starts(self):
+        asyncio.gather(self.event.wait(), self.event.wait())
+
+    (actor := Driven(Anything)).call("run", starts)
+    assert (actor.blockers(), len(actor.machine.scheduler.loop.tasks)) == ([], 2)
+
+
+def test_a_task_that_the_loop_has_not_created_is_refused():
+    async def instantiates(self):
+        with contextlib.closing(self.event.wait()) as coroutine:
+            asyncio.Task(coroutine)
+
+    with pytest.raises(rayrdma.UsageError, match=r"use asyncio.create_task"):
+        Driven(Anything).call("run", instantiates)
+
+
+def test_a_context_variable_that_a_callback_would_lose_causes_a_warning():
+    async def registers(self):
+        contextvars.ContextVar("request").set(1)
+        self.future = asyncio.Future()
+        self.future.add_done_callback(self.log.append)
+
+    (actor := Driven(Anything)).call("run", registers)
+    with pytest.warns(UserWarning, match="will not see the context variable request"):
+        actor.machine.snapshot()
 
 
 def test_to_thread_runs_the_function_at_once():
@@ -198,6 +293,13 @@ def test_a_blocking_background_task_is_restarted(is_stubborn):
     assert actor.table.failures[0] == "the background task _count was restarted from its first line, because of a test"
 
 
+def test_evicting_the_holder_of_a_lock_and_its_successors_releases_it():
+    actor = Driven(patterns.SlowSection)
+    tickets = [actor.start("work", number) for number in range(40)]
+    actor.machine.force_base(actor.moment(), "of a test")
+    assert ([*actor.table.results], actor.value.lock.locked()) == (tickets, False)
+
+
 class Mixed(patterns.Versions):
     def __init__(self):
         super().__init__()
@@ -291,6 +393,41 @@ def test_an_upgrade_moves_a_background_task_to_the_migrated_instance():
     upgrade(actor)
     actor.sleep(0.5)
     assert (actor.value.ticks, actor.value.task.done()) == (102, False)
+
+
+@pytest.mark.parametrize("migrates", [False, True])
+def test_a_delayed_call_of_a_method_reaches_the_new_version(migrates):
+    def version(number):
+        class Lease:
+            state = None
+
+            async def start(self):
+                asyncio.get_running_loop().call_later(5, self._expire)
+
+            def _expire(self):
+                self.state = number
+
+            if migrates:
+                migrate = classmethod(lambda cls, state: cls())
+
+        return Lease
+
+    actor = Driven(version(1), versions={b"new": version(2)})
+    actor.call("start")
+    upgrade(actor)
+    actor.sleep(6)
+    assert actor.value.state == 2
+
+
+def test_an_upgrade_is_refused_while_a_callback_holds_the_instance_that_migrate_replaces():
+    class Watched(patterns.Ticker):
+        def watch(self):
+            self.task.add_done_callback(self.read)
+
+    actor = Driven(Watched, versions={b"new": NewTicker})
+    actor.call("watch")
+    with pytest.raises(rayrdma.UsageError, match="refers to the instance that migrate replaces"):
+        upgrade(actor)
 
 
 class WithoutWaiting(patterns.Versions):

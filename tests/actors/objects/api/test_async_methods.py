@@ -9,6 +9,7 @@ import ray
 from ray.exceptions import GetTimeoutError, TaskCancelledError
 
 import rayrdma
+from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.replication.coroutines import tail
 from rayrdma.testing import SimulatedCluster
 from tests.simulation.actors import SOURCES
@@ -266,6 +267,32 @@ def test_only_the_leader_runs_the_effects_of_a_background_task(cluster, box):
     cluster.advance(2)
     assert (len(entries), box.entries()[:2], box.status().tasks.failed) == (2, entries, 0)
     assert box.entries()[-1] != entries[0], "the new leader has another pid"
+
+
+@pytest.mark.parametrize("seconds", [1.5, None])
+def test_a_timer_with_an_effect_waits_for_a_blocker_but_not_for_ever(cluster, box, seconds):
+    box.start("_wait_then_read")
+    blocker = box.progress.remote(seconds)
+    box.bump()
+    time.sleep(1.2)
+    assert box.entries() == []
+    if seconds is None:
+        with pytest.raises(rayrdma.CallCancelled, match="a timer needs the actor's state"):
+            ray.get(blocker)
+    else:
+        assert ray.get(blocker) == 1
+    time.sleep(0.1)
+    assert (len(box.entries()), box.status().tasks.failed) == (1, 0)
+
+
+def test_a_cancelled_call_that_never_reached_the_log_blocks_no_later_one(box, monkeypatch):
+    box.bump.remote()
+    box.bump()
+    with monkeypatch.context() as lossy:
+        lossy.setattr(SessionPool, "send_best_effort", lambda *_: None)
+        ray.cancel(box.bump.remote())
+    box.entries()  # forgets the cancelled call
+    assert ray.get(box.bump.remote(), timeout=30) is None
 
 
 def test_a_background_task_that_waits_after_an_effect_is_refused(cluster, box):
