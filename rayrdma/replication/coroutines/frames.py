@@ -35,8 +35,15 @@ def frame_content(owner: Any) -> list[Any]:
         del others[next(index for index, each in enumerate(others) if each is value)]
     if type(variables) is dict:  # up to Python 3.12 it is a copy, which would keep the values alive
         variables.clear()
-    live = [name for name in plain if is_read_later(code, frame.f_lasti, name)]
+    while others and others[-1] is None:  # the slot of the handled exception, which is empty until the first one
+        others.pop()
+    live = [name for name in plain if _is_open_generator(plain[name]) or is_read_later(code, frame.f_lasti, name)]
     return [frame.f_lasti, *live, *map(plain.__getitem__, live), *others]
+
+
+def _is_open_generator(value: Any) -> bool:
+    """Return whether a value is a generator that may still run a ``finally`` block, even if nothing reads it."""
+    return type(value) in (GeneratorType, AsyncGeneratorType) and bool(getattr(value, FRAME_ATTRIBUTES[type(value)]))
 
 
 @lru_cache(maxsize=4096)

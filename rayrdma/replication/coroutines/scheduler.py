@@ -105,6 +105,9 @@ class Scheduler:
         for ticket in tick.forget:
             self.table.take_result(ticket)
         with loop.running(self):
+            for task in _found(loop.tasks, (*tick.abort, *tick.restart)):
+                if task.cancelling() == 1:
+                    self.table.add_failure(f"{self.name(task)} was cancelled again before it had finished cleaning up")
             for task in _found(self.calls, tick.cancel) + _found(loop.tasks, tick.abort):
                 self._abort(task, tick.reason)
             for task in _found(loop.tasks, tick.restart):

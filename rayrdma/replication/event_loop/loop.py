@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from contextvars import Context, copy_context
 from heapq import heapify, heappop, heappush
 from typing import Any, Protocol
+from weakref import WeakSet
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.event_loop.origins import origin_of
@@ -89,6 +90,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         next_number: the number of the next task or timer.
         steps: how many steps of tasks have run in this process.
         current: the task that is running.
+        generators: the async generators that have started, and still exist.
         stored_children, stored_timers: while a snapshot is restored, the numbers of the tasks, and the deadlines and
             numbers of the timers, that each task is about to create again.
     """
@@ -103,6 +105,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         self.current: Task | None = None
         self.stored_children: dict[int, deque[int]] = {}
         self.stored_timers: dict[int, deque[tuple[float, int]]] = {}
+        self.generators: WeakSet[Any] = WeakSet()
         self.host: Any = None
         self._deadlines: list[tuple[float, int]] = []  # a heap, which may still have entries of cancelled timers
         self._interruption: BaseException | None = None
@@ -117,7 +120,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         self.host = host
         try:
             asyncio._set_running_loop(self)
-            sys.set_asyncgen_hooks(None, self._finalize_generator)
+            sys.set_asyncgen_hooks(self.generators.add, self._finalize_generator)
             yield
         finally:
             self._last_time_ns, self.host = host.now_ns(False), None
@@ -141,6 +144,8 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         """Let an async generator that a method has abandoned run its ``finally`` blocks, as asyncio does."""
         if self.host is not None and asyncio._get_running_loop() is self:
             self.create_task(generator.aclose()).label = generator.__name__
+        elif not self._is_closed:  # the garbage collector has run between commands
+            self.ready.append(asyncio.Handle(self._finalize_generator, (generator,), self, self.context.copy()))
 
     def fire_timers(self, now: float, skipped: Container[int] = ()) -> Iterator[list[Task]]:
         """Fire the timers that are due, the earliest first. The loop becomes idle between different deadlines.
@@ -217,6 +222,8 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         owner = 0 if self.current is None else self.current.number
         if stored := self.stored_timers.get(owner):
             when, number = stored.popleft()
+            if isinstance(timeout := getattr(callback, "__self__", None), asyncio.Timeout):
+                timeout._when = when  # type: ignore[attr-defined]
         else:
             when, number = 0.0 if math.isnan(when) else float(when), self.take_number()
         timer = self.timers[number] = Timer(when, callback, args, self, context)

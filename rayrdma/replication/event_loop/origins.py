@@ -21,10 +21,19 @@ class OwnMethod:
     name: str
 
 
-def is_named_method(method: MethodType) -> bool:
-    """Return whether a bound method can be found again under its name."""
-    function = getattr(type(method.__self__), method.__name__, None)
-    return getattr(function, "__code__", ()) == getattr(method.__func__, "__code__", None)
+def name_of(method: MethodType) -> str | None:
+    """Return the name under which a bound method can be found again, or None if there is none.
+
+    That differs from ``__name__`` if the name is mangled, or if a decorator has not kept it.
+    """
+    cls, code = type(method.__self__), getattr(method.__func__, "__code__", None)
+    if getattr(getattr(cls, method.__name__, None), "__code__", ()) == code:
+        return method.__name__
+    members = {name: each for base in reversed(cls.__mro__) for name, each in vars(base).items()}
+    # Loading a class again replaces its functions, so the same code suffices if it is unambiguous.
+    alike = [name for name, each in members.items() if type(each) is FunctionType and each.__code__ == code]
+    same = [name for name in alike if members[name] is method.__func__ or len(alike) == 1]
+    return same[0] if same else None
 
 
 @dataclass(frozen=True)
@@ -51,8 +60,8 @@ class Origin:
         """Return this origin with ``new`` in place of each argument that is ``old``."""
 
         def substitute(each: Any) -> Any:
-            if type(each) is MethodType and each.__self__ is old and is_named_method(each):
-                return OwnMethod(each.__name__)
+            if type(each) is MethodType and each.__self__ is old and (name := name_of(each)):
+                return OwnMethod(name)
             if type(each) is OwnMethod:
                 return getattr(new, each.name)
             return new if each is old else each.substituted(old, new) if type(each) is Origin else each
@@ -83,9 +92,12 @@ def origin_of(coroutine: object) -> Origin | None:
         args += values[next(names)]
     if code.co_flags & inspect.CO_VARKEYWORDS:
         kwargs |= values[next(names)]
-    is_method = bool(args) and getattr(type(args[0]), function.__name__, None) is function
+    method = (
+        name_of(MethodType(function, args[0])) if args and "." in code.co_qualname and args[0] is not None else None
+    )
+    is_method = method is not None and getattr(type(args[0]), method) is function
     kwargs = {name: _or_origin(each) for name, each in kwargs.items()}
-    return Origin(function.__name__ if is_method else function, (*map(_or_origin, args),), kwargs)
+    return Origin(method if is_method else function, (*map(_or_origin, args),), kwargs)
 
 
 def _or_origin(argument: object) -> object:

@@ -7,7 +7,10 @@ import inspect
 from collections.abc import Coroutine, Generator
 from contextlib import suppress
 from contextvars import Context
+from sys import _getframe
 from typing import Any, Protocol
+
+from rayrdma.model.errors import UsageError
 
 MAX_CLOSE_ATTEMPTS = 8
 """How often a coroutine is closed. Each ``await`` in its ``finally`` blocks takes another attempt."""
@@ -60,6 +63,11 @@ class Task(asyncio.Task[Any]):
 
     def __hash__(self) -> int:
         return self.number
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name in Task.__slots__ and not _getframe(1).f_globals.get("__name__", "").startswith("rayrdma."):
+            raise UsageError(f"rayrdma uses the attribute {name} of an actor's tasks; give yours another name")
+        super().__setattr__(name, value)
 
     def cancel(self, msg: Any = None) -> bool:
         self.restarts = False
@@ -159,9 +167,20 @@ class _Driver(Coroutine[Any, Any, Any]):
         del loop.tasks[task.number], self._task
         loop.host.on_task_end(task, outcome)
         task.coroutine = task.origin = None
+        if loop.generators:
+            _drop_tracebacks(outcome)
         if isinstance(outcome, Exception | asyncio.CancelledError):
             raise outcome
         raise RuntimeError(f"the task raised {outcome!r}")  # asyncio would stop the loop for a SystemExit
+
+
+def _drop_tracebacks(error: BaseException | None) -> None:
+    """Free the frames that an exception has left, so that their async generators are finalized in this command."""
+    while error is not None and error.__traceback__ is not None:
+        error.__traceback__ = None
+        for other in error.__cause__, *(error.exceptions if isinstance(error, BaseExceptionGroup) else ()):
+            _drop_tracebacks(other)
+        error = error.__context__
 
 
 def close_coroutine(coroutine: Any) -> None:

@@ -109,9 +109,14 @@ def _reduce_future(future: Any) -> Any:
     if not isinstance(future.get_loop(), ReplicatedLoop):
         raise CannotKeep("it belongs to another event loop", "create it in an async method of the actor")
     number = future.number if isinstance(future, Task | FinishedTask) else 0
-    if not (number or future.done() or type(future) is asyncio.Future):
-        raise CannotKeep("it is an unfinished gather", "store the tasks, and gather them in the method that waits")
+    if not (number or type(future) is asyncio.Future):
+        if not type(future).__module__.startswith("asyncio."):
+            raise CannotKeep("its class is derived from Future", "keep a plain Future in an object of your own")
+        if not future.done():
+            raise CannotKeep("it is an unfinished gather", "store the tasks, and gather them in the method that waits")
     for callback, context in () if future.done() else future._callbacks or ():
+        if getattr(callback, "__qualname__", "") == "shield.<locals>._outer_done_callback":
+            raise CannotKeep("it is an unfinished shield", "store the task, and shield it in the method that waits")
         if not is_waiter(callback):
             warn_if_variables_are_lost("a future's callback", context)
         elif not future.get_loop().runs_waiters_again and getattr(outer_future(callback), "_callbacks", None):

@@ -17,7 +17,7 @@ from typing import Any
 from weakref import WeakSet
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.event_loop.origins import is_named_method
+from rayrdma.replication.event_loop.origins import name_of
 from rayrdma.replication.serde.pickling import CloudPickler, is_importable
 from rayrdma.replication.serde.state import state_pieces
 
@@ -125,8 +125,8 @@ class _MethodWriter(_Writer):
 
     def reducer_override(self, part: Any) -> Any:
         self._see(part)
-        if type(part) is MethodType and not is_importable(type(part.__self__)) and is_named_method(part):
-            return getattr, (part.__self__, part.__name__)
+        if type(part) is MethodType and not is_importable(type(part.__self__)) and (name := name_of(part)):
+            return getattr, (part.__self__, name)
         return super().reducer_override(part)
 
 

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from types import FunctionType, SimpleNamespace
+from types import FunctionType, MethodType, SimpleNamespace
 from typing import Any
 
 from rayrdma.replication.serde.awaitables import WithTasks
@@ -33,6 +33,7 @@ from rayrdma.replication.serde.state_parts import (
     Reducer,
     drops_attributes,
     rebound_variables,
+    reduce_renamed_method,
     reduce_with_attributes,
     reducer_for,
 )
@@ -86,6 +87,8 @@ class _Pass(dict[type, Reducer | None]):
             reducer = self._flattened.reduce
         elif kind is FunctionType:
             reducer = self._check_closure
+        elif kind is MethodType:
+            reducer = reduce_renamed_method
         elif drops_attributes(kind):
             reducer = reduce_with_attributes
         elif kind is not self.actor_class and may_be_sentinel(kind):

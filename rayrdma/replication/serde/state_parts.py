@@ -13,6 +13,7 @@ from io import TextIOWrapper
 from types import FunctionType
 from typing import Any
 
+from rayrdma.replication.event_loop.origins import name_of
 from rayrdma.replication.serde.awaitables import awaitable_reducer, new_future
 from rayrdma.replication.serde.frames import is_pandas, pandas_content
 from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail
@@ -94,6 +95,12 @@ def reduce_with_attributes(part: Any) -> Any:
     if not isinstance(part, dict):  # a metric of Ray, whose constructor creates its compiled part
         state = {name: value for name, value in state.items() if type(value).__module__ != "ray._raylet"}
     return *reduced[:2], state, *reduced[3:]
+
+
+def reduce_renamed_method(method: Any) -> Any:
+    """Reduce a bound method that pickle would not find by its ``__name__``, such as a private one."""
+    is_found = hasattr(type(method.__self__), getattr(method, "__name__", "__class__"))
+    return NotImplemented if is_found or (name := name_of(method)) is None else (getattr, (method.__self__, name))
 
 
 def rebound_variables(function: FunctionType) -> set[str]:

@@ -56,10 +56,10 @@ def convert_state(
         load(new)
         with loading_into(loop or ReplicatedLoop()):
             value = old_state.rebuild()
-        if dry_run and old_state.keeps_old_instance and loop is not None and loop.tasks:
+        if dry_run and old_state.keeps_old_instance:
             raise UsageError(
-                "nothing was upgraded, because a background task or its callback refers to the instance that migrate "
-                "replaces; wait until the task has finished, or convert the state in __setstate__"
+                "nothing was upgraded, because an attribute, a task or a callback refers to the instance that migrate "
+                "replaces; convert the state in __setstate__ instead"
             )
         check_copyable(value)
         if dry_run:

@@ -107,6 +107,75 @@ def test_an_abandoned_async_generator_cleans_up():
     assert actor.value.log == ["closed"]
 
 
+class Rows(Anything):
+    async def rows(self):
+        try:
+            yield 1
+        finally:
+            self.log.append("closed")
+
+
+@pytest.mark.parametrize("is_in_cycle", [False, True])
+def test_an_async_generator_in_a_variable_cleans_up_after_an_exception(is_in_cycle):
+    async def fails(self):
+        cycle = [self.rows()]
+        cycle += [cycle] * is_in_cycle
+        async for _ in cycle[0]:
+            raise KeyError
+
+    actor = Driven(Rows)
+    with pytest.raises(KeyError):
+        actor.call("run", fails)
+    if is_in_cycle:
+        gc.collect()
+        actor.sleep(1)
+    assert actor.value.log == ["closed"]
+
+
+async def with_timeout(coroutine, seconds):
+    async with asyncio.timeout(seconds):
+        await coroutine
+
+
+@pytest.mark.parametrize("wait_for", [asyncio.wait_for, with_timeout])
+def test_a_loop_that_has_handled_an_exception_does_not_block(wait_for):
+    async def polls(self):
+        while True:
+            try:
+                await wait_for(self.event.wait(), 1)
+            except TimeoutError:
+                self.log.append("timeout")
+
+    actor = Driven(Anything)
+    actor.start("run", polls)
+    actor.sleep(2.5)
+    assert (actor.blockers(), actor.value.log) == ([], ["timeout"] * 2)
+
+
+def test_a_task_refuses_an_attribute_that_the_loop_uses():
+    async def marks(self):
+        asyncio.current_task().restarts = 2
+
+    with pytest.raises(rayrdma.UsageError, match=r"attribute restarts .* another name"):
+        Driven(Anything).call("run", marks)
+
+
+def test_an_interrupted_cleanup_is_reported():
+    async def lingers(self):
+        self.log.append("started")
+        await asyncio.sleep(1)
+        try:
+            await self.event.wait()
+        finally:
+            await asyncio.sleep(100)
+
+    actor = Driven(Anything)
+    actor.start("run", lingers)
+    actor.sleep(2)
+    actor.machine.force_base(actor.moment(), "of a test")
+    assert "before it had finished cleaning up" in actor.table.failures[-1]
+
+
 def test_a_restore_keeps_the_attributes_and_the_message_of_a_future():
     async def stores(self):
         self.task, self.future = asyncio.create_task(self.event.wait()), asyncio.Future()
@@ -136,6 +205,19 @@ def test_a_shield_that_no_restore_would_complete_is_refused():
         Driven(Shielded)
     (actor := Driven(Anything)).call("run", shields)
     with pytest.raises(rayrdma.UsageError, match="await that inside a task"):
+        actor.machine.snapshot()
+
+
+def test_a_subclass_of_future_is_refused():
+    class Promise(asyncio.Future):
+        pass
+
+    async def stores(self):
+        self.promise = Promise()
+        self.promise.set_result(1)
+
+    (actor := Driven(Anything)).call("run", stores)
+    with pytest.raises(rayrdma.UsageError, match="derived from Future"):
         actor.machine.snapshot()
 
 
@@ -402,9 +484,9 @@ def test_a_delayed_call_of_a_method_reaches_the_new_version(migrates):
             state = None
 
             async def start(self):
-                asyncio.get_running_loop().call_later(5, self._expire)
+                asyncio.get_running_loop().call_later(5, self.__expire)
 
-            def _expire(self):
+            def __expire(self):
                 self.state = number
 
             if migrates:

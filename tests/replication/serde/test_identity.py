@@ -133,3 +133,17 @@ def test_a_metric_of_ray_keeps_its_default_tags(copied):
     gauge = Gauge("level", tag_keys=("site",)).set_default_tags({"site": "a"})
     (copy,) = copied(Cell(gauge)).values
     assert copy.info == gauge.info
+
+
+class Private:
+    def __init__(self):
+        self.handler = self.__handle
+
+    def __handle(self):
+        return self
+
+
+@COPIES
+def test_a_bound_private_method_is_kept(copied):
+    (copy,) = copied(Cell(Private())).values
+    assert copy.handler() is copy
