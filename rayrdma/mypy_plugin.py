@@ -119,8 +119,8 @@ class ReplicatedPlugin(Plugin):
             return context.default_signature
         if name == "call_async":
             return self._signature(method, lambda result: self._instance("typing.Coroutine", ANY, ANY, result) or ANY)
-        # The result of `remote` depends on `num_returns`.
-        return self._signature(method, lambda result: ANY if name == "remote" else result)
+        # The result of `remote` depends on `num_returns`. With `ANY`, mypy would pick the first overload of `ray.get`.
+        return self._signature(method, lambda result: AnyType(TypeOfAny.explicit) if name == "remote" else result)
 
     def _signature(self, function: FunctionLike, returns: Callable[[Type], Type]) -> FunctionLike:
         """Return a signature that also accepts ObjectRefs. ``returns`` maps the awaited result to the return type."""

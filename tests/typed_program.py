@@ -114,6 +114,7 @@ def creates_any(cls: type) -> None:
 async def valid_calls() -> None:
     inventory = Inventory.options(name="inventory").options(ttl=1).remote(start=3)
     ray.get(inventory.add.remote("apple", ray.put(3)))
+    print(ray.get(inventory.add.remote("apple", 3)) + 1)  # error: pyright
     await inventory.add.remote("apple", n=3)
     inventory.add(ray.put("apple"), 3)
     inventory.add.options(timeout=1)("apple", 3)
