@@ -35,8 +35,11 @@ MAX_DEFERRAL_NS, DEFERRAL_POLL_NS = 5_000_000_000, 5_000_000
 RETRY_DELAY_NS = 5_000_000_000
 """The pause after a refused tick that no cancellation can avoid."""
 CALLER_LOST = "its caller has stopped polling for the result"
-REMEDY = "let it wait before it changes the state, and keep its progress in self instead of in local variables"
-STATE_NEEDED = f"a replica or a timer needs the actor's state, which cannot be copied while it waits there; {REMEDY}"
+REMEDY = "wait on an event or a queue in self, and keep progress in self instead of in local variables"
+STATE_NEEDED = (
+    "a repair or a task that uses files or the network needs the actor's state, "
+    f"and this wait prevents a copy; {REMEDY}"
+)
 
 
 class Poll(NamedTuple):

@@ -141,14 +141,17 @@ class CoroutineExecutor(StandAloneExecutor):
         except UsageError:  # the savepoint reports a state that cannot be pickled
             return []
 
-    def _refusal_if_required(self, info: MethodInfo, blocker: Task, is_temporary: bool) -> Replaced | None:
+    def _refusal_if_required(
+        self, info: MethodInfo, blocker: Task, is_temporary: bool, has_run: bool = False
+    ) -> Replaced | None:
         """Return the refusal of a call that only the leader can run. Return None if it only needs verification."""
         if not (info.is_declared or any(name in self.findings for name in info.names)):  # type: ignore[attr-defined]
             return None
         assert self.machine.scheduler is not None
+        what = "was rolled back, except for its use of files or the network" if has_run else "was not executed"
         return refusal(
             (StateNotCopyable if is_temporary else UsageError)(
-                f"{info.names[0]} was not executed, because it is replicated by state, and the state cannot be copied "
+                f"{info.names[0]} {what}, because it is replicated by state, and the state cannot be copied "
                 f"while {self.machine.scheduler.name(blocker)} waits; {'try again later, or ' * is_temporary}let that "
                 "method wait before it changes anything"
             )
@@ -173,7 +176,7 @@ class CoroutineExecutor(StandAloneExecutor):
         if not (by_state and (blockers := self._blockers())):
             return by_state
         own = [*filter(self.machine.has_just_run, blockers)]
-        if refused := self._refusal_if_required(info, (own or blockers)[0], is_temporary=not own):
+        if refused := self._refusal_if_required(info, (own or blockers)[0], is_temporary=not own, has_run=True):
             self._undo_last_command()
             raise refused
         return False
