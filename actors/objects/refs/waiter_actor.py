@@ -16,7 +16,7 @@ from ray.exceptions import ActorDiedError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.objects.client.blocking import result
-from rayrdma.actors.objects.client.suspended_calls import ResultCollector
+from rayrdma.actors.objects.client.suspended_calls import ResultCollector, cancellation
 from rayrdma.actors.objects.common.scheduler import Job
 from rayrdma.actors.objects.common.threads import in_new_thread
 from rayrdma.actors.objects.hosting.gateway import portable_result
@@ -24,6 +24,7 @@ from rayrdma.actors.objects.hosting.placement import WAITER_SUFFIX
 from rayrdma.actors.objects.hosting.reservation import environment_options
 from rayrdma.actors.objects.node.errors import MajorityLost
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.refs.early_cancel import cancel_callbacks
 from rayrdma.actors.objects.refs.ray_calls import Results
 from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.ray_support.nodes import pinned_actor_options
@@ -68,6 +69,16 @@ def _item_of(packed: bytes, index: int, count: int) -> Any:
     return items[index]
 
 
+def _ticket_in(packed: bytes) -> int | None:
+    """Return the ticket in a command's response, or None if the call has not been suspended."""
+    try:
+        if raised_in(packed, CallSuspended):
+            unpack(packed)
+    except CallSuspended as suspended:
+        return suspended.ticket
+    return None
+
+
 class ResultWaiter:
     """The waiter of one instance of a replicated actor."""
 
@@ -81,19 +92,24 @@ class ResultWaiter:
 
     async def resolve(self, packed: bytes, count: int) -> Any:
         """Return the result of a call, given its command's response and its ``num_returns``."""
-        if raised_in(packed, CallSuspended):
-            try:
-                unpack(packed)
-            except CallSuspended as suspended:
-                ticket = suspended.ticket
-            if not self._is_connected:  # the first use of the reference blocks
-                await in_new_thread(getattr, self._ref, "callers")
-                self._is_connected = True
+        if (ticket := _ticket_in(packed)) is not None:
+            await self._connect()
             packed = await collect_result(self._ref, ticket)
         if error_in(packed):
             return portable_result(packed)
         items = [_LoadsAsResult(packed, index, count) for index in range(max(1, count))]
         return items if count > 1 else items[0]
+
+    async def cancel(self, packed: bytes) -> None:
+        """Cancel a call, given its command's response. Nothing happens if the call has finished."""
+        if (ticket := _ticket_in(packed)) is not None:
+            await self._connect()
+            await _submit_tick(self._ref, cancellation(ticket))
+
+    async def _connect(self) -> None:
+        if not self._is_connected:  # the first use of the reference blocks
+            await in_new_thread(getattr, self._ref, "callers")
+            self._is_connected = True
 
     def _exit_if_gone(self) -> None:
         try:
@@ -121,7 +137,10 @@ def start_waiter(ref: ActorRef) -> Any:
 
 def resolve_when_finished(ref: ActorRef, response: ray.ObjectRef, results: Results) -> ray.ObjectRef:
     """Return the ObjectRef of an async method's result, given that of its command's `PACKED_RESPONSE`."""
-    return ref.gateways.cancel_on_head_loss(results.submit(start_waiter(ref).resolve, response, results.count))
+    waiter = start_waiter(ref)
+    result_ref = results.submit(waiter.resolve, response, results.count)
+    cancel_callbacks.add(results.refs or [result_ref], ref.gateways.connection, lambda: waiter.cancel.remote(response))
+    return ref.gateways.cancel_on_head_loss(result_ref)
 
 
 async def collect_result(ref: ActorRef, ticket: int) -> bytes:

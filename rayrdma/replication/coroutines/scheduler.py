@@ -108,7 +108,9 @@ class Scheduler:
             for task in _found(loop.tasks, (*tick.abort, *tick.restart)):
                 if task.cancelling() == 1:
                     self.table.add_failure(f"{self.name(task)} was cancelled again before it had finished cleaning up")
-            for task in _found(self.calls, tick.cancel) + _found(loop.tasks, tick.abort):
+            # A caller may cancel twice, which must not interrupt the method's cleanup.
+            cancelled = [task for task in _found(self.calls, tick.cancel) if not call_record(task).cancelled_because]
+            for task in cancelled + _found(loop.tasks, tick.abort):
                 self._abort(task, tick.reason)
             for task in _found(loop.tasks, tick.restart):
                 if not task.restarts:

@@ -19,6 +19,7 @@ from ray.util.client import ray as ray_client
 
 from rayrdma.actors.objects.code.ray_guard import install_ray_guard
 from rayrdma.actors.objects.directory.ray_proxy import check_ray_name_is_free, publish_proxy, withdraw_proxy
+from rayrdma.actors.objects.refs import early_cancel
 from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.ray_support.hash_seed import read_worker_seed
 from rayrdma.clusters.needs import NODE_ID_LABEL
@@ -146,9 +147,10 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
     # The user's code cannot call ray.get_actor here, so a detached actor needs no proxy.
     for function in publish_proxy, withdraw_proxy, check_ray_name_is_free:
         linker.substitute(function, lambda _: None)
-    # These two patch the real Ray once per interpreter, so they must not run now. The simulated functions have their
-    # own guard, and never start a cluster.
+    # These patch the real Ray once per interpreter, so they must not run now. The simulated functions have their
+    # own guard and hook, and never start a cluster.
     linker.substitute(install_ray_guard, lambda: None)
+    linker.substitute(early_cancel.hook_ray_cancel, lambda: None)
     linker.substitute(ray_private.never_start_ray, lambda: None)
     linker.patch(ray_objects, "pickled", {})
 
@@ -179,7 +181,7 @@ def _install_key_value_store(kernel: Kernel, linker: Linker) -> None:
 
 def _install_for_user(kernel: Kernel, linker: Linker) -> None:
     for name, function in _guarded_functions(kernel).items():
-        linker.patch(ray, name, function)
+        linker.patch(ray, name, partial(early_cancel.cancel_and_call_back, function) if name == "cancel" else function)
     for name in REFUSED_FUNCTIONS:
         linker.patch(ray, name, partial(_refuse, f"ray.{name}"))
     linker.patch(ray, "init", _init)

@@ -170,7 +170,12 @@ def cancel_the_reference(box):
         ray.get(reference)
 
 
-@pytest.mark.parametrize("give_up", [time_out, cancel_the_task, cancel_the_reference])
+def cancel_the_reference_at_once(box):
+    ray.cancel(box.get.remote())
+    time.sleep(3)
+
+
+@pytest.mark.parametrize("give_up", [time_out, cancel_the_task, cancel_the_reference, cancel_the_reference_at_once])
 def test_a_call_whose_caller_gives_up_takes_no_item(box, give_up):
     give_up(box)
     box.put("item")
@@ -277,7 +282,7 @@ def test_a_timer_with_an_effect_waits_for_a_blocker_but_not_for_ever(cluster, bo
     time.sleep(1.2)
     assert box.entries() == []
     if seconds is None:
-        with pytest.raises(rayrdma.CallCancelled, match="a timer needs the actor's state"):
+        with pytest.raises(rayrdma.CallCancelled, match="the network needs the actor's state"):
             ray.get(blocker)
     else:
         assert ray.get(blocker) == 1

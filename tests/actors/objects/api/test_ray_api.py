@@ -370,3 +370,7 @@ def test_async_methods(unpooled):
     with pytest.raises(TaskCancelledError):
         ray.get(hanging)
     assert ray.get(queue.wait_for_cancellation.remote(), timeout=30)
+    if unpooled.kind == "alone":
+        ray.cancel(queue.get.remote())  # usually before the waiter has started the task
+        ray.get(queue.count_beats.remote())
+        wait_for(lambda: not queue.status().tasks.calls)
