@@ -63,7 +63,7 @@ class Planner:
         self._polls: dict[int, Poll] = {}
         self._expiry_ns: dict[int, int] = {}  # from when each result may be dropped
         self._checked_ns = self._responsive_ns = 0  # the log time of the last check, and the time that has counted
-        self._draining_since_ns = self._evicted_ns = self._planned_ns = 0
+        self._draining_since_ns = self._evicted_ns = self._force_ns = self._planned_ns = 0
         self._evicted: set[Task] = set()
         self._with_effects: set[str] = set()  # the labels of the tasks whose timers have had outside effects
         self._deferred_since_ns, self._is_deferred = 0, False
@@ -208,10 +208,13 @@ class Planner:
         limit = f"{tail.MAX_TAIL_COMMANDS:,} commands or {tail.MAX_TAIL_BYTES >> 20} MB"
         reason = f"no snapshot of the actor was possible for {limit} while it waited; {REMEDY}"
         reason = reason if machine.tail.is_full else STATE_NEEDED
-        force = now_ns >= since_ns + DRAIN_NS + CLEANUP_NS
+        force = bool(self._evicted) and now_ns >= self._force_ns
         is_new = any(task not in self._evicted for task in machine.blockers())
         if now_ns < since_ns + DRAIN_NS or not (is_new or (force and now_ns >= self._evicted_ns + DRAIN_POLL_NS)):
             return None
+        if not self._evicted:  # count from now, because the leader may have been paused since it began to drain
+            self._force_ns = now_ns + CLEANUP_NS
+            self.holds_until_ns = self._force_ns + DRAIN_POLL_NS
         tick = machine.eviction(reason, len(self._evicted), force)
         self._evicted_ns, self._evicted = now_ns, self._evicted | {*machine.blockers()}
         return tick
