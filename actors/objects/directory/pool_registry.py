@@ -98,6 +98,13 @@ def _find_in(pool: str, name: str, short_name: str, timeout: float) -> tuple[Poo
     return None
 
 
+def refresh_cached_pool(pool: str) -> None:
+    """Cache the running pool of this Ray actor name, if there is one, so that `find_cached_member` searches it."""
+    evict_pool(pool)
+    with contextlib.suppress(ValueError, *POOL_GONE_ERRORS):
+        cache_pool(pool_of(find_running_actor(pool)))
+
+
 def find_member(
     name: str, short_name: str, running: set[str], wait: bool = True, searched: list[str] | None = None
 ) -> PooledRef | None:

@@ -19,6 +19,7 @@ from ray.exceptions import ActorDiedError, ActorUnschedulableError, GetTimeoutEr
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.directory.create import leave_pool_for_modules
 from rayrdma.actors.objects.directory.lookup import find_or_restore, find_receiver, receiver_of
+from rayrdma.actors.objects.directory.pool_registry import refresh_cached_pool
 from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost
 from rayrdma.actors.objects.persistence.pool_replay import MAX_LISTED_NAMES, format_name_list
 from rayrdma.actors.objects.persistence.records import read_description
@@ -137,6 +138,8 @@ def _restore(ref: ActorRef, error: Exception) -> ActorRef:
     deadline = time.monotonic() + TEARDOWN_TIMEOUT_S
     while time.monotonic() < deadline:
         _require_ray(ref, error)
+        if ref.method_suffix:  # try the actor's own pool first, because a search of all pools waits for a stalled one
+            refresh_cached_pool(ref.log.name)
         with contextlib.suppress(RayActorError):  # the old manager has just exited, so retry
             found = find_receiver(receiver, ref.spec)
             if found is not None and found.spec.birth != ref.spec.birth:

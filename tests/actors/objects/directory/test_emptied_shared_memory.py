@@ -224,3 +224,22 @@ def test_a_watch_outlasts_a_restore_that_waits_for_the_disk(world, pool):
     tally.add()
     time.sleep(1)
     assert seen == [1, 1]
+
+
+def test_an_actor_whose_pool_was_restored_is_found_although_another_pool_is_stalled(world):
+    rayrdma.init(world.disk.path)
+    tally = rayrdma.replicated(Tally).options(name="tally", pool="own").remote()
+    tally.add()
+    world.host.wipe(world.kernel.nodes[0])
+
+    def restore_and_stall():
+        assert rayrdma.get_actor("tally", storage_path=world.disk.path).value() == 1
+        other = rayrdma.replicated(Tally, storage_path=world.disk.path).options(name="other", pool="another").remote()
+        time.sleep(3)
+        return [replica.pid for replica in other.status().replicas.values()]
+
+    time.sleep(5)
+    for pid in in_client(world, restore_and_stall).result():
+        world.kernel.pause(world.kernel.processes[pid])
+    with ThreadPoolExecutor() as threads:
+        assert threads.submit(tally.value).result(timeout=1) == 1
