@@ -5,7 +5,7 @@ from __future__ import annotations
 from rayrdma.replication.consensus.interface import Call
 
 MAX_TAIL_COMMANDS, MAX_TAIL_BYTES = 50_000, 64 << 20
-"""The limits on a tail: its commands, and the size of their arguments. Replaying that many takes about two seconds."""
+"""The limits on a tail: its commands, and the size of their arguments."""
 STEPS_PER_COMMAND = 8
 """How many steps of tasks count as one more command, because they take as long to replay."""
 MIN_COMMANDS_PER_BASE = 256
