@@ -16,8 +16,10 @@ from ray.exceptions import GetTimeoutError
 
 import rayrdma
 from rayrdma.mutants.diff import read_patches
+from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.executor.follower import LOST_RESULT
+from rayrdma.replication.serde.calls import NO_ARGUMENTS
 from rayrdma.testing import SimulatedCluster
 from tests.actors.determinism import machines
 from tests.mutation import rejecting_missing_names
@@ -176,6 +178,19 @@ def cached_exception(_):
         assert cached == [[LOST_RESULT]] * 2
 
 
+def cached_read(_):
+    """A follower that has diverged must not keep its own result of a read that went through the log."""
+    with SimulatedCluster() as cluster:
+        notes = create()
+        with notes._info.callers.borrow() as client:
+            session = client.open("nonce")
+        commands = [Command(session, number, 1, name, NO_ARGUMENTS) for number, name in ((1, "add_pid"), (2, "get"))]
+        notes._info.callers.send_best_effort(commands)
+        cluster.advance(3)
+        cached = {each.is_leader: each.incarnation.executor._open[session].answers[2] for _, each in cluster._replicas}
+        assert cached[True] != cached[False] == LOST_RESULT
+
+
 def withheld_call(_):
     """A restored pool serves its other actors, so `rayrdma accept-replay` cannot be used while it runs."""
     with SimulatedCluster() as cluster:
@@ -214,6 +229,7 @@ SCENARIOS = {
         retry_of_an_unverified_call,
         cached_result,
         cached_exception,
+        cached_read,
         withheld_call,
         released_entry,
     )

@@ -137,6 +137,9 @@ class Follower(Sessions, ABC):
             return stored.result if stored is not None and stored.result else result
         if stored is not None:
             return self._verify(info, addressed, participants, stored, result)
+        # A read that went through the log has no outcome, so nothing shows that the leader had the same result.
+        if self.verifier.differences and any(actor in self.verifier.differences for actor in addressed):
+            return LOST_RESULT
         if self._expected is None and (error := first_error(info.method, result)):
             self.unchecked_errors.setdefault(self.call_label(info, addressed), error)
         return result
