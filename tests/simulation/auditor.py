@@ -9,6 +9,8 @@ from tests.simulation.clients import RETRY_DELAY_S, Client
 from tests.simulation.configuration import LEASE_S
 
 WATCH_WAIT_S = 20.0
+REFUSED_STEP = "was cancelled, because the state would take"
+"""A background task ends with this failure if the state cannot grow during one of its steps."""
 
 
 class Auditor(Client):
@@ -64,6 +66,10 @@ class Auditor(Client):
         if dict(self.configuration.ledgers).get(name) and not status.pool:
             self.history.moved.append(name)
         waits = self.configuration.waits(name)
+        if "full_shared_memory" in self.configuration.faults and not status.tasks.background:
+            if any(REFUSED_STEP in failure for failure in status.tasks.failures):
+                self.history.closed_gates.add(name)
+            waits = waits and name not in self.history.closed_gates
         is_settled = not status.tasks.calls and [*status.tasks.background] == ["_open_periodically"] * waits
         return status.whole and is_settled and not (status.failures or status.messages.due or status.messages.timers)
 

@@ -402,6 +402,8 @@ def _is_explained_by_faults(history, operation):
     deposed = any(operation.client in fault.clients for fault in after("take_over"))
     if deposed and isinstance(error, Moved | ActorDiedError | rayrdma.EnvironmentProblem):
         return True
+    if operation.kind == "pass_gate" and isinstance(error, TimeoutError):
+        return operation.actors[0] in history.closed_gates
     if type(error) is RuntimeError and operation.kind == "take":  # the item's lease has expired, or was never stored
         disturbed = history.disturbed(operation.client, operation.start, operation.end)
         return disturbed or _may_be_rolled_back(history, operation)

@@ -93,6 +93,7 @@ class History:
         clock: returns the virtual time.
         ledgers: the final entries of each ledger, by name.
         moved: the ledgers that have left their pool.
+        closed_gates: the ledgers whose background task was cancelled at the size limit, so that their gate stays shut.
         failed_messages: the latest failures of each ledger's timers and callbacks, as its status describes them.
         unrepeatable: the methods that the ledgers' statuses report as nondeterministic.
         remaining_items: the items that the queue held at the end.
@@ -107,6 +108,7 @@ class History:
     ledgers: dict = field(default_factory=dict)
     moved: list = field(default_factory=list)
     failed_messages: dict = field(default_factory=dict)
+    closed_gates: set = field(default_factory=set)
     unrepeatable: set = field(default_factory=set)
     remaining_items: list = field(default_factory=list)
     free_permits: int | None = None
