@@ -20,7 +20,7 @@ REPLICATION = (
 )
 FRAMEWORK = (
     *("common", "determinism", "node", "code", "spec", "persistence", "client", "replica", "hosting", "refs"),
-    *("services", "directory", "api", "primitives"),
+    *("direct", "services", "directory", "api", "primitives"),
 )
 LAYERS: tuple[tuple[str, ...], ...] = (
     ("model", "version", "legacy", "process_state"),

@@ -11,9 +11,11 @@ import contextlib
 import inspect
 import pkgutil
 import sys
+import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from functools import cache, partial
+from types import FunctionType
 from typing import Any
 
 import ray
@@ -91,6 +93,49 @@ def replaced(values: Mapping[str, Any]) -> Iterator[None]:
     finally:
         for path, value in original.items():
             replace(path, value)
+
+
+def hook_in_place(hooks: Mapping[str, Callable[..., Any]]) -> bool:
+    """Make each named function call ``hook(original, *args, **kwargs)``. If one is missing, hook none and return False.
+
+    The function objects keep their identity, so the hooks also apply to names that were imported earlier.
+    """
+    functions = [inspect.unwrap(find(path)) for path in hooks]
+    if not all(type(function) is FunctionType and not function.__closure__ for function in functions):
+        return False
+    for function, hook in zip(functions, hooks.values(), strict=True):
+        original = FunctionType(function.__code__, function.__globals__, function.__name__, function.__defaults__)
+        original.__kwdefaults__ = function.__kwdefaults__
+        vars(function).setdefault("__signature__", inspect.signature(function))
+        function.__kwdefaults__ = {**(function.__kwdefaults__ or {}), "_hook": partial(hook, original)}
+        function.__code__ = _call_hook.__code__
+    return True
+
+
+def _call_hook(*args: Any, _hook: Callable[..., Any], **kwargs: Any) -> Any:
+    return _hook(*args, **kwargs)
+
+
+@contextlib.contextmanager
+def nested_serialization() -> Iterator[None]:
+    """Allow calls to Ray while Ray is serializing a value on this thread. They would reset its record of ObjectRefs."""
+    worker = find(GLOBAL_WORKER)
+    state = vars(worker.get_serialization_context()._thread_local) if worker.connected else {}
+    saved = state.copy()
+    state.clear()
+    try:
+        yield
+    finally:
+        state.clear()
+        state.update(saved)
+
+
+def holds_cpu_while_blocked() -> bool:
+    """Return whether this is the main thread of a Ray task, whose CPU is released only while it waits inside Ray."""
+    if threading.current_thread() is not threading.main_thread() or not ray.is_initialized():
+        return False
+    context = ray.get_runtime_context()
+    return context.worker.mode == ray.WORKER_MODE and context.get_actor_id() is None
 
 
 def never_start_ray() -> None:

@@ -55,6 +55,7 @@ class Configuration:
         sources: the sources of nondeterminism that calls use, as keys of `SOURCES`.
         verified: the ledgers that have ``verify=True``.
         dense: whether the nemesis prompts the clients' operations, and aims each fault at one or at a recovery.
+        direct_remote: whether ``.remote()`` calls bypass Ray, as they do by default on a real cluster.
         max_tail: the limit on the tail of commands (rule W4), if `WAITING_LEDGER` has async methods; otherwise 0.
     """
 
@@ -74,6 +75,7 @@ class Configuration:
     verified: tuple[str, ...] = ()
     max_tail: int = 0
     dense: bool = False
+    direct_remote: bool = False
 
     def waits(self, name):
         """Return whether a ledger has async methods."""
@@ -135,6 +137,7 @@ def draw(seed):
         seconds=seconds,
         think_seconds=seconds / rng.choice([8, 20]),
         fault_count=len(faults) + rng.randint(0, 2),
+        direct_remote=seed % 4 != 0,
     )
     return _with_async_methods(_with_nondeterminism(configuration, rng), rng)
 
@@ -165,5 +168,6 @@ def draw_dense(seed):
         think_seconds=1.0,
         fault_count=rng.randint(6, 12),
         dense=True,
+        direct_remote=seed % 4 != 0,
     )
     return _with_async_methods(_with_nondeterminism(configuration, rng), rng)

@@ -10,6 +10,7 @@ import traceback
 from dataclasses import dataclass
 from pathlib import Path
 
+from rayrdma.actors.objects.direct.ray_hooks import SWITCH
 from rayrdma.replication.coroutines import planner, tail
 from rayrdma.testing.world.kernel import WaitQueue
 from rayrdma.testing.world.world import World
@@ -177,7 +178,8 @@ def run_seed(seed, log=None, configuration=None, dense=False):
     """Run one seed and return its `Outcome`. ``log`` receives the trace and then the history, line by line."""
     configuration, started = configuration or (draw_dense if dense else draw)(seed), time.process_time()
     signature = report = ""
-    with _captured_log() as logged, World(seed, configuration.nodes) as world:
+    environ = {SWITCH: str(int(configuration.direct_remote))}
+    with _captured_log() as logged, World(seed, configuration.nodes, environ=environ) as world:
         logged.kernel = kernel = world.kernel
         run, kernel.log = Run(seed, configuration, world), log
         try:

@@ -32,7 +32,6 @@ from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, can_res
 from rayrdma.actors.objects.node.shared_credentials import share_credentials
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import MoveFailed, require_here
-from rayrdma.actors.objects.refs.ray_calls import Results
 from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.objects.spec.arguments import pack_checked_arguments
@@ -302,7 +301,7 @@ class Method(Generic[T_co]):
         return watch(info, call, current, callback)
 
     def remote(self, *args: Any, **kwargs: Any) -> Any:
-        """Submit the call through Ray without waiting for it, as with a Ray actor's method.
+        """Submit the call without waiting for it, as with a Ray actor's method.
 
         Args:
             *args: positional arguments for the method. An ObjectRef is replaced by its value.
@@ -315,9 +314,9 @@ class Method(Generic[T_co]):
         if count is None:
             count = dict(router.ref.spec.returns).get(self._name, 1)
         if count == 1 or count < 0:  # negative if an upgrade has turned the method into a property or a generator
-            return router.submit(self._name, args, kwargs)
-        router.submit(self._name, args, kwargs, results := Results(count))
-        return results.refs or None
+            return router.submit(self._name, args, kwargs)[0]
+        refs = router.submit(self._name, args, kwargs, count)
+        return refs if count else None
 
 
 def get_actor(

@@ -10,14 +10,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
 
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.common.loop_thread import LoopThread
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, is_final, resolve
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import MOVE_POLL_INTERVAL_S, require_here
@@ -32,23 +32,13 @@ MIN_BACKOFF_S, MAX_BACKOFF_S = 0.2, 5.0
 logger = logging.getLogger(__name__)
 
 
-class LoopThread:
-    """An asyncio event loop on a daemon thread, which is started on first use."""
+class WatchThread(LoopThread):
+    """The thread that serves all watches of a process."""
 
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._loop: asyncio.AbstractEventLoop | None = None
-
-    def run(self, coroutine: Coroutine[Any, Any, Any]) -> Future[Any]:
-        """Schedule a coroutine on the loop, and return its future. Start the thread if necessary."""
-        with self._lock:
-            if self._loop is None:
-                self._loop = asyncio.new_event_loop()
-                threading.Thread(target=self._loop.run_forever, name="changes", daemon=True).start()
-        return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+    name = "changes"
 
 
-_thread = per_process(LoopThread, reset_on_fork=True)
+_thread = per_process(WatchThread, reset_on_fork=True)
 
 
 def watch(info: ActorRef, call: WaitCall, present: bytes, callback: Callable[[Any], None]) -> Callable[[], None]:

@@ -57,6 +57,25 @@ class AsyncSession:
             return self._stale_reads.call(method, arguments, reads, stale)
         return self._submit(Call(read=ReadCall(method, arguments, stale)) if reads else Call(method, arguments))
 
+    def start(self, method: str, arguments: bytes, reads: bool, on_response: Callable[[Any], object]) -> None:
+        """Queue a call for the next `flush`. ``on_response`` gets its response, or an exception."""
+        call = Call(read=ReadCall(method, arguments)) if reads else Call(method, arguments)
+        call.on_response = on_response
+        self._pipeline.submit(call, time.monotonic())
+
+    def set_group_size(self, size: int) -> None:
+        """Let this many consecutive commands share one request."""
+        self._pipeline.group_size = size
+
+    def flush(self) -> None:
+        """Send the queued calls, and connect if necessary."""
+        if self._current is not None:
+            self._flush(self._current[1])
+            if self._timer is None:
+                self._schedule_tick(MIN_TICK_S)
+        elif self._timer is None:
+            self._tick()
+
     @cached_property
     def _stale_reads(self) -> AsyncSession:
         """A session that does not wait for abandoned commands, because a stale read must work without a leader."""
@@ -97,12 +116,7 @@ class AsyncSession:
         future = asyncio.get_running_loop().create_future()
         self._calls[future], call.on_response = call, partial(self._complete, future)
         self._pipeline.submit(call, time.monotonic())
-        if self._current is not None:
-            self._flush(self._current[1])
-            if self._timer is None:
-                self._schedule_tick(MIN_TICK_S)
-        elif self._timer is None:
-            self._tick()
+        self.flush()
         return future
 
     def _complete(self, future: asyncio.Future[Any], outcome: Any) -> None:

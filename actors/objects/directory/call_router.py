@@ -24,7 +24,12 @@ from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 from rayrdma.actors.objects.client.abandoned_calls import ray_calls, seconds_until
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.suspended_calls import wait_for_result
+from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.common.threads import in_new_thread
+from rayrdma.actors.objects.direct.handle_queue import HandleQueue
+from rayrdma.actors.objects.direct.object_ref import DirectObjectRef, has_real_refs
+from rayrdma.actors.objects.direct.ray_hooks import can_call_directly
+from rayrdma.actors.objects.direct.sender import sender
 from rayrdma.actors.objects.directory.recovery import (
     ACTOR_GONE_ERRORS,
     NOT_IN_POOL_ERRORS,
@@ -37,7 +42,7 @@ from rayrdma.actors.objects.directory.recovery import (
 )
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pool_order import pool_order
-from rayrdma.actors.objects.refs.ray_calls import ONE_RESULT, HandleCalls, Results, get_result, has_object_refs
+from rayrdma.actors.objects.refs.ray_calls import HandleCalls, Results, get_result, has_object_refs
 from rayrdma.actors.objects.refs.waiter_actor import PACKED_RESPONSE, collect_result, resolve_when_finished
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
@@ -93,6 +98,11 @@ class CallRouter:
         return self.ref.new_remote_calls()
 
     @cached_property
+    def _queue(self) -> HandleQueue:
+        """The calls that the sender thread makes for this handle."""
+        return HandleQueue(ACTOR_GONE_ERRORS)
+
+    @cached_property
     def _order(self) -> AsyncCallOrder:
         return AsyncCallOrder()
 
@@ -115,6 +125,8 @@ class CallRouter:
         """
         if in_replicated_method():
             return unpack(call_within_pool(self.ref.name, self.ref.method_suffix[1:], method, pack(args, kwargs)))
+        if sender.channels and not stale:
+            timeout = self._wait_for_sender(timeout)
         router, failed = self, None
         while True:
             if (spec := router.ref.spec).storage is not None and not (repeatable or spec.is_read_only(method)):
@@ -192,6 +204,8 @@ class CallRouter:
             ref = router.ref
             if ray_calls.pending and not stale:
                 await ray_calls.wait_async(ref.spec.origin, router)
+            if sender.channels and not stale and self._is_sending(ref) and not router.remote_calls.any_in_flight:
+                return await self._call_behind_sender(ref, method, args, kwargs)
             if ref.callers is None or has_object_refs(args, kwargs) or router.remote_calls.any_in_flight:
                 submitted = router.remote_calls.call(method, args, kwargs)
                 try:
@@ -213,33 +227,91 @@ class CallRouter:
 
         return await self.with_recovery_async(attempt, self.ref.spec.is_read_only(method))
 
-    def submit(
-        self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], results: Results = ONE_RESULT
-    ) -> ray.ObjectRef:
-        """Submit a call through Ray, and return an ObjectRef of its result."""
+    async def _call_behind_sender(self, ref: ActorRef, method: str, args: tuple[Any, ...], kwargs: Any) -> Any:
+        """Make an event loop's call on the sender thread, so that it follows the ``.remote()`` calls there."""
+        call = self._queue.submit(ref, method, args, kwargs, self._find_again)
+        call.is_seen = True
+        try:
+            return await DirectObjectRef(call)
+        except RayTaskError as error:
+            raise error.cause from None
+        except asyncio.CancelledError:
+            sender.cancel(call)
+            raise
+
+    def submit(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], count: int = 1) -> list[ray.ObjectRef]:
+        """Submit a ``.remote()`` call, and return an ObjectRef for each of its ``count`` results, but at least one.
+
+        The call bypasses Ray if it can. An idle handle leaves real ObjectRefs among the arguments to Ray, so that their
+        values do not pass through this process.
+        """
         forbid_call_in_method()
         if ray_calls.pending:
             ray_calls.wait(self.ref.spec.origin, sender=self)
+        forks.require_ray()
 
-        def attempt(router: CallRouter) -> ray.ObjectRef:
-            if router.remote_calls.has_moved():
-                # Switch to the new location if possible. Otherwise the pool forwards the call.
-                router.recover(router.ref, NotHere(), repeatable=True)
+        def attempt(router: CallRouter) -> list[ray.ObjectRef]:
             if can_restore(router.ref):
                 router.probe_if_idle()
                 router.ref.gateways.check_alive()
-            if method in router.ref.spec.waits:
-                response = router.remote_calls.call(method, args, {**kwargs, THROUGH_RAY: True}, PACKED_RESPONSE)
-                return resolve_when_finished(router.ref, response, results)
-            return router.remote_calls.call_in_order(method, args, kwargs, None, results)
+            ref = router.ref
+            if (
+                can_call_directly()
+                and ref.callers is not None
+                and not router.remote_calls.any_in_flight
+                and (not has_real_refs(args, kwargs) or self._queue.is_busy(ref))
+            ):
+                return self._submit_directly(ref, method, args, kwargs, count)
+            self._wait_for_sender(None)
+            return router._submit_through_ray(method, args, kwargs, Results(count))
 
         # Safe to repeat, because an attempt that raises has sent nothing.
         return self.with_recovery(attempt, repeatable=True)
 
+    def _submit_directly(
+        self, ref: ActorRef, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], count: int
+    ) -> list[ray.ObjectRef]:
+        if ref.method_suffix:
+            pool_order.wait(ref.log, None)
+        if method in ref.spec.waits:
+            kwargs = {**kwargs, THROUGH_RAY: False}
+        call = self._queue.submit(ref, method, args, kwargs, self._find_again)
+        return [DirectObjectRef(call)] if count <= 1 else [DirectObjectRef(call, item, count) for item in range(count)]
+
+    def _submit_through_ray(
+        self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], results: Results
+    ) -> list[ray.ObjectRef]:
+        if self.remote_calls.has_moved():
+            # Switch to the new location if possible. Otherwise the pool forwards the call.
+            self.recover(self.ref, NotHere(), repeatable=True)
+        if method in self.ref.spec.waits:
+            response = self.remote_calls.call(method, args, {**kwargs, THROUGH_RAY: True}, PACKED_RESPONSE)
+            first = resolve_when_finished(self.ref, response, results)
+        else:
+            first = self.remote_calls.call_in_order(method, args, kwargs, None, results)
+        return results.refs or [first]
+
+    def _find_again(self, ref: ActorRef, error: Exception) -> tuple[ActorRef, Exception | None]:
+        """Recover for the sender thread. Return the new location, and the error of commands that were in flight."""
+        found = self.recover(ref, error, repeatable=True).ref
+        return found, outcome_unknown_error(ref.name) if isinstance(error, ACTOR_GONE_ERRORS) else None
+
+    def _is_sending(self, ref: ActorRef) -> bool:
+        return self._queue.is_busy(ref) and ref.callers is not None
+
+    def _wait_for_sender(self, timeout: float | None) -> float | None:
+        """Wait for the direct ``.remote()`` calls that another call must not overtake. Return the remaining timeout."""
+        if not (sender.channels and self._is_sending(ref := self.ref)):
+            return timeout
+        deadline = None if timeout is None else time.monotonic() + timeout
+        self._queue.wait(ref, self._find_again, timeout)
+        return seconds_until(deadline)
+
     def wait_for_ray_calls(self) -> None:
-        """Wait for this thread's abandoned call through Ray and, if the actor is pooled, for all calls through Ray."""
+        """Wait for the calls that a transaction or a join must not overtake: abandoned ones and ``.remote()`` calls."""
         if ray_calls.pending:
             ray_calls.wait(self.ref.spec.origin)
+        self._wait_for_sender(None)
         self.remote_calls.wait_for_pool()
 
     def _abandon(self, method: str, call: ray.ObjectRef) -> None:

@@ -25,7 +25,6 @@ from typing import Any, TypeAlias
 import msgspec
 import ray
 from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorError
-from ray.util.metrics import Histogram
 
 import rayrdma.version
 from rayrdma.actors.objects.client.blocking import LogClient, result
@@ -35,6 +34,7 @@ from rayrdma.actors.objects.code.importer import BundleImporter
 from rayrdma.actors.objects.code.upgrade_dry_run import dry_run_upgrade
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
+from rayrdma.actors.objects.hosting.call_latency import call_latency
 from rayrdma.actors.objects.hosting.forwarding import Forwarder
 from rayrdma.actors.objects.hosting.reorder_buffer import ReorderBuffer
 from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone, MajorityLost
@@ -101,9 +101,6 @@ LARGE_STATE_REPLICAS, LARGE_STATE_BYTES = 2, 1 << 26
 restarts a lost one.
 """
 
-LATENCY_BUCKETS_S = [0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 1.0]
-"""The upper bounds of the buckets of the call latency histogram."""
-
 KeywordNames: TypeAlias = tuple[str, ...]
 """The names of a call's keyword arguments, if the arguments are passed separately so that Ray resolves ObjectRefs."""
 _decode_call = msgspec.msgpack.Decoder(tuple[Command | ReadCall, KeywordNames]).decode
@@ -133,13 +130,7 @@ class Gateway:
         self._modules = BundleImporter()
         self._exclusion_reason = ""  # why this process can never host a replica; empty if it can
         self._lookup_error: EnvironmentProblem | None = None  # the error that lookups get instead of the spec
-        self._call_latency = Histogram(
-            "rayrdma_call_seconds",
-            "Time from a call's arrival at the gateway to its response, which follows its commit.",
-            LATENCY_BUCKETS_S,
-            ("object",),
-        )
-        self._call_latency.set_default_tags({"object": name})
+        self._call_latency = call_latency(name)
         self._clients = threading.local()  # one LogClient per thread
         self._reorder_buffer = ReorderBuffer(self._execute_now, MAX_BLOCKED_CALLS, CALL_OVERFLOW_TIMEOUT_S)
         self._server: TcpServer | None = None

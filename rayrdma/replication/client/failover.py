@@ -7,10 +7,10 @@ Resending is safe, because the log executes each (session, sequence number) at m
 from __future__ import annotations
 
 from rayrdma.replication.consensus.entries import Command, Configure, Open
-from rayrdma.replication.consensus.serving import ReadCall
+from rayrdma.replication.consensus.serving import CommandGroup, ReadCall
 from rayrdma.replication.consensus.waits import WaitCall
 
-Request = Open | Command | Configure | ReadCall | WaitCall
+Request = Open | Command | Configure | ReadCall | WaitCall | CommandGroup
 
 MIN_RETRY_DELAY_S, MAX_RETRY_DELAY_S = 0.0005, 0.05
 """The bounds of the pause between two attempts."""

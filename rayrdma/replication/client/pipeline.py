@@ -14,6 +14,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -22,9 +23,19 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.client.failover import Failover, Request
 from rayrdma.replication.client.session import AbandonedCommands, Session, noop_for
 from rayrdma.replication.consensus.entries import Command, Open
-from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response
+from rayrdma.replication.consensus.serving import (
+    ClientRequest,
+    CommandGroup,
+    GroupAnswers,
+    ReadCall,
+    Redirect,
+    Response,
+)
 from rayrdma.replication.consensus.sessions import AskAgain, Opened, RequestRefused
 from rayrdma.replication.consensus.waits import WaitCall
+
+MAX_GROUP_BYTES = 1 << 16
+"""The size of arguments at which a `CommandGroup` takes no further command."""
 
 
 class Call(msgspec.Struct):
@@ -74,7 +85,11 @@ class Pipeline:
     Args:
         session: it may outlive the pipeline. Its unsettled commands are then replaced by no-ops before the next call.
         numbers: yields the request numbers, which must be unique on a connection.
+    Attributes:
+        group_size: how many commands `flush` may send in one request. The first then waits for the last.
     """
+
+    group_size = 1
 
     def __init__(
         self,
@@ -91,6 +106,7 @@ class Pipeline:
         self._unsent: deque[_Pending] = deque()
         self._abandoned_up_to = (0, 0)  # the session and sequence number of the latest abandoned command
         self._leader_confirmed = False
+        self._offered: ClientRequest | None = None  # a group that the driver has declined
 
     @property
     def is_active(self) -> bool:
@@ -127,14 +143,20 @@ class Pipeline:
     def on_connect(self, now: float) -> None:
         """Start an attempt, which resends all requests in flight."""
         self._failover.on_attempt(now)
-        self._unsent, self._leader_confirmed = deque(self._in_flight.values()), False
+        self._unsent, self._leader_confirmed, self._offered = deque(self._in_flight.values()), False, None
 
     def flush(self, offer: Callable[[ClientRequest], bool]) -> bool:
         """Pass the requests that are due to ``offer``. Return False if it declined one, which then remains due.
 
         Until a response confirms that the replica is the leader, only the oldest request is due.
         """
-        while self._unsent:
+        while self._offered or self._unsent:
+            if self._offered or (self.group_size > 1 and self._leader_confirmed and self._form_group()):
+                assert self._offered is not None
+                if not offer(self._offered):
+                    return False
+                self._offered = None
+                continue
             pending = self._unsent[0]
             if self._in_flight.get(pending.message.number) is pending:  # a slow connection may have responded already
                 if not (self._leader_confirmed or pending.message.number == next(iter(self._in_flight))):
@@ -145,8 +167,30 @@ class Pipeline:
             self._unsent.popleft()
         return True
 
+    def _form_group(self) -> bool:
+        """Move the next commands that are due into one request, and return whether there were several."""
+        numbers, commands, size = [], [], 0
+        for pending in islice(self._unsent, self.group_size):
+            command, number = pending.message.request, pending.message.number
+            if type(command) is not Command or self._in_flight.get(number) is not pending:
+                break
+            if (size := size + len(command.arguments)) > MAX_GROUP_BYTES:
+                break
+            numbers.append(number)
+            commands.append(command)
+        if len(numbers) < 2:
+            return False
+        for _ in numbers:
+            self._unsent.popleft().send_count += 1
+        self._offered = ClientRequest(numbers[0], CommandGroup(numbers, commands))
+        return True
+
     def on_reply(self, reply: Response | Redirect, now: float) -> Redirect | None:
         """Handle a reply. Return it if it is a redirect that the driver must follow."""
+        if type(reply) is Response and type(reply.answer) is GroupAnswers:
+            for number, answer in reply.answer.answers.items():
+                self.on_reply(Response(number, answer), now)
+            return None
         if (pending := self._in_flight.get(reply.number)) is None:
             return None
         call, command = pending.call, pending.command

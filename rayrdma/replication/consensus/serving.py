@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, TypeAlias
 
 from rayrdma.model.process import Process
 from rayrdma.model.regions import Record
@@ -44,6 +44,22 @@ class ReadCall(Record, frozen=True, tag="Look"):
     stale: bool = False
 
 
+class CommandGroup(Record, frozen=True):
+    """Consecutive commands that share one request and one response. The log treats each as if it had arrived alone."""
+
+    numbers: list[int]
+    commands: list[Command]
+
+
+Answer: TypeAlias = Opened | UnknownSession | Forgotten | RequestRefused | MemorySet | bytes | None
+
+
+class GroupAnswers(Record, frozen=True):
+    """The answers to a `CommandGroup`, by request number. If any command must be resent, a `Redirect` replaces them."""
+
+    answers: dict[int, Answer]
+
+
 class ClientRequest(Record, frozen=True, tag="Ask"):
     """A request from a client, with a number that the client chooses and the response repeats.
 
@@ -51,7 +67,7 @@ class ClientRequest(Record, frozen=True, tag="Ask"):
     """
 
     number: int
-    request: Open | Command | Configure | ReadCall | WaitCall
+    request: Open | Command | Configure | ReadCall | WaitCall | CommandGroup
 
 
 class Response(Record, frozen=True, tag="Told"):
@@ -61,7 +77,7 @@ class Response(Record, frozen=True, tag="Told"):
     """
 
     number: int
-    answer: Opened | UnknownSession | Forgotten | RequestRefused | MemorySet | bytes | None
+    answer: Answer | GroupAnswers
 
 
 class Redirect(Record, frozen=True, tag="Again"):
@@ -128,11 +144,28 @@ class Server:
                 self._nursery.tidy()
             return
         self._is_batching = more
-        if message.number or not self._replica.requests.is_queued(message.request):
+        if isinstance(message.request, CommandGroup):
+            self._submit_group(client, message.number, message.request, more)
+        elif message.number or not self._replica.requests.is_queued(message.request):
             self._replica.submit(message.request, partial(self._respond, client, message.number), more)
         # The command is already queued, and this retry wants no response. Submitting it would replace the callback of
         # an attempt that does, so only propose what was held back.
         elif not more:
+            self._replica.propose()
+
+    def _submit_group(self, client: int, number: int, group: CommandGroup, more: bool) -> None:
+        answers: dict[int, Any] = {}
+
+        def collect(each: int, answer: Any) -> None:
+            answers[each] = answer
+            if len(answers) == len(group.numbers):
+                ordered = {each: answers[each] for each in group.numbers}
+                again = next((answer for answer in ordered.values() if type(answer) is AskAgain), None)
+                self._respond(client, number, GroupAnswers(ordered) if again is None else again)
+
+        for each, command in zip(group.numbers, group.commands, strict=True):
+            self._replica.submit(command, partial(collect, each), True)
+        if not more:
             self._replica.propose()
 
     def _respond(self, client: int, number: int, answer: Any) -> None:

@@ -22,8 +22,10 @@ RESULT_OVERHEAD_BYTES = 100
 MAX_RESPONSE_BYTES = 1 << 20
 """The size from which a response to a poll takes no further results."""
 MAX_RECENT_FAILURES = 5
-DIRECT, REMOTE, NOBODY = range(3)
-"""Who waits for a call: a direct caller, the ObjectRef of a ``.remote()`` call, or nobody, as for a message."""
+DIRECT, REMOTE, NOBODY, SENDER = range(4)
+"""Who waits for a call: a direct caller; the waiter, for a ``.remote()`` call through Ray; nobody, as for a message; or
+the process that has sent a ``.remote()`` call directly. As in Ray, that last call continues if its caller exits.
+"""
 FORGOTTEN = pack_exception(EnvironmentProblem("the call has finished, but the actor no longer keeps its result"))
 
 
@@ -32,7 +34,7 @@ class CallRecord(Record, frozen=True):
 
     Attributes:
         ticket: numbers the actor's calls of async methods, from 1.
-        caller: `DIRECT`, `REMOTE` or `NOBODY`.
+        caller: `DIRECT`, `REMOTE`, `NOBODY` or `SENDER`.
         cancelled_because: the reason for the call's cancellation; empty if it has not been cancelled.
     """
 

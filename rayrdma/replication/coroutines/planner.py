@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines import tail
-from rayrdma.replication.coroutines.call_table import DIRECT, RESULT_OVERHEAD_BYTES, CallRecord
+from rayrdma.replication.coroutines.call_table import DIRECT, RESULT_OVERHEAD_BYTES, SENDER, CallRecord
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.protocol import NO_RESULTS, Tick, read_tickets
 from rayrdma.replication.coroutines.scheduler import Scheduler, call_record
@@ -178,7 +178,11 @@ class Planner:
         self._polls = {ticket: self._polls.get(ticket, unpolled) for ticket in scheduler.awaited_tickets()}
 
         def is_lost(record: CallRecord, poll: Poll) -> bool:
-            if (silent_ns := now_ns - poll.at_ns) <= DISCONNECTED_NS or record.cancelled_because:
+            if (
+                (silent_ns := now_ns - poll.at_ns) <= DISCONNECTED_NS
+                or record.cancelled_because
+                or record.caller == SENDER
+            ):
                 return False
             return silent_ns > SILENT_NS or (record.caller == DIRECT and not poll.is_connected())
 

@@ -16,6 +16,7 @@ from rayrdma.replication.coroutines.call_table import (
     MAX_SUSPENDED_CALLS,
     NOBODY,
     REMOTE,
+    SENDER,
     CallOrigin,
     CallRecord,
     CallTable,
@@ -77,7 +78,7 @@ class Scheduler:
         """Start a call of an async method. Return its result, or `CallSuspended` if it waits."""
         loop, table = self.loop, self.table
         ticket = table.last_ticket = table.last_ticket + 1
-        caller = REMOTE if THROUGH_RAY in kwargs else DIRECT
+        caller = DIRECT if THROUGH_RAY not in kwargs else REMOTE if kwargs[THROUGH_RAY] else SENDER
         with loop.running(self):
             self._start_parked()
             task = self.add_call(loop.take_number(), CallRecord(ticket, method, arguments, caller), (args, kwargs))

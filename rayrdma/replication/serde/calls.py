@@ -132,11 +132,17 @@ def pack_with_result(arguments: tuple[Sequence[Any], dict[str, Any]], result: An
     return pack((*args, _exception(result) if isinstance(result, Raised) else result), kwargs)
 
 
+def may_have_raised(answer: bytes) -> bool:
+    """Return False if a quick scan shows that a packed result holds no exception."""
+    return answer.find(b"Raised", 0, RAISED_TAG_SCAN_BYTES) >= 0
+
+
 def _raised_record(answer: bytes) -> Raised | None:
     """Return the `Raised` record in a packed result, or None if the call returned a value."""
-    with suppress(Exception):  # a result that cannot be loaded is a user's value, because a `Raised` always loads
-        if answer.find(b"Raised", 0, RAISED_TAG_SCAN_BYTES) >= 0 and isinstance(record := load(answer), Raised):
-            return record
+    if may_have_raised(answer):
+        with suppress(Exception):  # a result that cannot be loaded is a user's value, because a `Raised` always loads
+            if isinstance(record := load(answer), Raised):
+                return record
     return None
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from types import SimpleNamespace
 from typing import Any, NoReturn
@@ -18,6 +19,8 @@ from ray.util import metrics
 from ray.util.client import ray as ray_client
 
 from rayrdma.actors.objects.code.ray_guard import install_ray_guard
+from rayrdma.actors.objects.direct import ray_hooks, waiting
+from rayrdma.actors.objects.direct import sender as sender_module
 from rayrdma.actors.objects.directory.ray_proxy import check_ray_name_is_free, publish_proxy, withdraw_proxy
 from rayrdma.actors.objects.refs import early_cancel
 from rayrdma.actors.ray_support import ray_private
@@ -121,6 +124,10 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
     def list_named_actors(all_namespaces: bool) -> list[dict[str, str]]:
         return [{"namespace": namespace, "name": name} for namespace, name in current_worker(kernel).request().actors]
 
+    def can_call_directly() -> bool:
+        is_enabled = kernel.process.environ.get(ray_hooks.SWITCH) == "1"
+        return is_enabled and is_connected(kernel) and not sender_module.sender.is_current
+
     for name, function in _guarded_functions(kernel).items():
         linker.replace(ray, name, function)
     linker.replace(ray, "is_initialized", partial(is_connected, kernel))
@@ -151,6 +158,9 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
     # own guard and hook, and never start a cluster.
     linker.substitute(install_ray_guard, lambda: None)
     linker.substitute(early_cancel.hook_ray_cancel, lambda: None)
+    linker.substitute(ray_hooks.can_call_directly, can_call_directly)
+    linker.substitute(ray_private.nested_serialization, nullcontext)
+    linker.substitute(ray_private.holds_cpu_while_blocked, lambda: False)
     linker.substitute(ray_private.never_start_ray, lambda: None)
     linker.patch(ray_objects, "pickled", {})
 
@@ -198,6 +208,8 @@ def _guarded_functions(kernel: Kernel) -> dict[str, Callable[..., Any]]:
 
     def guarded(function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         forbid_call_in_method("Ray")
+        if (hook := getattr(waiting, function.__name__, None)) is not None:
+            return hook(partial(function, kernel), *args, **kwargs)
         return function(kernel, *args, **kwargs)
 
     functions = ray_objects.get, ray_objects.put, ray_objects.wait, ray_handles.get_actor, ray_handles.kill, cancel

@@ -1,0 +1,67 @@
+"""An asyncio event loop on a background thread."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import deque
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from contextvars import Context
+from typing import Any
+
+
+class LoopThread:
+    """An event loop on a daemon thread, which is started on first use.
+
+    Any thread may use it, also from a signal handler or a ``__del__`` method.
+    """
+
+    name = "rayrdma"
+
+    def __init__(self) -> None:
+        self._loops: list[asyncio.AbstractEventLoop] = []  # of concurrently created loops, only the first is used
+        self._thread: threading.Thread | None = None
+        self._posted: deque[tuple[Callable[[Any], object], Any]] = deque()
+        self._is_awake = False
+
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop:
+        """The event loop."""
+        if not self._loops:
+            self._loops.append(loop := asyncio.new_event_loop())
+            if loop is self._loops[0]:
+                self._thread = threading.Thread(target=loop.run_forever, name=self.name, daemon=True)
+                self._thread.start()
+            else:
+                loop.close()
+        return self._loops[0]
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs on the loop's thread."""
+        return self._thread is not None and self._thread.ident == threading.get_ident()
+
+    def run(self, coroutine: Coroutine[Any, Any, Any]) -> Future[Any]:
+        """Schedule a coroutine on the loop, and return its future."""
+        return asyncio.run_coroutine_threadsafe(coroutine, self.loop)
+
+    def post(self, function: Callable[[Any], object], argument: Any) -> None:
+        """Call ``function(argument)`` on the loop, after everything posted earlier. A burst wakes the loop once."""
+        self._posted.append((function, argument))
+        if not self._is_awake:
+            try:
+                self._is_awake = True
+                self.loop.call_soon_threadsafe(self._run_posted, context=Context())
+            except BaseException:  # after Ctrl-C, the next post must wake the loop
+                self._is_awake = False
+                raise
+
+    def _run_posted(self) -> None:
+        self._is_awake, posted = False, self._posted
+        for _ in range(len(posted)):  # a fast producer must not keep the loop from its sockets
+            function, argument = posted.popleft()
+            try:
+                function(argument)
+            except Exception as error:
+                self.loop.call_exception_handler({"message": f"{function} has failed", "exception": error})

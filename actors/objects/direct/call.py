@@ -1,0 +1,145 @@
+"""The request and the outcome of one call that the sender thread makes for a caller.
+
+Threads and locks: only the sender thread finishes a call. Any thread may wait for it. There is no lock, so a callback
+may run twice if it is added at the moment when the call finishes.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import threading
+import time
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import ray
+from ray.exceptions import GetTimeoutError, RayError, RayTaskError
+
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.refs.waiter_actor import item_of
+from rayrdma.replication.serde.calls import error_in, make_portable
+
+WAIT_SLICE_S = 0.1
+"""The longest uninterrupted wait. Ray cancels a task by an exception that a thread notices only between waits."""
+
+logger = logging.getLogger(__name__)
+
+
+class DirectCall:
+    """A call of an actor's method. A call without a method is a *barrier*, which finishes after all earlier calls.
+
+    Attributes:
+        ref: the location of the actor to which the call is sent.
+        dependencies: the arguments that are ObjectRefs, by position or keyword. ``arguments`` has None in their places.
+        is_read: whether the call may bypass the log.
+        outcome: None until the call has finished. Then its packed result, or the error that prevented a result.
+        is_seen: whether anybody has fetched the outcome. If nobody does, an exception of the method is logged.
+        is_sent: whether the leader may have received the call.
+        is_cancelled: whether the caller has asked to cancel the call.
+        ticket: identifies the call in the actor, once it has been suspended there.
+    """
+
+    __slots__ = (
+        *("__weakref__", "_callbacks", "arguments", "dependencies", "is_cancelled", "is_read", "is_seen", "is_sent"),
+        *("method", "outcome", "ref", "ticket"),
+    )
+
+    def __init__(self, ref: ActorRef, method: str = "", arguments: bytes = b"", is_read: bool = False) -> None:
+        self.is_seen = self.is_sent = self.is_cancelled = False
+        self.outcome: bytes | BaseException | None = None
+        self.ref, self.method, self.arguments, self.is_read = ref, method, arguments, is_read
+        self.dependencies: dict[int | str | None, ray.ObjectRef] | None = None
+        self.ticket: int | None = None
+        self._callbacks: list[Callable[[], object]] = []
+
+    def finish(self, outcome: bytes | BaseException) -> None:
+        """Set the outcome unless there is one, and run the callbacks."""
+        if self.outcome is None:
+            self.outcome, self.arguments, self.dependencies = outcome, b"", None
+            for callback in self._callbacks.copy():
+                callback()
+            self._callbacks.clear()
+
+    def when_done(self, callback: Callable[[], object]) -> None:
+        """Call ``callback`` once or twice when the call has finished. It must neither block nor raise."""
+        if self.outcome is None:
+            self._callbacks.append(callback)
+        if self.outcome is not None:
+            self.forget(callback)
+            callback()
+
+    def forget(self, callback: Callable[[], object]) -> None:
+        """Remove a callback, unless it has run."""
+        try:  # noqa: SIM105 - `suppress` would slow down every `ray.get`
+            self._callbacks.remove(callback)
+        except ValueError:
+            pass
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the call has finished with an exception."""
+        return bool(error_in(self.outcome)) if isinstance(self.outcome, bytes) else self.outcome is not None
+
+    def value(self, index: int = 0, count: int = 1) -> Any:
+        """Return item ``index`` of the result of a finished call, or raise its exception as ``ray.get`` does."""
+        self.is_seen, outcome = True, self.outcome
+        assert outcome is not None
+        try:
+            if isinstance(outcome, bytes):
+                return item_of(outcome, index, count)
+            raise outcome.with_traceback(None)
+        except Exception as error:
+            if error is outcome and isinstance(error, RayError):
+                raise
+            task_error = self.as_task_error(error)
+        raise task_error.as_instanceof_cause()
+
+    def as_task_error(self, error: BaseException) -> RayTaskError:
+        """Return an exception in the wrapper that Ray gives to those of a task."""
+        make_portable(error, self.outcome)
+        lines = [f"{type(error).__name__}: {error}", *getattr(error, "__notes__", ())]
+        name = f"{(kind := self.ref.spec.kind.rpartition('.')[2])}.{self.method}"
+        # Ray replaces the first line of the traceback by a line that names the task.
+        text = "\n".join(["Traceback (most recent call last):", *lines])
+        return RayTaskError(name, text, error, f"ray::{name}", os.getpid(), ray.util.get_node_ip_address(), kind)
+
+    def __del__(self) -> None:
+        if self.is_seen or self.outcome is None or isinstance(self.outcome, RayError):
+            return
+        text = error_in(self.outcome) if isinstance(self.outcome, bytes) else repr(self.outcome)
+        if text and os.environ.get("RAY_IGNORE_UNHANDLED_ERRORS") != "1":
+            logger.error(
+                "Unhandled error (suppress with 'RAY_IGNORE_UNHANDLED_ERRORS=1') in %s of %r: %s",
+                *(self.method, self.ref.name, text),
+            )
+
+
+def wait_for_any(calls: Sequence[DirectCall], timeout: float) -> None:
+    """Block until one of the calls has finished, but for at most ``timeout`` seconds."""
+    blocker = threading.Lock()
+    blocker.acquire()
+
+    def wake() -> None:
+        try:  # noqa: SIM105
+            blocker.release()
+        except RuntimeError:  # another call has finished first
+            pass
+
+    try:
+        for call in calls:
+            call.when_done(wake)
+        blocker.acquire(timeout=timeout)
+    finally:
+        for call in calls:
+            call.forget(wake)
+
+
+def wait_for(call: DirectCall, timeout: float | None) -> None:
+    """Block until a call has finished, and raise GetTimeoutError after ``timeout`` seconds."""
+    deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+    while call.outcome is None:
+        if (left := deadline - time.monotonic()) <= 0:
+            raise GetTimeoutError(f"the actor did not respond within {timeout} seconds")
+        wait_for_any((call,), min(left, WAIT_SLICE_S))

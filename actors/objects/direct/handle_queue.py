@@ -1,0 +1,253 @@
+"""Keeps the direct ``.remote()`` calls of one handle in order while one of them cannot be sent yet.
+
+A call is held, with all later ones, while an argument that is an ObjectRef is being resolved, and while the actor is
+being found again after a move or a restore.
+
+Threads and locks: there are no locks. Callers' threads run the public methods, and the sender thread runs the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, TypeAlias
+
+import ray
+
+from rayrdma.actors.objects.client.blocking import result
+from rayrdma.actors.objects.common.fork_hooks import forks
+from rayrdma.actors.objects.common.threads import in_new_thread
+from rayrdma.actors.objects.direct.call import DirectCall, wait_for
+from rayrdma.actors.objects.direct.channel import Channel
+from rayrdma.actors.objects.direct.sender import sender
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.refs.ray_calls import has_object_refs
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.coroutines.protocol import CallSuspended
+from rayrdma.replication.pools.member_table import NotHere
+from rayrdma.replication.serde.calls import may_have_raised, raised_in
+from rayrdma.replication.serde.values import load
+
+MAX_BACKLOG_BYTES, MIN_PARKED_BYTES = 1 << 28, 1 << 17
+"""While the unanswered calls of a process have more bytes of arguments than the first limit, arguments larger than the
+second wait in Ray's object store, which can spill them to disk.
+"""
+
+Recover: TypeAlias = Callable[[ActorRef, Exception], tuple[ActorRef, Exception | None]]
+"""Takes a location and the error of a call to it. Returns the new location, and the error for commands that must not be
+repeated there. It may block, and raises if the actor cannot be found.
+"""
+
+
+class HandleQueue:
+    """The unanswered direct calls of one handle.
+
+    Args:
+        gone_errors: the errors after which the actor may have to be restored.
+    """
+
+    def __init__(self, gone_errors: tuple[type[Exception], ...]) -> None:
+        self._gone_errors = gone_errors
+        self.forked()
+        forks.register(self)
+
+    def forked(self) -> None:
+        """Reset to having no calls, initially and in a forked child."""
+        self.unanswered: dict[DirectCall, tuple[Channel, int, Recover]] = {}
+        self._held: deque[DirectCall] = deque()
+        self._bounced: list[tuple[DirectCall, Exception | None]] = []  # in order; a barrier has no error
+        self._channel: Channel | None = None  # the channel that has the calls that are not held
+        self._in_channel = 0
+        self._is_paused = False
+
+    def is_busy(self, ref: ActorRef) -> bool:
+        """Return whether a call that bypasses the sender could overtake one of this handle, or one to the same log."""
+        if self.unanswered:
+            return not sender.is_current
+        channel = sender.channels.get(ref.spec.birth)
+        return channel is not None and bool(channel.unanswered) and not sender.is_current
+
+    def submit(
+        self, ref: ActorRef, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], recover: Recover
+    ) -> DirectCall:
+        """Start a call. Its arguments are serialized before this returns."""
+        dependencies: dict[int | str | None, ray.ObjectRef] = {}
+        if has_object_refs(args, kwargs):
+            values: list[tuple[int | str, Any]] = [*enumerate(args), *kwargs.items()]
+            dependencies = {key: value for key, value in values if isinstance(value, ray.ObjectRef)}
+            args, kwargs = _replaced(args, kwargs, dict.fromkeys(dependencies))
+        arguments = ref.spec.pack(args, kwargs)
+        if len(arguments) > MIN_PARKED_BYTES and sender.backlog_bytes > MAX_BACKLOG_BYTES:
+            dependencies[None], arguments = ray.put(arguments), b""
+        call = DirectCall(ref, method, arguments, ref.spec.skips_log(method))
+        call.dependencies = dependencies or None
+        return self._post(call, recover)
+
+    def wait(self, ref: ActorRef, recover: Recover, timeout: float | None = None) -> None:
+        """Block until the calls that make this queue `is_busy` have been answered, or raise GetTimeoutError."""
+        barrier = self._post(DirectCall(ref), recover)
+        barrier.is_seen = True
+        try:
+            wait_for(barrier, timeout)
+        except BaseException:
+            sender.cancel(barrier)
+            raise
+
+    def _post(self, call: DirectCall, recover: Recover) -> DirectCall:
+        self._register(call, recover)
+        try:
+            sender.post(self._accept, call)
+        except BaseException:  # after Ctrl-C, the call may or may not have been posted
+            sender.cancel(call)
+            sender.post(self._accept_unless_sent, call)
+            raise
+        return call
+
+    def _register(self, call: DirectCall, recover: Recover) -> None:
+        channel = sender.channel(call.ref)
+        self.unanswered[call] = channel, len(call.arguments), recover
+        channel.unanswered[call] = None
+        sender.backlog_bytes += len(call.arguments)
+
+    def _release(self, call: DirectCall) -> None:
+        if (entry := self.unanswered.pop(call, None)) is not None:
+            entry[0].unanswered.pop(call, None)
+            sender.backlog_bytes -= entry[1]
+
+    def _accept_unless_sent(self, call: DirectCall) -> None:
+        if not call.is_sent:
+            self._release(call)
+
+    def _accept(self, call: DirectCall) -> None:
+        self._held.append(call)
+        self._advance()
+
+    def _advance(self) -> None:
+        held = self._held
+        while held and not (self._is_paused or self._bounced):
+            if (call := held[0]).outcome is not None:
+                self._release(held.popleft())
+            elif call.dependencies:
+                self._pause(self._resolve_arguments(call))
+            elif (channel := self.unanswered[call][0]) is self._channel or not self._in_channel:
+                self._channel, self._in_channel = channel, self._in_channel + 1
+                channel.send(held.popleft(), self._on_response)
+            else:
+                break
+
+    def _pause(self, step: Coroutine[Any, Any, None]) -> None:
+        async def run() -> None:
+            try:
+                await step
+            finally:
+                self._is_paused = False
+                self._resume()
+
+        self._is_paused = True
+        sender.start(run())
+
+    def _resume(self) -> None:
+        if not self._bounced:
+            self._advance()
+        elif not (self._in_channel or self._is_paused):
+            self._pause(self._recover())
+
+    def _on_response(self, call: DirectCall, response: Any) -> None:
+        self._in_channel -= 1
+        if type(response) is bytes and not may_have_raised(response):
+            self._release(call)
+            call.finish(response)
+        elif response is None and self._bounced:
+            self._bounced.append((call, None))
+        else:
+            self._on_unusual_response(call, response or b"")
+        if self._held or self._bounced:
+            self._resume()
+
+    def _on_unusual_response(self, call: DirectCall, response: Any) -> None:
+        if isinstance(response, self._gone_errors) or (type(response) is bytes and raised_in(response, NotHere)):
+            call.is_sent = isinstance(response, Exception)
+            return self._bounced.append((call, response if isinstance(response, Exception) else NotHere()))
+        self._release(call)
+        try:
+            if not isinstance(response, bytes | BaseException) or (
+                type(response) is bytes and raised_in(response, CallSuspended)
+            ):
+                result(response)
+        except CallSuspended as suspended:
+            return sender.collect(call, suspended.ticket)
+        except Exception as error:
+            response = error
+        call.finish(response)
+
+    async def _resolve_arguments(self, call: DirectCall) -> None:
+        """Replace a call's ObjectRefs by their values. The call fails if one of them does."""
+        dependencies = call.dependencies or {}
+        values = asyncio.gather(*(ref.as_future() for ref in dependencies.values()))
+        call.when_done(values.cancel)
+        try:
+            resolved = dict(zip(dependencies, await values, strict=True))
+            arguments = resolved.pop(None, call.arguments)
+            if resolved:
+                args, kwargs = load(arguments)
+                arguments = call.ref.spec.pack(*_replaced(args, kwargs, resolved))
+            call.arguments, call.dependencies = arguments, None
+        except (Exception, asyncio.CancelledError) as error:
+            self._fail(call, error)
+        finally:
+            call.forget(values.cancel)
+
+    async def _recover(self) -> None:
+        """Find the actor again. Repeat the bounced calls there, except commands that may have been executed."""
+        first, cause = self._bounced[0]
+        assert cause is not None
+        old, recover = first.ref, self.unanswered[first][2]
+        try:
+            new, unknown_outcome = await in_new_thread(partial(_recover, recover, old, cause))
+        except Exception as error:
+            new, unknown_outcome = None, error
+        bounced, self._bounced = self._bounced, []
+        for call, bounce in reversed(bounced):
+            may_have_executed = call.is_sent and not (call.is_read and new is not None)
+            if call.method and (new is None or may_have_executed):
+                self._fail(call, unknown_outcome or bounce or cause)
+            elif call.is_cancelled:
+                call.is_cancelled = False
+                sender.cancel(call)
+            # At the same location, only a command makes the pool's leader load the actor.
+            call.is_sent, call.is_read = False, call.is_read and new is not old
+            self._held.appendleft(call)
+        for call in self._held:
+            if new is not None and new is not old and call.ref is old and call.outcome is None:
+                self._move(call, new)
+
+    def _move(self, call: DirectCall, ref: ActorRef) -> None:
+        channel, size, recover = self.unanswered[call]
+        call.ref = ref
+        self._register(call, recover)
+        sender.backlog_bytes -= size
+        if self.unanswered[call][0] is not channel:
+            channel.unanswered.pop(call, None)
+
+    def _fail(self, call: DirectCall, error: BaseException) -> None:
+        self._release(call)
+        call.finish(error)
+
+
+def _recover(recover: Recover, ref: ActorRef, error: Exception) -> tuple[ActorRef, Exception | None]:
+    found, unknown_outcome = recover(ref, error)
+    if found.callers is None:
+        raise EnvironmentProblem(
+            f"{found.name!r} has moved to a node that this process reaches only through Ray; repeat the call"
+        )
+    return found, unknown_outcome
+
+
+def _replaced(args: Any, kwargs: dict[str, Any], values: dict[Any, Any]) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Return the arguments with these values at their positions and keywords."""
+    return (
+        tuple(values.get(index, value) for index, value in enumerate(args)),
+        {name: values.get(name, value) for name, value in kwargs.items()},
+    )

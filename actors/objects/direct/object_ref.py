@@ -1,0 +1,155 @@
+"""The ObjectRef that a direct ``.remote()`` call returns.
+
+No Ray task is behind it. If it has to leave the process, or Ray's own code needs it, it is *forwarded*: it gets a real
+ObjectRef, which receives the same result. Forwarding never repeats the call (rule R1).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import operator
+from collections.abc import Callable, Generator
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
+from typing import Any
+from weakref import WeakValueDictionary
+
+import ray
+
+from rayrdma.actors.objects.direct.call import DirectCall
+from rayrdma.actors.objects.direct.forwarding import forward
+from rayrdma.actors.objects.refs.ray_calls import has_object_refs
+from rayrdma.process_state import per_process
+
+forwarded: WeakValueDictionary[bytes, DirectObjectRef] = per_process(WeakValueDictionary)
+"""The references that have been forwarded, by the id of their real ObjectRef."""
+
+
+class CallbackThread:
+    """Completes ``concurrent.futures`` futures, whose callbacks may block and so must not run on the sender thread."""
+
+    def __init__(self) -> None:
+        self._executor: ThreadPoolExecutor | None = None
+
+    def run(self, function: Callable[[], object]) -> None:
+        """Call a function on the thread."""
+        self._executor = self._executor or ThreadPoolExecutor(1, "rayrdma futures")
+        try:
+            self._executor.submit(function)
+        except RuntimeError:  # the interpreter is exiting
+            function()
+
+
+_callbacks = per_process(CallbackThread, reset_on_fork=True)
+
+
+class DirectObjectRef(ray.ObjectRef):  # type: ignore[misc]
+    """A reference to item ``index`` of the ``count`` results of a call."""
+
+    __slots__ = "__weakref__", "_real", "call", "count", "index"
+
+    def __init__(self, call: DirectCall, index: int = 0, count: int = 1) -> None:
+        # The base class's constructor would register an id with Ray.
+        self.call, self.index, self.count = call, index, count
+        self._real: list[ray.ObjectRef] = []  # if threads forward the reference at once, the first one counts
+
+    def value(self) -> Any:
+        """Return the result of the finished call, or raise its exception."""
+        return self.call.value(self.index, self.count)
+
+    @property
+    def real(self) -> ray.ObjectRef:
+        """A real ObjectRef of the same result."""
+        if not self._real:
+            self._real.append(forward(self.call, self.index, self.count))
+            forwarded[self._real[0].binary()] = self
+        return self._real[0]
+
+    def future(self) -> Future[Any]:
+        """Return a ``concurrent.futures.Future`` of the result."""
+        future: Future[Any] = Future()
+        future.object_ref = self  # type: ignore[attr-defined]
+        if self.call.outcome is None:
+            self.call.when_done(partial(_callbacks.run, partial(self._complete, future)))
+        else:
+            self._complete(future)
+        return future
+
+    def as_future(self, _internal: bool = False) -> asyncio.Future[Any]:
+        """Return an asyncio future of the result."""
+        loop = asyncio.get_event_loop()
+        future = loop.create_future()
+
+        def wake() -> None:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(self._complete, future)
+
+        if self.call.outcome is None:
+            self.call.when_done(wake)
+        else:
+            self._complete(future)
+        return future
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self.as_future().__await__()
+
+    def _complete(self, future: Future[Any] | asyncio.Future[Any]) -> None:
+        if not future.done():
+            try:
+                future.set_result(self.value())
+            except Exception as error:
+                if not future.done():
+                    future.set_exception(error)
+
+    def _on_completed(self, callback: Callable[[Any], object]) -> DirectObjectRef:
+        """Call ``callback`` with the result or the exception. Ray's libraries use this private method."""
+        self.future().add_done_callback(lambda future: callback(future.exception() or future.result()))
+        return self
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return operator.getitem, ((self.real,), 0)
+
+    def __copy__(self) -> DirectObjectRef:
+        return self
+
+    def __deepcopy__(self, memo: object) -> DirectObjectRef:
+        return self
+
+    def __eq__(self, other: object) -> bool:
+        return self is other
+
+    def __ne__(self, other: object) -> bool:
+        return self is not other
+
+    __hash__ = object.__hash__
+
+    def __repr__(self) -> str:
+        return f"ObjectRef({self._real[0].hex() if self._real else f'{self.call.method} at {id(self):#x}'})"
+
+    __str__ = __repr__
+
+    def is_nil(self) -> bool:
+        return False
+
+
+def _delegate(name: str) -> Callable[..., Any]:
+    return lambda ref, *args, **kwargs: getattr(ref.real, name)(*args, **kwargs)
+
+
+# Every other method describes the reference's identity in Ray, which only the real ObjectRef has.
+for _name in {*dir(ray.ObjectRef), "__bytes__"} - {*vars(DirectObjectRef), "nil", "size", "_set_id"}:
+    if hasattr(ray.ObjectRef, _name) and not _name.startswith("from_") and (_name[:2] != "__" or _name == "__bytes__"):
+        setattr(DirectObjectRef, _name, _delegate(_name))
+
+
+def real_ref(value: Any) -> Any:
+    """Return the real ObjectRef of a `DirectObjectRef`, and any other value unchanged."""
+    return value.real if type(value) is DirectObjectRef else value
+
+
+def has_real_refs(args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
+    """Return whether any top-level argument is an ObjectRef that has a Ray task or ``ray.put`` behind it."""
+    return has_object_refs(args, kwargs) and any(
+        isinstance(value, ray.ObjectRef) and type(value) is not DirectObjectRef for value in (*args, *kwargs.values())
+    )

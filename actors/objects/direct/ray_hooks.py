@@ -1,0 +1,83 @@
+"""Hooks the functions through which an ObjectRef reaches Ray, so that they accept a `DirectObjectRef` (rule R2)."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from functools import cache
+from typing import Any
+
+import ray
+from ray.util.client import ray as ray_client
+
+from rayrdma.actors.objects.direct import waiting
+from rayrdma.actors.objects.direct.object_ref import DirectObjectRef, forwarded, real_ref
+from rayrdma.actors.objects.direct.sender import sender
+from rayrdma.actors.ray_support import ray_private
+
+SWITCH = "RAYRDMA_DIRECT_REMOTE"
+"""The environment variable that sends all ``.remote()`` calls through Ray if it is 0."""
+TESTED_RAY_VERSIONS = (2, 50), (2, 61)
+"""The oldest and the newest Ray on which the hooks are installed. ``make test-versions`` tests both."""
+
+
+def can_call_directly() -> bool:
+    """Return whether ``.remote()`` calls may bypass Ray in this process now."""
+    return _install() and ray.is_initialized() and not (ray_client.is_connected() or sender.is_current)
+
+
+def _with_real_arguments(real: Callable[..., Any], first: Any, args: Any, kwargs: dict[str, Any]) -> Any:
+    """Call a function of Ray that prepares the arguments of a task."""
+    if DirectObjectRef in map(type, (*args, *kwargs.values())):
+        args, kwargs = [*map(real_ref, args)], {name: real_ref(value) for name, value in kwargs.items()}
+    return real(first, args, kwargs)
+
+
+def _with_real_refs(real: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    """Call a function of Ray that takes an ObjectRef or a list of them, and may return a dict with those as keys."""
+    originals: dict[Any, Any] = {}
+
+    def convert(value: Any) -> Any:
+        if type(value) is DirectObjectRef:
+            originals[value.real] = value
+        return [*map(convert, value)] if isinstance(value, list) else real_ref(value)
+
+    returned = real(*map(convert, args), **{name: convert(value) for name, value in kwargs.items()})
+    return {originals.get(ref, ref): each for ref, each in returned.items()} if originals and returned else returned
+
+
+def _deserialize(real: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    """Return the original of a forwarded reference that comes back to this process, so that both compare equal."""
+    ref = real(*args, **kwargs)
+    return forwarded.get(ref.binary(), ref) if forwarded else ref
+
+
+def _disconnect(real: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    try:
+        sender.disconnect()
+    finally:
+        real(*args, **kwargs)
+
+
+HOOKS: dict[str, Callable[..., Any]] = {
+    "ray._private.worker.get": waiting.get,
+    "ray._private.worker.wait": waiting.wait,
+    "ray._private.worker.cancel": waiting.cancel,
+    "ray._private.worker.disconnect": _disconnect,
+    "ray._private.serialization._object_ref_deserializer": _deserialize,
+    "ray._common.signature.flatten_args": _with_real_arguments,
+    "ray.cross_language._format_args": _with_real_arguments,
+    "ray.experimental.locations.get_object_locations": _with_real_refs,
+    "ray.experimental.locations.get_local_object_locations": _with_real_refs,
+}
+FREE = "ray._private.internal_api.free"
+"""A function that only older versions of Ray have."""
+
+
+@cache
+def _install() -> bool:
+    """Install the hooks, and return whether that was possible and wanted."""
+    version = tuple(int(part) for part in ray.__version__.split(".")[:2])
+    if os.environ.get(SWITCH) == "0" or not TESTED_RAY_VERSIONS[0] <= version <= TESTED_RAY_VERSIONS[1]:
+        return False
+    return ray_private.hook_in_place(HOOKS | ({FREE: _with_real_refs} if ray_private.find(FREE) else {}))

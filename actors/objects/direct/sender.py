@@ -1,0 +1,138 @@
+"""The *sender*: the one thread of a process that makes its direct ``.remote()`` calls, and waits for their results.
+
+The caller's thread only packs a call and posts it. Ctrl-C therefore cannot interrupt the client protocol, and a call
+continues through a failover while its caller does something else.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from ray.exceptions import TaskCancelledError
+
+from rayrdma.actors.objects.client.suspended_calls import cancellation
+from rayrdma.actors.objects.common.loop_thread import LoopThread
+from rayrdma.actors.objects.direct.call import DirectCall
+from rayrdma.actors.objects.direct.channel import Channel
+from rayrdma.actors.objects.node.errors import ActorStopped
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.refs.waiter_actor import collect_result, submit_tick
+from rayrdma.actors.ray_support.ray_private import never_start_ray
+from rayrdma.process_state import per_process
+from rayrdma.replication.coroutines.protocol import CallCancelled
+from rayrdma.replication.serde.calls import raised_in
+
+EXIT_TIMEOUT_S, EXIT_POLL_S = 2.0, 0.002
+"""A process that disconnects from Ray sends its remaining calls, until none has been answered for this long."""
+MIN_PRUNE_THRESHOLD = 16
+"""The number of channels at which those of stopped actors are first removed."""
+
+logger = logging.getLogger(__name__)
+
+
+class Sender(LoopThread):
+    """The sender of this process.
+
+    Attributes:
+        channels: the channel of each log, by instance id.
+        backlog_bytes: the size of the arguments of the unanswered calls. Concurrent updates can make it inexact.
+    """
+
+    name = "rayrdma sender"
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.channels: dict[str, Channel] = {}
+        self.backlog_bytes = 0
+        self._prune_threshold = MIN_PRUNE_THRESHOLD
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._suspended: dict[DirectCall, None] = {}
+
+    def channel(self, ref: ActorRef) -> Channel:
+        """Return the channel of an actor's log, which must be reachable directly. Any thread may call this."""
+        if (channel := self.channels.get(ref.spec.birth)) is not None:
+            return channel
+        if len(self.channels) >= self._prune_threshold:
+            for key, idle in self.channels.copy().items():
+                if not idle.unanswered and idle.callers.close_if_gone():
+                    self.channels.pop(key, None)
+            self._prune_threshold = max(MIN_PRUNE_THRESHOLD, 2 * len(self.channels))
+        assert ref.callers is not None
+        return self.channels.setdefault(ref.spec.birth, Channel(ref.log.name, ref.callers, self._call_soon))
+
+    def _call_soon(self, function: Callable[[], None]) -> None:
+        self.loop.call_soon(function)
+
+    def start(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine as a task. Only the sender thread may call this."""
+        never_start_ray()
+        self._tasks[task := asyncio.create_task(coroutine)] = None
+        task.add_done_callback(self._tasks.pop)
+
+    def collect(self, call: DirectCall, ticket: int) -> None:
+        """Finish a call that the actor has suspended, once it has its result."""
+        call.ticket, call.arguments, self._suspended[call] = ticket, b"", None
+        self.start(self._collect(call, ticket))
+        if call.is_cancelled:
+            self.start(self._cancel_suspended(call, ticket))
+
+    async def _collect(self, call: DirectCall, ticket: int) -> None:
+        try:
+            packed = await collect_result(call.ref, ticket)
+        except Exception as error:
+            call.finish(error)
+        else:
+            call.finish(TaskCancelledError() if call.is_cancelled and raised_in(packed, CallCancelled) else packed)
+        finally:
+            self._suspended.pop(call, None)
+
+    def cancel(self, call: DirectCall) -> None:
+        """Cancel a call if it has not been sent or is suspended. Otherwise it keeps its result. Any thread may call."""
+        self.post(self._cancel, call)
+
+    def _cancel(self, call: DirectCall) -> None:
+        if call.outcome is None and not call.is_cancelled:
+            call.is_cancelled = True
+            if not call.is_sent:
+                call.finish(TaskCancelledError())
+            elif call.ticket is not None:
+                self.start(self._cancel_suspended(call, call.ticket))
+
+    async def _cancel_suspended(self, call: DirectCall, ticket: int) -> None:
+        with contextlib.suppress(Exception):  # `_collect` gets the same error
+            await submit_tick(call.ref, cancellation(ticket))
+
+    def disconnect(self) -> None:
+        """Send the remaining calls, and fail those that do not finish. Call this before Ray disconnects."""
+        if not self.channels or self.is_current:
+            return
+        remaining, deadline = -1, 0.0
+        while count := sum(len(channel.unanswered) for channel in self.channels.copy().values()):
+            if count < remaining or remaining < 0:
+                remaining, deadline = count, time.monotonic() + EXIT_TIMEOUT_S
+            elif time.monotonic() > deadline:
+                break
+            time.sleep(EXIT_POLL_S)
+        self.run(self._fail_unfinished()).result()
+
+    async def _fail_unfinished(self) -> None:
+        unanswered = [call for channel in self.channels.copy().values() for call in channel.unanswered.copy()]
+        calls = [call for call in unanswered if call.method and call.outcome is None]
+        if unsent := [call for call in calls if not call.is_sent]:
+            logger.warning(
+                "%d .remote() calls to %r were never sent, because this process has disconnected from Ray; "
+                "wait for the last one with ray.get()",
+                *(len(unsent), unsent[0].ref.name),
+            )
+        error = ActorStopped("this process has disconnected from Ray during the call", "call ray.get() earlier")
+        for call in (*calls, *self._suspended):
+            call.finish(error)
+        self._run_posted()  # forwarded results are passed to Ray now, because that is unsafe while Ray disconnects
+
+
+sender = per_process(Sender, reset_on_fork=True)

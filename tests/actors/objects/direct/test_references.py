@@ -1,0 +1,259 @@
+"""The reference of a direct ``.remote()`` call works wherever an ObjectRef does (rules R1 and R2)."""
+
+import asyncio
+import copy
+import gc
+import os
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+import ray
+from ray import get, wait
+from ray.exceptions import ActorDiedError, GetTimeoutError, TaskCancelledError
+
+import rayrdma
+from rayrdma.actors.objects.direct import handle_queue, ray_hooks
+from rayrdma.actors.objects.direct.call import DirectCall
+from rayrdma.actors.objects.direct.object_ref import DirectObjectRef
+from rayrdma.actors.objects.direct.sender import sender
+from rayrdma.actors.ray_support.nodes import actors_of
+from tests.versions import NEWEST, OLDEST
+
+pytestmark = [pytest.mark.live, pytest.mark.versions]
+
+
+def store_class():
+    class Store:
+        def __init__(self):
+            self.items, self.queue = [], asyncio.Queue()
+
+        def add(self, item=None):
+            self.items.append(item)
+            return len(self.items)
+
+        def echo(self, value):
+            return value
+
+        def fail(self):
+            raise KeyError("missing")
+
+        @rayrdma.read
+        def all(self):
+            return self.items
+
+        def put(self, item):
+            self.queue.put_nowait(item)
+
+        async def take(self):
+            return await self.queue.get()
+
+    return Store
+
+
+@pytest.fixture(scope="module")
+def shared_store(shared_ray):
+    store = rayrdma.replicated(store_class()).remote()
+    yield store
+    store.stop()
+
+
+@pytest.fixture
+def store(shared_store):
+    shared_store.add.remote()
+    return shared_store
+
+
+@pytest.fixture(scope="module")
+def run(shared_ray):
+    """Submit a function as a Ray task."""
+    return ray.remote(lambda function, *args, **kwargs: function(*args, **kwargs)).remote
+
+
+def test_the_hooks_cover_the_versions_that_are_tested():
+    versions = [tuple(map(int, pair.partition("/")[0].split(".")[:2])) for pair in (OLDEST, NEWEST)]
+    assert tuple(versions) == ray_hooks.TESTED_RAY_VERSIONS
+
+
+def test_a_call_bypasses_ray(store):
+    ref = store.echo.remote(1)
+    assert type(ref) is DirectObjectRef
+    assert isinstance(ref, ray.ObjectRef)
+    assert get(ref) == ray.get(ref) == ref.future().result() == 1
+    assert copy.deepcopy([ref]) == [ref]
+    assert not ref._real
+
+
+def test_calls_of_all_kinds_keep_their_order(store):
+    async def calls():
+        refs = [store.add.remote(number) for number in range(1000, 2000)]
+        await store.add.call_async(2000)
+        return await asyncio.gather(*refs)
+
+    for number in range(999):
+        store.add.remote(number)
+    store.add(999)
+    sizes = asyncio.run(calls())
+    store.add.remote(2001)
+    assert get(store.all.remote())[-2002:] == [*range(2002)]
+    assert sizes == [*range(sizes[0], sizes[0] + 1000)]
+
+
+@pytest.mark.parametrize("is_finished", [True, False])
+def test_a_reference_reaches_a_task(store, run, is_finished):
+    ref = store.take.remote()
+    if is_finished:
+        store.put(7)
+        wait([ref])
+    other = ray.put(1)
+    results = [
+        run(lambda value: value, ref),
+        run(lambda value: value, value=ref),
+        run(lambda refs: sum(ray.get(refs)) - 2, [other, store.echo.remote(1), ref]),
+        run(lambda: ray.get(ref)),
+    ]
+    if not is_finished:
+        store.put(7)
+    assert get(results) == [7] * 4
+    assert get(ray.put([ref])) == [ref]
+
+
+def test_an_exception_reaches_a_task(store, run):
+    with pytest.raises(KeyError, match="missing"):
+        get(run(lambda value: value, store.fail.remote()))
+
+
+def test_a_task_returns_an_unfinished_reference(store, run):
+    ref = get(run(lambda store: store.take.remote(), store))
+    store.put("item")
+    assert get(ref) == "item"
+
+
+def test_a_forwarded_result_survives_the_waiter(store, run):
+    result = run(lambda value: value, store.take.remote())
+    (waiter,) = actors_of(store._info.name, "/waiter-.*").values()
+    os.kill(get(waiter.__ray_call__.remote(lambda _: os.getpid())), signal.SIGKILL)
+    store.put("item")
+    assert get(result) == "item"
+
+
+def test_a_waiting_task_lends_its_cpu(store):
+    cpus = ray.cluster_resources()["CPU"]
+    taken = ray.remote(num_cpus=cpus)(lambda store: ray.get(store.take.remote())).remote(store)
+    while not store.status().tasks.calls:
+        time.sleep(0.05)
+    ray.remote(num_cpus=cpus)(lambda store: store.put("item")).remote(store)
+    assert get(taken, timeout=40) == "item"
+
+
+def test_references_are_arguments_in_order(store, run):
+    held = store.take.remote()
+    store.add.remote(held)
+    store.add.remote(item=run(lambda: "real"))
+    failed, last = store.add.remote(store.fail.remote()), store.add.remote("last")
+    assert wait([last], timeout=0.1) == ([], [last])
+    copy.copy(store).put("taken")
+    assert store.all()[-3:] == ["taken", "real", "last"]
+    with pytest.raises(KeyError):
+        get(failed)
+
+
+def test_references_mix_with_real_ones(store, run):
+    waiting, done, real = store.take.remote(), store.echo.remote(1), run(lambda: time.sleep(0.2) or 2)
+    assert wait([waiting, real, done], num_returns=2) == ([real, done], [waiting])
+    assert get([real, done, real]) == [2, 1, 2]
+    with pytest.raises(GetTimeoutError):
+        get([real, waiting], timeout=0.01)
+    with pytest.raises(ZeroDivisionError):
+        get([waiting, run(lambda: 1 / 0)])
+    with pytest.raises(KeyError):
+        get([waiting, store.fail.remote(), waiting])
+    with pytest.raises(ValueError, match="unique"):
+        wait([done, done])
+    store.put(3)
+    assert get([waiting, real]) == [3, 2]
+
+
+def test_a_cancelled_call_takes_no_item(store):
+    waiting, other = store.take.remote(), copy.copy(store)
+    unsent = other.add.remote(waiting)
+    count = len(store.all())
+    for ref in unsent, waiting:
+        ray.cancel(ref)
+        with pytest.raises(TaskCancelledError):
+            get(ref)
+    store.put("item")
+    assert store.take() == "item"
+    assert len(other.all()) == count
+
+
+def test_only_an_unread_exception_is_logged(store, caplog):
+    with pytest.raises(KeyError):
+        get(store.fail.remote())
+    store.fail.remote()
+    store.all()
+    gc.collect()
+    assert [record.message.count("KeyError: 'missing'") for record in caplog.records] == [1]
+
+
+def test_calls_that_nobody_waits_for_leave_nothing_behind(store):
+    for _ in range(20_000):
+        store.echo.remote(1)
+    store.all()
+    assert sum(type(each) is DirectCall for each in gc.get_objects()) < 100
+    assert not any(channel.unanswered for channel in sender.channels.values())
+
+
+def test_a_large_backlog_waits_in_the_object_store(store, monkeypatch):
+    monkeypatch.setattr(handle_queue, "MAX_BACKLOG_BYTES", -1)
+    values = [bytes([number]) * 200_000 for number in range(3)]
+    assert get([store.echo.remote(value) for value in values]) == values
+
+
+def test_calls_survive_the_leader_and_fail_after_a_stop(shared_ray):
+    store = rayrdma.replicated(store_class()).remote()
+    leader = store.status().leader.pid
+    refs = [store.add.remote() for _ in range(5000)]
+    get(refs[100])
+    os.kill(leader, signal.SIGKILL)
+    assert get(refs) == [*range(1, 5001)]
+    store.stop()
+    with pytest.raises(ActorDiedError):
+        get(store.add.remote())
+
+
+PROGRAM = """
+import sys, cloudpickle, ray
+ray.init(address=sys.argv[1])
+store = cloudpickle.loads(sys.stdin.buffer.read())
+refs = [store.add.remote("exiting") for _ in range(300)]
+print(type(refs[0]).__name__)
+if "irect" in type(refs[0]).__name__:
+    waiting = store.take.remote()
+    ray.shutdown()
+    print(refs[-1].future().result(), type(waiting.future().exception()).__name__)
+else:
+    ray.get(refs)
+"""
+
+
+@pytest.mark.parametrize("switch", ["0", "1"])
+def test_a_program_sends_its_calls_before_it_disconnects(store, switch):
+    count, address = len(store.all()), ray.get_runtime_context().gcs_address
+    done = subprocess.run(
+        [sys.executable, "-c", PROGRAM, address],
+        input=ray.cloudpickle.dumps(store),
+        env=os.environ | {ray_hooks.SWITCH: switch},
+        cwd=Path(__file__).parents[4],
+        stdout=subprocess.PIPE,
+        check=True,
+    )
+    expected = ["DirectObjectRef", str(count + 300), "ActorStopped"] if switch == "1" else ["ObjectRef"]
+    assert done.stdout.decode().split()[-len(expected) :] == expected
+    assert len(store.all()) == count + 300
+    if switch == "1":  # as in Ray, the call outlives its caller
+        assert store.status().tasks.calls
+        store.put("taken")
