@@ -28,12 +28,14 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.coroutines.protocol import CallSuspended
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import may_have_raised, raised_in
-from rayrdma.replication.serde.values import load
+from rayrdma.replication.serde.values import dump, load
 
 MAX_BACKLOG_BYTES, MIN_PARKED_BYTES = 1 << 28, 1 << 17
 """While the unanswered calls of a process have more bytes of arguments than the first limit, arguments larger than the
 second wait in Ray's object store, which can spill them to disk.
 """
+NO_RESULT = dump(None, "the result")
+"""The outcome of a barrier."""
 
 Recover: TypeAlias = Callable[[ActorRef, Exception], tuple[ActorRef, Exception | None]]
 """Takes a location and the error of a call to it. Returns the new location, and the error for commands that must not be
@@ -85,10 +87,15 @@ class HandleQueue:
         call.dependencies = dependencies or None
         return self._post(call, recover)
 
-    def wait(self, ref: ActorRef, recover: Recover, timeout: float | None = None) -> None:
-        """Block until the calls that make this queue `is_busy` have been answered, or raise GetTimeoutError."""
-        barrier = self._post(DirectCall(ref), recover)
+    def barrier(self, ref: ActorRef, recover: Recover) -> DirectCall:
+        """Return a call that finishes when the calls that make this queue `is_busy` have been answered."""
+        barrier = DirectCall(ref)
         barrier.is_seen = True
+        return self._post(barrier, recover)
+
+    def wait(self, ref: ActorRef, recover: Recover, timeout: float | None = None) -> None:
+        """Block until a `barrier` has finished, or raise GetTimeoutError."""
+        barrier = self.barrier(ref, recover)
         try:
             wait_for(barrier, timeout)
         except BaseException:
@@ -162,7 +169,7 @@ class HandleQueue:
         elif response is None and self._bounced:
             self._bounced.append((call, None))
         else:
-            self._on_unusual_response(call, response or b"")
+            self._on_unusual_response(call, NO_RESULT if response is None else response)
         if self._held or self._bounced:
             self._resume()
 
@@ -211,7 +218,10 @@ class HandleQueue:
         bounced, self._bounced = self._bounced, []
         for call, bounce in reversed(bounced):
             may_have_executed = call.is_sent and not (call.is_read and new is not None)
-            if call.method and (new is None or may_have_executed):
+            if not call.method and new is None:  # the call that follows the barrier gets the error itself
+                self._release(call)
+                call.finish(NO_RESULT)
+            elif call.method and (new is None or may_have_executed):
                 self._fail(call, unknown_outcome or bounce or cause)
             elif call.is_cancelled:
                 call.is_cancelled = False

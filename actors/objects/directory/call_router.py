@@ -66,10 +66,11 @@ class AsyncCallOrder:
 
     Attributes:
         probing: how many calls wait for a probe. Later calls queue behind them.
+        waiting: how many calls wait for ``.remote()`` calls. Later calls queue behind them too.
     """
 
     def __init__(self) -> None:
-        self.probing = 0
+        self.probing = self.waiting = 0
         self._locks: WeakValueDictionary[asyncio.AbstractEventLoop, asyncio.Lock] = WeakValueDictionary()
 
     def lock(self) -> asyncio.Lock:
@@ -204,8 +205,6 @@ class CallRouter:
             ref = router.ref
             if ray_calls.pending and not stale:
                 await ray_calls.wait_async(ref.spec.origin, router)
-            if sender.channels and not stale and self._is_sending(ref) and not router.remote_calls.any_in_flight:
-                return await self._call_behind_sender(ref, method, args, kwargs)
             if ref.callers is None or has_object_refs(args, kwargs) or router.remote_calls.any_in_flight:
                 submitted = router.remote_calls.call(method, args, kwargs)
                 try:
@@ -225,19 +224,20 @@ class CallRouter:
                 raise
             return result(response.result())
 
+        if sender.channels and not stale and (self._queue.unanswered or self._order.waiting):
+            await self._wait_for_sender_async()
         return await self.with_recovery_async(attempt, self.ref.spec.is_read_only(method))
 
-    async def _call_behind_sender(self, ref: ActorRef, method: str, args: tuple[Any, ...], kwargs: Any) -> Any:
-        """Make an event loop's call on the sender thread, so that it follows the ``.remote()`` calls there."""
-        call = self._queue.submit(ref, method, args, kwargs, self._find_again)
-        call.is_seen = True
+    async def _wait_for_sender_async(self) -> None:
+        """Wait for this handle's direct ``.remote()`` calls. Later calls wait too, so that they keep their order."""
+        order = self._order
+        order.waiting += 1
         try:
-            return await DirectObjectRef(call)
-        except RayTaskError as error:
-            raise error.cause from None
-        except asyncio.CancelledError:
-            sender.cancel(call)
-            raise
+            async with order.lock():
+                if self._queue.unanswered and self.ref.callers is not None:
+                    await DirectObjectRef(self._queue.barrier(self.ref, self._find_again))
+        finally:
+            order.waiting -= 1
 
     def submit(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], count: int = 1) -> list[ray.ObjectRef]:
         """Submit a ``.remote()`` call, and return an ObjectRef for each of its ``count`` results, but at least one.
@@ -296,12 +296,9 @@ class CallRouter:
         found = self.recover(ref, error, repeatable=True).ref
         return found, outcome_unknown_error(ref.name) if isinstance(error, ACTOR_GONE_ERRORS) else None
 
-    def _is_sending(self, ref: ActorRef) -> bool:
-        return self._queue.is_busy(ref) and ref.callers is not None
-
     def _wait_for_sender(self, timeout: float | None) -> float | None:
         """Wait for the direct ``.remote()`` calls that another call must not overtake. Return the remaining timeout."""
-        if not (sender.channels and self._is_sending(ref := self.ref)):
+        if not (sender.channels and self._queue.is_busy(ref := self.ref) and ref.callers is not None):
             return timeout
         deadline = None if timeout is None else time.monotonic() + timeout
         self._queue.wait(ref, self._find_again, timeout)

@@ -257,3 +257,17 @@ def test_a_program_sends_its_calls_before_it_disconnects(store, switch):
     if switch == "1":  # as in Ray, the call outlives its caller
         assert store.status().tasks.calls
         store.put("taken")
+
+
+def test_async_calls_keep_their_order_among_remote_calls(store):
+    async def calls():
+        tasks = []
+        for number in range(300):
+            tasks.append(asyncio.create_task(store.add.call_async(number)))
+            if number % 3 == 0:
+                await asyncio.sleep(0)
+                store.echo.remote(None)
+        await asyncio.gather(*tasks)
+
+    asyncio.run(calls())
+    assert store.all()[-300:] == [*range(300)]
