@@ -75,7 +75,7 @@ class AbandonedRayCalls(threading.local):
     async def wait_async(self, actor_id: str, sender: object) -> None:
         """Wait for the abandoned call to an actor as `wait` does, without blocking the event loop."""
         if (result := self._in_flight(actor_id, sender)) is not None:
-            await asyncio.gather(result.as_future(), return_exceptions=True)
+            await asyncio.gather(asyncio.wrap_future(result.future()), return_exceptions=True)
 
     def _in_flight(self, actor_id: str, sender: object) -> ray.ObjectRef | None:
         if (call := self.pending.get(actor_id)) is None:

@@ -189,7 +189,8 @@ class AsyncSession:
                 self._fail_all(error, check.get_loop())
 
         if self._check_replicas is not None:
-            asyncio.get_running_loop().run_in_executor(None, self._check_replicas).add_done_callback(on_checked)
+            with contextlib.suppress(RuntimeError):  # the interpreter is exiting, and starts no more threads
+                asyncio.get_running_loop().run_in_executor(None, self._check_replicas).add_done_callback(on_checked)
 
     def _fail_all(self, error: BaseException, loop: asyncio.AbstractEventLoop) -> None:
         self._disconnect(loop)

@@ -1,7 +1,9 @@
 """Creates a real ObjectRef for the result of a direct call.
 
-A finished call's result is stored with ``ray.put``. For an unfinished one, a task on the actor's waiter waits until the
-sender thread passes it the result. The caller's process owns the ObjectRef in both cases, as with a Ray actor's call.
+A finished call's result is stored with ``ray.put``. For an unfinished one, a task on this process's relay waits until
+the sender thread passes it the result. This process owns the ObjectRef in both cases, as with a Ray actor's call.
+
+Threads and locks: there are no locks. Each forwarded call keeps its own handle of the relay.
 """
 
 from __future__ import annotations
@@ -12,65 +14,86 @@ from typing import Any
 
 import ray
 from ray.exceptions import RayError, RayTaskError, TaskCancelledError
+from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.objects.common.fork_hooks import forks
-from rayrdma.actors.objects.direct.call import DirectCall, wait_for, wait_for_any
+from rayrdma.actors.objects.direct.call import DirectCall, wait_for_any
+from rayrdma.actors.objects.direct.relay_actor import ResultRelayActor
 from rayrdma.actors.objects.direct.sender import sender
-from rayrdma.actors.objects.refs.waiter_actor import start_waiter
 from rayrdma.actors.ray_support import ray_private
-from rayrdma.actors.ray_support.nodes import connection
+from rayrdma.actors.ray_support.nodes import this_node_id
 from rayrdma.process_state import per_process
 from rayrdma.replication.serde.calls import pack_exception
 
 GRACE_S = 0.005
-"""How long to wait for an unfinished call before using the waiter, whose process may have to be started."""
-
-_unfinished: set[bytes] = per_process(set, reset_on_fork=True)
-"""The keys of the results that the waiter has yet to be given."""
-
-
-def forward(call: DirectCall, index: int, count: int) -> ray.ObjectRef:
-    """Return a real ObjectRef of item ``index`` of the ``count`` results of a call."""
-    forks.require_ray()
-    # While one forwarded call is unfinished, later ones do not wait: each would delay the caller again.
-    if call.outcome is None and call.ticket is None and not (sender.is_current or _unfinished):
-        wait_for_any((call,), GRACE_S)
-    call.is_seen = True
-    with ray_private.nested_serialization():
-        if call.outcome is None:
-            try:
-                return _through_waiter(call, index, count)
-            except RayError:  # the actor is gone, so the call is about to fail
-                wait_for(call, None)
-        return _stored(call, index, count)
+"""How long to wait for an unfinished call before using the relay, whose process may have to be started."""
+RELAY_IDLE_S = 10.0
+"""How long an unused relay is kept."""
 
 
-def _stored(call: DirectCall, index: int, count: int) -> ray.ObjectRef:
-    try:
-        value = call.value(index, count)
-    except RayError as error:
-        value = call.as_task_error(error.cause if isinstance(error, RayTaskError) else error)
-    if isinstance(value, ray.ObjectRef):  # Ray refuses to store a bare ObjectRef
-        return _through_waiter(call, index, count)
-    return ray.put(value)
+class Forwarder:
+    """Forwards the results of this process's calls.
+
+    Attributes:
+        relay: the handle of the relay; None if there is none. Ray stops the relay when its last handle is dropped.
+    """
+
+    def __init__(self) -> None:
+        self.relay: Any = None
+        self._waiting: dict[bytes, tuple[DirectCall, Any, ray.ObjectRef]] = {}  # by key: call, relay and receipt
+        self._last_key = b""
+
+    def forward(self, call: DirectCall, index: int, count: int) -> ray.ObjectRef:
+        """Return a real ObjectRef of item ``index`` of the ``count`` results of a call."""
+        forks.require_ray()
+        # While one forwarded call is unfinished, later ones do not wait: each would delay the caller again.
+        if call.outcome is None and call.ticket is None and not (sender.is_current or self._waiting):
+            wait_for_any((call,), GRACE_S)
+        call.is_seen = True
+        with ray_private.nested_serialization():
+            if call.outcome is not None:
+                try:
+                    value = call.value(index, count)
+                except RayError as error:
+                    value = call.as_task_error(error.cause if isinstance(error, RayTaskError) else error)
+                if not isinstance(value, ray.ObjectRef):  # Ray refuses to store a bare ObjectRef
+                    return ray.put(value)
+            return self._through_relay(call, index, count)
+
+    def _through_relay(self, call: DirectCall, index: int, count: int) -> ray.ObjectRef:
+        self._last_key = key = uuid.uuid4().bytes
+        if (relay := self.relay) is None:
+            here = NodeAffinitySchedulingStrategy(this_node_id(), soft=False)
+            self.relay = relay = ResultRelayActor.options(scheduling_strategy=here).remote()
+        result_ref, receipt = relay.take.options(num_returns=2).remote(key, index, count)
+
+        def on_taken(future: Future[Any]) -> None:
+            if isinstance(future.exception(), TaskCancelledError):  # another process has cancelled the real ObjectRef
+                sender.cancel(call)
+
+        self._waiting[key] = call, relay, receipt
+        call.when_done(lambda: sender.post(self._give, key))
+        receipt.future().add_done_callback(on_taken)
+        return result_ref
+
+    def _give(self, key: bytes) -> None:
+        if (entry := self._waiting.pop(key, None)) is None:
+            return
+        call, relay, receipt = entry
+        assert call.outcome is not None
+        packed = call.outcome if isinstance(call.outcome, bytes) else pack_exception(call.outcome)
+        relay.give.remote(key, packed, [receipt])
+        if not self._waiting:
+            sender.loop.call_later(RELAY_IDLE_S, self._drop_if_idle, self._last_key)
+
+    def _drop_if_idle(self, last_key: bytes) -> None:
+        if last_key == self._last_key:
+            self.relay = None
+
+    def disconnect(self) -> None:
+        """Forget the relay, which ends with this process's connection to Ray."""
+        self.relay = None
+        self._waiting.clear()
 
 
-def _through_waiter(call: DirectCall, index: int, count: int) -> ray.ObjectRef:
-    waiter, key = start_waiter(call.ref.log), uuid.uuid4().bytes
-    result_ref, receipt = waiter.take.options(num_returns=2).remote(key, index, count)
-    _unfinished.add(key)
-    connected = connection()
-
-    def give(_: object) -> None:
-        is_due, outcome = key in _unfinished, call.outcome
-        _unfinished.discard(key)
-        if is_due and outcome is not None and connection() == connected:
-            waiter.give.remote(key, outcome if isinstance(outcome, bytes) else pack_exception(outcome), [receipt])
-
-    def on_taken(future: Future[Any]) -> None:
-        if isinstance(future.exception(), TaskCancelledError):  # another process has cancelled the real ObjectRef
-            sender.cancel(call)
-
-    call.when_done(lambda: sender.post(give, None))
-    receipt.future().add_done_callback(on_taken)
-    return result_ref
+forwarder = per_process(Forwarder)

@@ -192,7 +192,7 @@ class HandleQueue:
     async def _resolve_arguments(self, call: DirectCall) -> None:
         """Replace a call's ObjectRefs by their values. The call fails if one of them does."""
         dependencies = call.dependencies or {}
-        values = asyncio.gather(*(ref.as_future() for ref in dependencies.values()))
+        values = asyncio.gather(*(asyncio.ensure_future(ref) for ref in dependencies.values()))
         call.when_done(values.cancel)
         try:
             resolved = dict(zip(dependencies, await values, strict=True))

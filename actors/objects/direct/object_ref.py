@@ -18,7 +18,7 @@ from weakref import WeakValueDictionary
 import ray
 
 from rayrdma.actors.objects.direct.call import DirectCall
-from rayrdma.actors.objects.direct.forwarding import forward
+from rayrdma.actors.objects.direct.forwarding import forwarder
 from rayrdma.actors.objects.refs.ray_calls import has_object_refs
 from rayrdma.process_state import per_process
 
@@ -62,7 +62,7 @@ class DirectObjectRef(ray.ObjectRef):  # type: ignore[misc]
     def real(self) -> ray.ObjectRef:
         """A real ObjectRef of the same result."""
         if not self._real:
-            self._real.append(forward(self.call, self.index, self.count))
+            self._real.append(forwarder.forward(self.call, self.index, self.count))
             forwarded[self._real[0].binary()] = self
         return self._real[0]
 

@@ -11,6 +11,7 @@ import ray
 from ray.util.client import ray as ray_client
 
 from rayrdma.actors.objects.direct import waiting
+from rayrdma.actors.objects.direct.forwarding import forwarder
 from rayrdma.actors.objects.direct.object_ref import DirectObjectRef, forwarded, real_ref
 from rayrdma.actors.objects.direct.sender import sender
 from rayrdma.actors.ray_support import ray_private
@@ -55,6 +56,7 @@ def _deserialize(real: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
 def _disconnect(real: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
     try:
         sender.disconnect()
+        forwarder.disconnect()
     finally:
         real(*args, **kwargs)
 

@@ -7,7 +7,6 @@ continues through a failover while its caller does something else.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import time
 from collections.abc import Callable, Coroutine
@@ -27,8 +26,10 @@ from rayrdma.process_state import per_process
 from rayrdma.replication.coroutines.protocol import CallCancelled
 from rayrdma.replication.serde.calls import raised_in
 
-EXIT_TIMEOUT_S, EXIT_POLL_S = 2.0, 0.002
-"""A process that disconnects from Ray sends its remaining calls, until none has been answered for this long."""
+EXIT_TIMEOUT_S, UNSENT_EXIT_TIMEOUT_S, EXIT_POLL_S = 2.0, 10.0, 0.002
+"""How long a process that disconnects from Ray waits for the next response: if it has sent all calls, and if not."""
+CANCEL_RETRY_S = 0.5
+"""The pause before a cancellation that the actor has refused is sent again."""
 MIN_PRUNE_THRESHOLD = 16
 """The number of channels at which those of stopped actors are first removed."""
 
@@ -87,7 +88,7 @@ class Sender(LoopThread):
         except Exception as error:
             call.finish(error)
         else:
-            call.finish(TaskCancelledError() if call.is_cancelled and raised_in(packed, CallCancelled) else packed)
+            call.finish(_cancelled(call) if call.is_cancelled and raised_in(packed, CallCancelled) else packed)
         finally:
             self._suspended.pop(call, None)
 
@@ -99,40 +100,52 @@ class Sender(LoopThread):
         if call.outcome is None and not call.is_cancelled:
             call.is_cancelled = True
             if not call.is_sent:
-                call.finish(TaskCancelledError())
+                call.finish(_cancelled(call))
             elif call.ticket is not None:
                 self.start(self._cancel_suspended(call, call.ticket))
 
     async def _cancel_suspended(self, call: DirectCall, ticket: int) -> None:
-        with contextlib.suppress(Exception):  # `_collect` gets the same error
-            await submit_tick(call.ref, cancellation(ticket))
+        while call.outcome is None:
+            try:
+                return await submit_tick(call.ref, cancellation(ticket))
+            except Exception:  # the log may be full for now. If the actor is gone, `_collect` finishes the call.
+                await asyncio.sleep(CANCEL_RETRY_S)
 
     def disconnect(self) -> None:
         """Send the remaining calls, and fail those that do not finish. Call this before Ray disconnects."""
         if not self.channels or self.is_current:
             return
-        remaining, deadline = -1, 0.0
+        remaining, answered_at = -1, 0.0
         while count := sum(len(channel.unanswered) for channel in self.channels.copy().values()):
             if count < remaining or remaining < 0:
-                remaining, deadline = count, time.monotonic() + EXIT_TIMEOUT_S
-            elif time.monotonic() > deadline:
+                remaining, answered_at = count, time.monotonic()
+            elif (silent_s := time.monotonic() - answered_at) > EXIT_TIMEOUT_S and (
+                silent_s > UNSENT_EXIT_TIMEOUT_S or all(call.is_sent for call in self._unanswered())
+            ):
                 break
             time.sleep(EXIT_POLL_S)
         self.run(self._fail_unfinished()).result()
 
+    def _unanswered(self) -> list[DirectCall]:
+        calls = (call for channel in self.channels.copy().values() for call in channel.unanswered.copy())
+        return [call for call in calls if call.method and call.outcome is None]
+
     async def _fail_unfinished(self) -> None:
-        unanswered = [call for channel in self.channels.copy().values() for call in channel.unanswered.copy()]
-        calls = [call for call in unanswered if call.method and call.outcome is None]
+        calls = self._unanswered()
         if unsent := [call for call in calls if not call.is_sent]:
             logger.warning(
-                "%d .remote() calls to %r were never sent, because this process has disconnected from Ray; "
-                "wait for the last one with ray.get()",
-                *(len(unsent), unsent[0].ref.name),
+                "%d .remote() calls to %r were never sent, and %d earlier ones have no response, because this process "
+                "has disconnected from Ray; wait for the last call with ray.get()",
+                *(len(unsent), unsent[0].ref.name, len(calls) - len(unsent)),
             )
         error = ActorStopped("this process has disconnected from Ray during the call", "call ray.get() earlier")
         for call in (*calls, *self._suspended):
             call.finish(error)
         self._run_posted()  # forwarded results are passed to Ray now, because that is unsafe while Ray disconnects
+
+
+def _cancelled(call: DirectCall) -> TaskCancelledError:
+    return TaskCancelledError(error_message=f"the call of {call.method} on {call.ref.name!r} was cancelled")
 
 
 sender = per_process(Sender, reset_on_fork=True)

@@ -256,7 +256,7 @@ class ActorRef:
         if self.callers is not None:
             return await self.callers.wait_async(self.addressed(call))
         while True:
-            connected, waiting = connection(), asyncio.ensure_future(self._wait_through_ray(call).as_future())
+            connected, waiting = connection(), asyncio.wrap_future(self._wait_through_ray(call).future())
             try:
                 while not (await asyncio.wait([waiting], timeout=CONNECTION_CHECK_INTERVAL_S))[0]:
                     if connection() != connected:  # Ray never resolves the ObjectRefs of an earlier connection

@@ -3,14 +3,11 @@
 A gateway has a thread for each call in progress, so it must not wait for a suspended call. It passes the command's
 response to the *waiter*, an asyncio actor, whose own result is the caller's ObjectRef. The waiter holds no state. If it
 dies, Ray restarts it and retries its calls, and the replicated actor still has their results.
-
-The waiter also stands in for a direct ``.remote()`` call whose reference leaves its process before it has finished.
 """
 
 from __future__ import annotations
 
 import asyncio
-from concurrent.futures import Future
 from functools import partial
 from typing import Any
 
@@ -22,7 +19,7 @@ from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.suspended_calls import ResultCollector, cancellation
 from rayrdma.actors.objects.common.scheduler import Job
 from rayrdma.actors.objects.common.threads import in_new_thread
-from rayrdma.actors.objects.hosting.gateway import portable_result, ray_method
+from rayrdma.actors.objects.hosting.gateway import portable_result
 from rayrdma.actors.objects.hosting.placement import WAITER_SUFFIX
 from rayrdma.actors.objects.hosting.reservation import environment_options
 from rayrdma.actors.objects.node.errors import MajorityLost
@@ -33,7 +30,6 @@ from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.ray_support.nodes import pinned_actor_options
 from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.interface import TICK
-from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.replication.coroutines.call_table import MAX_SUSPENDED_CALLS
 from rayrdma.replication.coroutines.protocol import CallSuspended, Tick
 from rayrdma.replication.serde.calls import error_in, raised_in, unpack
@@ -41,8 +37,6 @@ from rayrdma.storage.journal import Moved
 
 STOP_CHECK_INTERVAL_S = 2.0
 """How often a waiter checks whether its actor is gone, because a caller may have started it after the actor's end."""
-GIVE_GROUP, MAX_GIVES, RECEIPT_TIMEOUT_S = "give", 1000, 5.0
-"""Ray's concurrency group for `ResultWaiter.give`, its limit, and how long a call may hold a place before its retry."""
 _collectors: dict[tuple[asyncio.AbstractEventLoop, str], ResultCollector] = per_process(dict, reset_on_fork=True)
 """The collectors that have calls, by event loop and instance id."""
 
@@ -57,7 +51,7 @@ class PackedResponses(Results):
 PACKED_RESPONSE = PackedResponses(1)
 
 
-class _LoadsAsResult:
+class LoadsAsResult:
     """A packed result that only the caller unpacks, because the waiter may lack its classes."""
 
     def __init__(self, packed: bytes, index: int, count: int) -> None:
@@ -91,7 +85,6 @@ class ResultWaiter:
 
     def __init__(self, ref: ActorRef) -> None:
         self._ref, self._is_connected = ref, False
-        self._given: dict[bytes, Future[bytes]] = {}  # `give` has its own event loop
         ray_private.replace(ray_private.HAS_WARNED_OF_BLOCKING, True)
         Job(ref.spec.origin, "stop check of a waiter", self._exit_if_gone, STOP_CHECK_INTERVAL_S).run_in(0)
 
@@ -105,7 +98,7 @@ class ResultWaiter:
             packed = await collect_result(self._ref, ticket)
         if error_in(packed):
             return portable_result(packed)
-        items = [_LoadsAsResult(packed, index, count) for index in range(max(1, count))]
+        items = [LoadsAsResult(packed, index, count) for index in range(max(1, count))]
         return items if count > 1 else items[0]
 
     async def cancel(self, packed: bytes) -> None:
@@ -113,24 +106,6 @@ class ResultWaiter:
         if (ticket := _ticket_in(packed)) is not None:
             await self._connect()
             await submit_tick(self._ref, cancellation(ticket))
-
-    async def take(self, key: bytes, index: int, count: int) -> tuple[Any, None]:
-        """Return an item of the result of a direct call once its caller has passed it to `give`, and a receipt."""
-        try:
-            packed = await asyncio.shield(asyncio.wrap_future(self._given.setdefault(key, Future())))
-        finally:
-            self._given.pop(key, None)
-        return portable_result(packed) if error_in(packed) else _LoadsAsResult(packed, index, count), None
-
-    @ray_method(concurrency_group=GIVE_GROUP, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
-    async def give(self, key: bytes, packed: bytes, receipt: list[ray.ObjectRef]) -> None:
-        """Pass a result to `take`. Wait for its receipt, so that Ray repeats both calls if the waiter dies."""
-        if not (given := self._given.setdefault(key, Future())).done():
-            given.set_result(packed)
-        taken = asyncio.gather(receipt[0].as_future(), return_exceptions=True)
-        if not (await asyncio.wait([taken], timeout=RECEIPT_TIMEOUT_S))[0]:
-            raise AskAgain
-        self._given.pop(key, None)
 
     async def _connect(self) -> None:
         if not self._is_connected:  # the first use of the reference blocks
@@ -146,7 +121,7 @@ class ResultWaiter:
 
 ResultWaiterActor = ray.remote(
     num_cpus=0, max_restarts=-1, max_task_retries=-1, max_concurrency=2 * MAX_SUSPENDED_CALLS, enable_task_events=False,
-    allow_out_of_order_execution=True, concurrency_groups={GIVE_GROUP: MAX_GIVES},
+    allow_out_of_order_execution=True,
 )(ResultWaiter)  # fmt: skip
 
 

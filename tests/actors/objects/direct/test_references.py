@@ -18,9 +18,9 @@ from ray.exceptions import ActorDiedError, GetTimeoutError, TaskCancelledError
 import rayrdma
 from rayrdma.actors.objects.direct import handle_queue, ray_hooks
 from rayrdma.actors.objects.direct.call import DirectCall
+from rayrdma.actors.objects.direct.forwarding import forwarder
 from rayrdma.actors.objects.direct.object_ref import DirectObjectRef
 from rayrdma.actors.objects.direct.sender import sender
-from rayrdma.actors.ray_support.nodes import actors_of
 from tests.versions import NEWEST, OLDEST
 
 pytestmark = [pytest.mark.live, pytest.mark.versions]
@@ -59,6 +59,7 @@ def shared_store(shared_ray):
     store = rayrdma.replicated(store_class()).remote()
     yield store
     store.stop()
+    forwarder.relay = None
 
 
 @pytest.fixture
@@ -132,12 +133,23 @@ def test_a_task_returns_an_unfinished_reference(store, run):
     assert get(ref) == "item"
 
 
-def test_a_forwarded_result_survives_the_waiter(store, run):
+def test_a_forwarded_result_survives_the_relay(store, run):
     result = run(lambda value: value, store.take.remote())
-    (waiter,) = actors_of(store._info.name, "/waiter-.*").values()
-    os.kill(get(waiter.__ray_call__.remote(lambda _: os.getpid())), signal.SIGKILL)
+    os.kill(get(forwarder.relay.__ray_call__.remote(lambda _: os.getpid())), signal.SIGKILL)
     store.put("item")
     assert get(result) == "item"
+
+
+def test_a_forwarded_result_survives_its_actor(run):
+    store = rayrdma.replicated(store_class()).remote()
+    refs = [store.take.remote() for _ in range(2)]
+    taken, waiting = (run(lambda value: value, ref) for ref in refs)
+    store.put("item")
+    get(refs[0])
+    store.stop()
+    assert get(taken) == "item"
+    with pytest.raises(ActorDiedError, match="stopped"):
+        get(waiting)
 
 
 def test_a_waiting_task_lends_its_cpu(store):

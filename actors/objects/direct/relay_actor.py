@@ -1,0 +1,54 @@
+"""The Ray actor that stands in for direct calls whose references have left their process before they finished.
+
+A *relay* belongs to the process that made the calls, as their ObjectRefs do. It therefore outlives a replicated actor
+that is stopped. If it dies, Ray restarts it and retries its calls.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import Future
+from typing import Any
+
+import ray
+
+from rayrdma.actors.objects.hosting.gateway import portable_result, ray_method
+from rayrdma.actors.objects.refs.waiter_actor import LoadsAsResult
+from rayrdma.replication.consensus.sessions import AskAgain
+from rayrdma.replication.serde.calls import error_in
+
+MAX_TAKES = 20_000
+"""How many results a relay waits for at once. Further calls of `ResultRelay.take` queue behind those."""
+GIVE_GROUP, MAX_GIVES, RECEIPT_TIMEOUT_S = "give", 1000, 5.0
+"""Ray's concurrency group for `ResultRelay.give`, its limit, and how long a call may hold a place before its retry."""
+
+
+class ResultRelay:
+    """Passes each result from a call of `give` to the call of `take` that has the same key."""
+
+    def __init__(self) -> None:
+        self._given: dict[bytes, Future[bytes]] = {}  # the two methods run on different event loops
+
+    async def take(self, key: bytes, index: int, count: int) -> tuple[Any, None]:
+        """Return item ``index`` of a call's ``count`` results, and a receipt."""
+        try:
+            packed = await asyncio.shield(asyncio.wrap_future(self._given.setdefault(key, Future())))
+        finally:
+            self._given.pop(key, None)
+        return portable_result(packed) if error_in(packed) else LoadsAsResult(packed, index, count), None
+
+    @ray_method(concurrency_group=GIVE_GROUP, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
+    async def give(self, key: bytes, packed: bytes, receipt: list[ray.ObjectRef]) -> None:
+        """Pass a result to `take`. Wait for its receipt, so that Ray repeats both calls if the relay dies."""
+        if not (given := self._given.setdefault(key, Future())).done():
+            given.set_result(packed)
+        taken = asyncio.gather(asyncio.wrap_future(receipt[0].future()), return_exceptions=True)
+        if not (await asyncio.wait([taken], timeout=RECEIPT_TIMEOUT_S))[0]:
+            raise AskAgain
+        self._given.pop(key, None)
+
+
+ResultRelayActor = ray.remote(
+    num_cpus=0, max_restarts=-1, max_task_retries=-1, max_concurrency=MAX_TAKES, enable_task_events=False,
+    allow_out_of_order_execution=True, concurrency_groups={GIVE_GROUP: MAX_GIVES},
+)(ResultRelay)  # fmt: skip
