@@ -14,7 +14,9 @@ from typing import Any, NamedTuple
 import ray
 
 from rayrdma.actors.objects.api.decorator import Handle, read, replicated
+from rayrdma.actors.objects.refs.actor_ref import find_running_actor
 
+POOL = "benchmark"
 REPLICA_COUNT = 3
 """The default number of replicas of a replicated actor. The baseline starts the same number of plain actors."""
 START_SAMPLES = 7
@@ -72,7 +74,7 @@ class PlainCounter(TimedCounter):
 
 @contextmanager
 def actor_contenders(folder: Path) -> Iterator[list[Contender]]:
-    """Start a plain, a replicated and a durable counter actor, and yield a contender for each way to call them.
+    """Start a plain, a replicated, a pooled and a durable counter, and yield a contender for each way to call them.
 
     The plain actor comes first because it is the baseline. The durable actor is a replicated actor that also stores its
     journal in the directory ``folder``. All actors are stopped on exit.
@@ -80,6 +82,8 @@ def actor_contenders(folder: Path) -> Iterator[list[Contender]]:
     plain = ray.remote(num_cpus=0, max_restarts=-1, max_task_retries=-1)(PlainCounter).remote()
     replicated_counter = replicated()(TimedCounter).remote()
     stored = replicated(storage_path=folder)(TimedCounter).options(name="stored counter").remote()
+    pooled = replicated(pool=POOL)(TimedCounter).remote()
+    pool = find_running_actor(pooled.status().pool)
 
     def kill(actor: Handle = replicated_counter) -> None:
         while (leader := actor.status().leader) is None:
@@ -104,17 +108,38 @@ def actor_contenders(folder: Path) -> Iterator[list[Contender]]:
             lambda: ray.get([actor.add.remote(1) for _ in range(CONCURRENT_CALLS)]),
         )
 
+    def awaited(name: str, actor: Any, kill: Callable[[], object]) -> Contender:
+        async def add() -> Any:
+            return await actor.add.remote(1)
+
+        async def get() -> Any:
+            return await actor.get.remote()
+
+        return Contender(name, add, get, kill)
+
+    def kill_plain() -> None:
+        os.kill(ray.get(plain.pid.remote()), signal.SIGKILL)
+
+    def kill_pooled() -> None:
+        kill(pooled)
+
     try:
         yield [
-            through_ray("a plain Ray actor", plain, lambda: os.kill(ray.get(plain.pid.remote()), signal.SIGKILL)),
+            through_ray("a plain Ray actor", plain, kill_plain),
+            awaited("a plain Ray actor, awaited", plain, kill_plain),
             Contender("a replicated actor, directly", lambda: replicated_counter.add(1), replicated_counter.get, kill),
             Contender("a replicated actor, from an event loop", add, get, kill, add_many),
             through_ray("a replicated actor, by .remote()", replicated_counter, kill),
+            awaited("a replicated actor, by .remote(), awaited", replicated_counter, kill),
+            Contender("a pooled actor, directly", lambda: pooled.add(1), pooled.get, kill_pooled),
+            through_ray("a pooled actor, by .remote()", pooled, kill_pooled),
+            awaited("a pooled actor, by .remote(), awaited", pooled, kill_pooled),
             Contender("a replicated actor on disk, directly", lambda: stored.add(1), stored.get, lambda: kill(stored)),
         ]
     finally:
         replicated_counter.stop()
         stored.stop()
+        pool.stop()
         ray.kill(plain)
 
 

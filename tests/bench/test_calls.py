@@ -78,8 +78,7 @@ def test_actors_are_called_in_each_way_and_only_the_plain_one_loses_calls(
     assert [each.name for each in figures] == expected
     assert all(each.p50 > 0 and each.a_second for each in figures)
     assert {each.bare for each in figures} == {None, names[0]}
-    assert lost[0].p50 > 0
-    assert not any(each.p50 for each in lost[1:])
+    assert [each.p50 > 0 for each in lost] == ["plain" in name for name in names]
 
 
 def test_sqlite_has_each_call_in_its_file(tmp_path: Path) -> None:
