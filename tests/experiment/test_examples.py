@@ -123,6 +123,11 @@ def test_an_actor_survives_a_kill_and_a_restart_of_ray(private: tuple[str, Path]
 
 
 @pytest.mark.live
+def test_a_replay_buffer_survives_its_cluster(private: tuple[str, Path], tmp_path: Path) -> None:
+    assert re.findall(r": (\d+)", run("replay_buffer.py", tmp_path)) == ["32", "32", "8"]
+
+
+@pytest.mark.live
 def test_orders_are_charged_shipped_and_reminded_of(on_ray: str, tmp_path: Path) -> None:
     (here := tmp_path / "here").mkdir()
     said = "".join(run("orders.py", here, str(tmp_path / "shop"), *items) for items in (("book", "lamp"), ()))
