@@ -106,7 +106,8 @@ class DirectCall:
         return RayTaskError(name, text, error, f"ray::{name}", os.getpid(), ray.util.get_node_ip_address(), kind)
 
     def __del__(self) -> None:
-        if self.is_seen or self.outcome is None or isinstance(self.outcome, RayError):
+        # Ctrl-C may have interrupted the constructor.
+        if getattr(self, "outcome", None) is None or self.is_seen or isinstance(self.outcome, RayError):
             return
         text = error_in(self.outcome) if isinstance(self.outcome, bytes) else repr(self.outcome)
         if text and os.environ.get("RAY_IGNORE_UNHANDLED_ERRORS") != "1":

@@ -17,6 +17,7 @@ from weakref import WeakValueDictionary
 
 import ray
 
+from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.direct.call import DirectCall
 from rayrdma.actors.objects.direct.forwarding import forwarder
 from rayrdma.actors.objects.refs.ray_calls import has_object_refs
@@ -71,6 +72,7 @@ class DirectObjectRef(ray.ObjectRef):  # type: ignore[misc]
         future: Future[Any] = Future()
         future.object_ref = self  # type: ignore[attr-defined]
         if self.call.outcome is None:
+            forks.require_ray()
             self.call.when_done(partial(_callbacks.run, partial(self._complete, future)))
         else:
             self._complete(future)
@@ -86,6 +88,7 @@ class DirectObjectRef(ray.ObjectRef):  # type: ignore[misc]
                 loop.call_soon_threadsafe(self._complete, future)
 
         if self.call.outcome is None:
+            forks.require_ray()
             self.call.when_done(wake)
         else:
             self._complete(future)
@@ -99,6 +102,10 @@ class DirectObjectRef(ray.ObjectRef):  # type: ignore[misc]
             try:
                 future.set_result(self.value())
             except Exception as error:
+                if isinstance(error, StopIteration) and isinstance(future, asyncio.Future):
+                    error = self.call.as_task_error(
+                        vars(error)["cause"]
+                    )  # `await` would take a StopIteration for the result
                 if not future.done():
                     future.set_exception(error)
 

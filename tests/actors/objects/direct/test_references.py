@@ -5,15 +5,17 @@ import copy
 import gc
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 import ray
 from ray import get, wait
-from ray.exceptions import ActorDiedError, GetTimeoutError, TaskCancelledError
+from ray.exceptions import ActorDiedError, GetTimeoutError, RayTaskError, TaskCancelledError
 
 import rayrdma
 from rayrdma.actors.objects.direct import handle_queue, ray_hooks
@@ -21,6 +23,7 @@ from rayrdma.actors.objects.direct.call import DirectCall
 from rayrdma.actors.objects.direct.forwarding import forwarder
 from rayrdma.actors.objects.direct.object_ref import DirectObjectRef
 from rayrdma.actors.objects.direct.sender import sender
+from rayrdma.transports.local_socket import MORE
 from tests.versions import NEWEST, OLDEST
 
 pytestmark = [pytest.mark.live, pytest.mark.versions]
@@ -38,8 +41,8 @@ def store_class():
         def echo(self, value):
             return value
 
-        def fail(self):
-            raise KeyError("missing")
+        def fail(self, kind=KeyError):
+            raise kind("missing")
 
         @rayrdma.read
         def all(self):
@@ -125,6 +128,14 @@ def test_a_reference_reaches_a_task(store, run, is_finished):
 def test_an_exception_reaches_a_task(store, run):
     with pytest.raises(KeyError, match="missing"):
         get(run(lambda value: value, store.fail.remote()))
+
+
+def test_awaiting_a_stop_iteration_raises(store):
+    async def call():
+        return await store.fail.remote(StopIteration)
+
+    with pytest.raises(RayTaskError, match="StopIteration"):
+        asyncio.run(call())
 
 
 def test_a_task_returns_an_unfinished_reference(store, run):
@@ -235,6 +246,38 @@ def test_calls_survive_the_leader_and_fail_after_a_stop(shared_ray):
     store.stop()
     with pytest.raises(ActorDiedError):
         get(store.add.remote())
+
+
+def test_calls_keep_their_order_while_their_actor_leaves_its_pool(shared_ray):
+    class Sequence:
+        last = 0
+
+        def next(self):
+            self.last += 1
+            return self.last
+
+    sequence = rayrdma.replicated(pool="direct")(Sequence).remote()
+    pool, refs = sequence.status().pool, [sequence.next.remote() for _ in range(500)]
+    with ThreadPoolExecutor(1) as thread:
+        joining = thread.submit(copy.copy(sequence).join)
+        while not joining.done():
+            refs += [sequence.next.remote() for _ in range(5)]
+            time.sleep(0.01)
+    with joining.result():
+        refs += [sequence.next.remote() for _ in range(500)]
+        assert get(refs) == [*range(1, len(refs) + 1)]
+    assert not sequence._info.method_suffix
+    sequence.stop()
+    rayrdma.get_actor(pool).stop()
+
+
+def test_a_caller_that_stops_within_its_request_blocks_nobody(store):
+    membership = store._info.log_directory().membership
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as caller:
+        caller.connect(membership.socket_path(store.status().leader.process))
+        caller.send(MORE + bytes(1000))
+        assert get(store.echo.remote(1), timeout=20) == 1
+    assert get(store.echo.remote(2), timeout=20) == 2
 
 
 PROGRAM = """
