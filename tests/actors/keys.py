@@ -26,7 +26,7 @@ def queue_calls(items, size):
 
 def measure(kind, fill, size):
     primitive = kind(pool=None)
-    pids = [replica.pid for replica in wait_for(lambda: settled(primitive), "all replicas")]
+    pids = [replica.pid for replica in wait_for(lambda: settled(primitive._actor), "all replicas")]
     empty, call, times = memory(pids), fill(primitive, size), []
     for number in range(CALLS):
         began = time.perf_counter()
@@ -37,7 +37,7 @@ def measure(kind, fill, size):
         f"{kind.__name__}, {size:,} items: {median(times) * 1e6:.0f} us a call, {max(times) * 1e3:.0f} ms at most, "
         f"{per_item:,.0f} bytes an item"
     )
-    primitive.stop()
+    primitive._actor.stop()
 
 
 if __name__ == "__main__":
