@@ -72,7 +72,7 @@ class DirectCall:
 
     def forget(self, callback: Callable[[], object]) -> None:
         """Remove a callback, unless it has run."""
-        try:  # noqa: SIM105 - `suppress` would slow down every `ray.get`
+        try:  # noqa: SIM105 - every wait runs this, so it creates no context manager
             self._callbacks.remove(callback)
         except ValueError:
             pass

@@ -26,7 +26,7 @@ TARGET_LATENCY_S = 0.05
 MAX_WINDOW_BYTES = 1 << 22
 """The limit on the arguments in flight, and on the results that the window is expected to hold."""
 METRIC_INTERVAL_S = 0.002
-"""The minimum interval between two samples of the latency metric. A sample costs as much as a call in a burst."""
+"""The minimum interval between two samples of the latency metric."""
 
 OnResponse: TypeAlias = Callable[[DirectCall, Any], None]
 

@@ -31,7 +31,7 @@ RELAY_IDLE_S = 10.0
 """How long an unused relay is kept."""
 
 
-class Forwarder:
+class ResultForwarder:
     """Forwards the results of this process's calls.
 
     Attributes:
@@ -96,4 +96,4 @@ class Forwarder:
         self._waiting.clear()
 
 
-forwarder = per_process(Forwarder)
+forwarder = per_process(ResultForwarder)

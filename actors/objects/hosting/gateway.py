@@ -212,7 +212,7 @@ class Gateway:
     # A dead caller never sends a missing command. Ray does not retry its calls, so AskAgain frees the thread for good.
     @ray_method(retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
     def call(self, call: bytes, is_packed: bool = False) -> Any:
-        """Return the result of an encoded `Command`. This is the fast path of ``.remote()``.
+        """Return the result of an encoded `Command`. This is the fast path of a call through Ray.
 
         The caller has also sent the command straight to the leader, so the local replica usually has the response
         already. If not, as after a failover, the request is sent to the current leader.

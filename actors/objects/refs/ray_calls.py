@@ -1,6 +1,6 @@
 """Sends a handle's ``.remote()`` calls through Ray, in order and exactly once, and returns their ObjectRefs.
 
-`inventory.add.remote("apple", 3)` takes these steps:
+This is the fallback for calls that ``actors/objects/direct/`` cannot make. Such a call takes these steps:
 1. `RemoteCalls` builds a `Command` with the next sequence number of the handle's session, and sends it straight to the
    leader without waiting for a response.
 2. It also passes the command to a gateway, one of the Ray actors that host a replica. The result of that Ray call

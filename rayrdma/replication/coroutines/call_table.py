@@ -23,8 +23,12 @@ MAX_RESPONSE_BYTES = 1 << 20
 """The size from which a response to a poll takes no further results."""
 MAX_RECENT_FAILURES = 5
 DIRECT, REMOTE, NOBODY, SENDER = range(4)
-"""Who waits for a call: a direct caller; the waiter, for a ``.remote()`` call through Ray; nobody, as for a message; or
-the process that has sent a ``.remote()`` call directly. As in Ray, that last call continues if its caller exits.
+"""The kinds of caller, which decide when the leader cancels a suspended call.
+
+* `DIRECT`: a blocking call or a ``call_async``. It is cancelled when its caller disconnects or stops polling.
+* `REMOTE`: a ``.remote()`` call through Ray. It is cancelled when the waiter actor stops polling.
+* `NOBODY`: a message. It has no caller.
+* `SENDER`: a ``.remote()`` call that bypasses Ray. As in Ray, it continues if its caller exits.
 """
 FORGOTTEN = pack_exception(EnvironmentProblem("the call has finished, but the actor no longer keeps its result"))
 
