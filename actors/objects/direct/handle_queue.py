@@ -103,8 +103,8 @@ class HandleQueue:
             raise
 
     def _post(self, call: DirectCall, recover: Recover) -> DirectCall:
-        self._register(call, recover)
         try:
+            self._register(call, recover)
             sender.post(self._accept, call)
         except BaseException:  # after Ctrl-C, the call may or may not have been posted
             sender.cancel(call)
@@ -249,7 +249,7 @@ class HandleQueue:
 def _recover(recover: Recover, ref: ActorRef, error: Exception) -> tuple[ActorRef, Exception | None]:
     found, unknown_outcome = recover(ref, error)
     if found.callers is None:
-        raise EnvironmentProblem(
+        raise unknown_outcome or EnvironmentProblem(
             f"{found.name!r} has moved to a node that this process reaches only through Ray; repeat the call"
         )
     return found, unknown_outcome

@@ -102,10 +102,9 @@ class DirectObjectRef(ray.ObjectRef):  # type: ignore[misc]
             try:
                 future.set_result(self.value())
             except Exception as error:
-                if isinstance(error, StopIteration) and isinstance(future, asyncio.Future):
-                    error = self.call.as_task_error(
-                        vars(error)["cause"]
-                    )  # `await` would take a StopIteration for the result
+                # `await` would take a StopIteration for the result. Any future may be awaited, through `wrap_future`.
+                if isinstance(error, StopIteration):
+                    error = self.call.as_task_error(vars(error)["cause"])
                 if not future.done():
                     future.set_exception(error)
 

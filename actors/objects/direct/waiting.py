@@ -23,6 +23,8 @@ from rayrdma.model.errors import UsageError
 
 MIN_POLL_S, MAX_POLL_S = 0.0002, 0.005
 """The bounds on the interval at which ``ray.wait`` checks the real references of a mixed list."""
+RAY_WAIT_SLICE_S = 1.0
+"""How long a task waits inside Ray for one call, before it checks whether another has failed."""
 TIMED_OUT = "Get timed out: some object(s) not ready."
 
 
@@ -128,7 +130,7 @@ def _block(calls: list[DirectCall], timeout: float) -> None:
 def _release_cpu(ref: DirectObjectRef, deadline: float) -> None:
     """In a Ray task, wait through Ray. Ray then lends the task's CPU to others, which the call may be waiting for."""
     if ray_private.holds_cpu_while_blocked():
-        ray.wait([ref.real], timeout=min(deadline - time.monotonic(), 10 * WAIT_SLICE_S), fetch_local=False)
+        ray.wait([ref.real], timeout=_left(min(deadline, time.monotonic() + RAY_WAIT_SLICE_S)), fetch_local=False)
 
 
 def _has_direct_refs(refs: Any) -> bool:

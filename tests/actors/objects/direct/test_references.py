@@ -11,6 +11,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import ray
@@ -19,10 +20,12 @@ from ray.exceptions import ActorDiedError, GetTimeoutError, RayTaskError, TaskCa
 
 import rayrdma
 from rayrdma.actors.objects.direct import handle_queue, ray_hooks
+from rayrdma.actors.objects.direct import waiting as waiting_functions
 from rayrdma.actors.objects.direct.call import DirectCall
 from rayrdma.actors.objects.direct.forwarding import forwarder
 from rayrdma.actors.objects.direct.object_ref import DirectObjectRef
 from rayrdma.actors.objects.direct.sender import sender
+from rayrdma.actors.objects.directory.recovery import ActorLost
 from rayrdma.transports.local_socket import MORE
 from tests.versions import NEWEST, OLDEST
 
@@ -130,9 +133,12 @@ def test_an_exception_reaches_a_task(store, run):
         get(run(lambda value: value, store.fail.remote()))
 
 
-def test_awaiting_a_stop_iteration_raises(store):
+@pytest.mark.parametrize(
+    "wrap", [lambda ref: ref, lambda ref: asyncio.wrap_future(ref.future())], ids=["ref", "future"]
+)
+def test_awaiting_a_stop_iteration_raises(store, wrap):
     async def call():
-        return await store.fail.remote(StopIteration)
+        return await asyncio.wait_for(wrap(store.fail.remote(StopIteration)), 30)
 
     with pytest.raises(RayTaskError, match="StopIteration"):
         asyncio.run(call())
@@ -233,14 +239,48 @@ def test_calls_that_nobody_waits_for_leave_nothing_behind(store):
 def test_a_large_backlog_waits_in_the_object_store(store, monkeypatch):
     monkeypatch.setattr(handle_queue, "MAX_BACKLOG_BYTES", -1)
     values = [bytes([number]) * 200_000 for number in range(3)]
-    assert get([store.echo.remote(value) for value in values]) == values
+    stored, put = [], ray.put
+    monkeypatch.setattr(ray, "put", lambda value: stored.append(len(value)) or put(value))
+    assert get([store.echo.remote(value) for value in (*values, "small")]) == [*values, "small"]
+    assert len(stored) == len(values)
+
+
+def test_an_interrupted_submission_leaves_no_call_behind(store, monkeypatch):
+    register = handle_queue.HandleQueue._register
+
+    def interrupted(*args):
+        register(*args)
+        raise KeyboardInterrupt
+
+    count = len(store.all())
+    with monkeypatch.context() as patch:
+        patch.setattr(handle_queue.HandleQueue, "_register", interrupted)
+        with pytest.raises(KeyboardInterrupt):
+            store.add.remote()
+    assert len(store.all()) == count
+    assert not store._router._queue.unanswered
+
+
+def test_a_call_that_may_have_executed_is_not_told_to_repeat():
+    unknown = ActorLost("check whether the call was executed")
+    with pytest.raises(ActorLost):
+        handle_queue._recover(lambda *_: (SimpleNamespace(callers=None, name="store"), unknown), None, None)
+
+
+def test_a_task_whose_deadline_has_just_passed_still_waits_validly(store, monkeypatch):
+    monkeypatch.setattr(waiting_functions.ray_private, "holds_cpu_while_blocked", lambda: True)
+    ref = store.echo.remote(1)
+    waiting_functions._release_cpu(ref, time.monotonic() - 1)
+    assert get(ref.real) == 1
 
 
 def test_calls_survive_the_leader_and_fail_after_a_stop(shared_ray):
     store = rayrdma.replicated(store_class()).remote()
     leader = store.status().leader.pid
-    refs = [store.add.remote() for _ in range(5000)]
+    refs = [store.add.remote() for _ in range(4000)]
     get(refs[100])
+    os.kill(leader, signal.SIGSTOP)  # so that calls are certain to be unanswered at the kill
+    refs += [store.add.remote() for _ in range(1000)]
     os.kill(leader, signal.SIGKILL)
     assert get(refs) == [*range(1, 5001)]
     store.stop()
