@@ -6,6 +6,7 @@ A *contender* is one system under test, such as a replicated actor or Redis. Eac
 from __future__ import annotations
 
 import asyncio
+import math
 import statistics
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -129,8 +130,10 @@ def measure_kill(contender: Contender, runner: asyncio.Runner) -> list[Figure]:
     acknowledged: int = wait_for(contender.get)
     lost, longest = 0, 0.0
     with ThreadPoolExecutor(1) as pool:
-        killing, deadline = pool.submit(kill), time.perf_counter() + BEFORE_KILL_S + AFTER_KILL_S
-        while (start := time.perf_counter()) < deadline or not killing.done():
+        killing, deadline = pool.submit(kill), math.inf
+        while (start := time.perf_counter()) < deadline:
+            if deadline == math.inf and killing.done():  # count from the kill, which may be late on a busy host
+                deadline = start + AFTER_KILL_S
             try:
                 value = wait_for(contender.add)
                 acknowledged += 1
