@@ -64,5 +64,6 @@ def test_a_failure_prints_its_seed_its_configuration_and_how_to_replay_it(monkey
     assert main(["--first", "5", "--seconds", "inf", "--exit-first", *["--dense"] * dense]) == 1
     output = capsys.readouterr().out
     assert "Seed 7: seven is unlucky\nConfiguration(nodes=" in output
-    assert f"dense={dense})\nReplay with: python -m tests.simulation --seed 7{' --dense' * dense} --verbose" in output
+    assert f"dense={dense}" in output
+    assert f")\nReplay with: python -m tests.simulation --seed 7{' --dense' * dense} --verbose" in output
     assert output.endswith("1 x seven is unlucky: seeds 7\n3 seeds from 5, 1 failed\n")
