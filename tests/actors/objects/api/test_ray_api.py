@@ -280,9 +280,10 @@ def test_one_actor(api, subtests):
 
 def wait_for(condition):
     deadline = time.monotonic() + 30
-    while not condition():
+    while not (found := condition()):
         assert time.monotonic() < deadline
         time.sleep(0.05)
+    return found
 
 
 def test_options_and_names(unpooled):
@@ -354,7 +355,7 @@ def test_async_methods(unpooled):
     with pytest.raises(Empty):
         ray.get(queue.get.remote(timeout=0.05))
     if unpooled.kind == "alone":
-        os.kill(queue.status().leader.pid, signal.SIGKILL)
+        os.kill(wait_for(lambda: queue.status().leader).pid, signal.SIGKILL)
         ray.kill(*actors_of("api::queue", r"/waiter-\w+").values(), no_restart=False)
     ray.get([queue.put.remote(ray.put(number) if number == 7 else number) for number in range(200)])
     assert sorted(ray.get(waiting)) == [*range(200)]

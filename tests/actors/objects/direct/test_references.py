@@ -302,6 +302,7 @@ def test_calls_keep_their_order_while_their_actor_leaves_its_pool(shared_ray):
         joining = thread.submit(copy.copy(sequence).join)
         while not joining.done():
             refs += [sequence.next.remote() for _ in range(5)]
+            ray.wait(refs[-500:][:1], timeout=0.2)  # bound the backlog on a busy host
             time.sleep(0.01)
     with joining.result():
         refs += [sequence.next.remote() for _ in range(500)]
