@@ -31,7 +31,8 @@ class SerializedInstance:
             ``__getstate__`` returns it, and must return the new instance. Otherwise the instance is simply unpickled.
         wrap: adds the tasks of an actor with an event loop to its state. Bound methods are then converted too.
     Attributes:
-        keeps_old_instance: whether the result of ``migrate`` may refer to a copy of the instance that it replaces.
+        keeps_old_instance: after `rebuild`, whether the result of ``migrate`` or a task may refer to a copy of the
+            instance that ``migrate`` replaces. Writes through such a reference would be lost.
     """
 
     def __init__(self, value: Any, kind: type, wrap: Callable[[Any], Any] | None = None) -> None:
@@ -44,20 +45,21 @@ class SerializedInstance:
             )
         self._classes = [type(value)]
         state = value.__getstate__() or {} if self._migrates else value
-        self.keeps_old_instance = False
-        if wrap is None:
-            self._parts = state_pieces(state, partial(_Writer, self._classes))
-        else:
-            self._parts = state_pieces(wrap(state), partial(_MethodWriter, partial(self._see, value), self._classes))
-
-    def _see(self, actor: Any, part: Any) -> None:
-        self.keeps_old_instance |= self._migrates and part is actor
+        stored = state if wrap is None else wrap(state)
+        self.keeps_old_instance = self._migrates and _refers_to(stored, value)
+        # A task always keeps its reference. Without tasks, migrate may replace it, which `rebuild` checks on the copy.
+        self._has_old_instance = self.keeps_old_instance and wrap is None
+        writer = partial(_Writer if wrap is None else _MethodWriter, self._classes)
+        self._parts = state_pieces((stored, value) if self._has_old_instance else stored, writer)
 
     def rebuild(self) -> Any:
         """Return an instance of the new class version. Call this after that version's modules have been loaded."""
         value = _read(self._parts, self._new_class, self._classes[1:])
+        value, old = value if self._has_old_instance else (value, None)
         if self._migrates:
             value = self._new_class.migrate(value)  # type: ignore[attr-defined]
+        if self._has_old_instance:
+            self.keeps_old_instance = value is not old and _refers_to(value, old)
         if type(value) is not self._new_class:
             raise UsageError(
                 f"{self._new_class.__name__}.migrate returned a {type(value).__name__}; return the new instance"
@@ -117,17 +119,32 @@ class _Writer(CloudPickler):
 
 
 class _MethodWriter(_Writer):
-    """A `_Writer` that writes bound methods by name, so that they load as the new version's. It reports each part."""
-
-    def __init__(self, see: Callable[[Any], None], classes: list[type], file: Any, protocol: int) -> None:
-        self._see = see
-        super().__init__(classes, file, protocol)
+    """A `_Writer` that writes bound methods by name, so that they load as the new version's."""
 
     def reducer_override(self, part: Any) -> Any:
-        self._see(part)
         if type(part) is MethodType and not is_importable(type(part.__self__)) and (name := name_of(part)):
             return getattr, (part.__self__, name)
         return super().reducer_override(part)
+
+
+class _Finder(_MethodWriter):
+    """A pickler that only records whether it has reached ``wanted``."""
+
+    def __init__(self, wanted: Any, found: list[Any], file: Any, protocol: int) -> None:
+        self._wanted, self._found = wanted, found
+        super().__init__([type(wanted)], file, protocol)
+
+    def reducer_override(self, part: Any) -> Any:
+        if part is self._wanted:
+            self._found.append(part)
+        return super().reducer_override(part)
+
+
+def _refers_to(value: Any, wanted: Any) -> bool:
+    """Return whether a value contains an instance, for example in a bound method or a closure."""
+    found: list[Any] = []
+    state_pieces(value, partial(_Finder, wanted, found))
+    return bool(found)
 
 
 def _class(place: int) -> type:
