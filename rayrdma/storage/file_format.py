@@ -26,7 +26,8 @@ class NewerFormat(EnvironmentProblem):
 
 def encode_piece(data: bytes) -> bytes:
     """Return data encoded as one piece of a file: a header with its checksum and length, then the data."""
-    return _PIECE_HEADER.pack(MAGIC, blake2b(data, digest_size=16).digest(), len(data)) + data
+    # Unlike +, join lets other threads run while it copies a large snapshot.
+    return b"".join((_PIECE_HEADER.pack(MAGIC, blake2b(data, digest_size=16).digest(), len(data)), data))
 
 
 def decode_pieces(content: bytes) -> list[bytes | None]:

@@ -160,7 +160,7 @@ class Segments:
         segment = Segment.attach(self._memory_path(memory))
         if process is not None:
             segment.claim(LOG, process)
-            segment.claim(snapshot_region(process), process)
+            segment.claim(snapshot_region(process), process, range(0))  # the rest is claimed when it is written
         return segment
 
     def attach_heartbeats(self, memory: int) -> Segment:

@@ -22,7 +22,8 @@ from typing import Any, ClassVar, cast
 
 import msgspec
 
-from rayrdma.actors.objects.code.importer import Modules
+from rayrdma.actors.objects.code.importer import USER_PROCESS_MODULES, Modules
+from rayrdma.actors.objects.common.forked_call import fork_call
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.objects.node.segments import Segments
@@ -170,6 +171,7 @@ class ReplicaProtocol(Protocol):
             self.spec.verify,
             self._diverged,
             logger.warning,
+            None if self.modules is USER_PROCESS_MODULES else fork_call,  # a user's program may not survive a fork
         )
         self.replica = Replica(
             process,

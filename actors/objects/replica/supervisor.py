@@ -44,7 +44,7 @@ from rayrdma.actors.objects.replica.incarnation import (
 from rayrdma.actors.objects.replica.wal_writer import WalWriter
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.consensus.interface import CodeUnavailable
+from rayrdma.replication.consensus.interface import BackgroundCall, CodeUnavailable
 from rayrdma.replication.consensus.state import ExecutionLost, ReplicaState
 from rayrdma.replication.executor.follower import Report
 from rayrdma.replication.state_machine.verifier import Difference
@@ -64,6 +64,7 @@ MAX_LEADER_CHANGES = 5
 MAX_REMEMBERED_YIELDS = 64
 COMMIT_WAIT_S = 5.0
 """How long a snapshot waits until the batch that the leader has executed is committed."""
+BACKGROUND_POLL_S = 0.01
 STABLE_AFTER_S = 5.0
 """The failure of an incarnation stays in the status until the next incarnation has run for this long."""
 RUN_JOB, RESTART_JOB = "replica", "replica start"
@@ -209,9 +210,24 @@ class ReplicaSupervisor:
 
     def _snapshot_for_storage(self) -> tuple[int, bytes] | None:
         """Return the last applied slot and the serialized state after it, or None if the incarnation has ended."""
-        return self.copy_committed(
-            lambda state: (state.applied, encode_stored_snapshot(self.spec, state.sessions.snapshot()))
-        )
+
+        def encode(state: ReplicaState) -> bytes:
+            return encode_stored_snapshot(self.spec, state.sessions.snapshot())
+
+        def begin(state: ReplicaState) -> tuple[int, BackgroundCall | bytes]:
+            return state.applied, state.sessions.in_background(lambda: [encode(state)]) or encode(state)
+
+        if (begun := self.copy_committed(begin)) is None:
+            return None
+        slot, call = begun
+        if isinstance(call, bytes):
+            return slot, call
+        while (size := call.poll()) is None:
+            if self.stopped.wait(BACKGROUND_POLL_S):
+                return None
+        if size:
+            return slot, call.read(0, size)
+        return self.copy_committed(lambda state: (state.applied, encode(state)))
 
     def copy_committed(self, copy: Callable[[ReplicaState], T]) -> T | None:
         """Return ``copy(state)`` for a state without uncommitted calls, or None if the incarnation has ended.

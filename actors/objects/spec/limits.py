@@ -22,11 +22,11 @@ def shape_for(state_bytes: int) -> LogShape:
     """Return the dimensions of a log whose state may take up to ``state_bytes``, or any size for `NO_LIMIT`."""
     limit = UNLIMITED_BYTES if state_bytes == NO_LIMIT else state_bytes
     return LogShape(
-        ring=256, entry_bytes=1 << 16, batch_bytes=1536, chunks=46, chunk_bytes=UNLIMITED_BYTES, state_bytes=limit
+        ring=256, entry_bytes=1 << 16, batch_bytes=1536, chunks=512, chunk_bytes=UNLIMITED_BYTES, state_bytes=limit
     )
 
 
-POOL_SHAPE = replace(shape_for(NO_LIMIT), ring=2048)
+POOL_SHAPE = replace(shape_for(NO_LIMIT), ring=2048, chunks=46)
 """The dimensions of the log of a pool, which hosts many actors.
 
 The log's ring of slots is larger, so that it does not fill up while a follower snapshots thousands of actors.

@@ -131,9 +131,9 @@ class Finding(Record, frozen=True):
     reason: str
 
 
-DIGEST, STATE, PROOF, SNAPSHOT = range(4)
+DIGEST, STATE, PROOF, SNAPSHOT, DIGEST_RESULT = range(5)
 """What an `Audit` is for: a routine digest; the state itself; a digest for a follower that may have diverged; a
-snapshot for a follower that has.
+snapshot for a follower that has; the digest that an earlier audit has started in the background.
 """
 
 
@@ -142,7 +142,7 @@ class Audit(Record, frozen=True):
 
     Attributes:
         actor_id: the id of a pooled actor; empty for a stand-alone actor.
-        wants: `DIGEST`, `PROOF`, `STATE` or `SNAPSHOT`.
+        wants: `DIGEST`, `PROOF`, `STATE`, `SNAPSHOT` or `DIGEST_RESULT`.
         findings: the methods that made a replica diverge.
     """
 
@@ -173,6 +173,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
         findings: the methods that this command has shown to be unfit for replay.
         clock_jumps: the command's `Moment.clock_jumps`.
         snapshot_follows: whether the leader's state is too large for ``new_state``, and goes into a snapshot.
+        digest_follows: whether a later audit carries the digest of the state as it is now.
     """
 
     result: bytes = b""
@@ -187,6 +188,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     findings: tuple[Finding, ...] = ()
     clock_jumps: tuple[tuple[int, int], ...] = ()
     snapshot_follows: bool = False
+    digest_follows: bool = False
 
 
 class Batch(Record, frozen=True, omit_defaults=True):

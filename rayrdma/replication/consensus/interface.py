@@ -126,3 +126,13 @@ class StateMachine(Protocol):
 
     def restore(self, data: bytes) -> None:
         """Replace the state with the one in a snapshot."""
+
+
+class BackgroundCall(Protocol):
+    """A function that runs on a frozen copy of the replica. Dropping this object cancels it."""
+
+    def poll(self) -> int | None:
+        """Return the size of the result in bytes, 0 if the function has failed, or None if it is still running."""
+
+    def read(self, start: int, stop: int) -> bytes:
+        """Return a range of the result."""

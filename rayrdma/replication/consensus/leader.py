@@ -463,12 +463,23 @@ class Leader:
         """Take a snapshot when the ring is nearly full and no follower has taken one. There may be no live follower."""
         while True:
             await self._ring_nearly_full.next()
-            if (size := self.state.sessions.size) > CHEAP_SNAPSHOT_BYTES:
-                await self.process.sleep(FOLLOWER_SNAPSHOT_WAIT_MS)
-                if self.needs_snapshot and not self.state.add_to_snapshot():
-                    await self.process.sleep(size / COPY_BYTES_PER_MS)
+            if self.state.sessions.size > CHEAP_SNAPSHOT_BYTES:
+                await self.wait_for_follower_snapshot()
             if self.needs_snapshot and self.state.snapshots.slot < self.commit:
                 self.state.take_snapshot()
+
+    async def wait_for_follower_snapshot(self) -> None:
+        """Wait while a follower makes room in the ring, unless this replica can do so without copying the state."""
+        state, snapshots, memories = self.state, self.state.snapshots, self.memories.memories
+        is_large = state.sessions.size >= state.shape.large_bytes
+        if is_large and snapshots.taker == self.process.id and state.add_to_snapshot():
+            return
+        await self.process.sleep(FOLLOWER_SNAPSHOT_WAIT_MS)
+        while self.needs_snapshot and not state.add_to_snapshot():
+            covered = snapshots.covered(memories)
+            await self.process.sleep(state.sessions.size / COPY_BYTES_PER_MS)
+            if snapshots.covered(memories) == covered:
+                return
 
     def up_to_date_memories(self, slot: int) -> list[int]:
         """Return the memories that hold the whole log up to ``slot``; an empty list if that is not the commit index."""

@@ -56,6 +56,7 @@ from rayrdma.replication.consensus.leader import COPY_BYTES_PER_MS, FIRST_TERM_N
 from rayrdma.replication.consensus.log_clock import LogClock
 from rayrdma.replication.consensus.own_commands import propose_own_commands
 from rayrdma.replication.consensus.reads import read_slot_from_majority
+from rayrdma.replication.consensus.renewal import renew_snapshots
 from rayrdma.replication.consensus.requests import RequestQueue, ResultCallback, Submission, discard_result
 from rayrdma.replication.consensus.sessions import AskAgain, Sessions
 from rayrdma.replication.consensus.snapshots import Snapshots
@@ -133,6 +134,8 @@ class Replica:
                     self._memory_set_tasks.start(self.follow(memory))
                     self._memory_set_tasks.start(self.snapshots.write(memory, memories.base))
                 self._memory_set_tasks.start(self.snapshot_large_state())
+                if self.state.sessions.copies_in_background:
+                    self._memory_set_tasks.start(renew_snapshots(self.state))
                 self._memory_set_tasks.start(self.follow_announcements())
                 await self._memory_set_tasks.first(1)
             # The old memories get no further entry that could carry their final commit index, so publish it.
@@ -304,14 +307,17 @@ class Replica:
                 self._snapshot_due.happens()
 
     async def snapshot_large_state(self) -> None:
-        """Take snapshots of a large state unless another follower does.
+        """Take snapshots of a large state unless another replica does.
 
-        The follower that took the previous snapshot starts at once, and the others wait for it first.
+        The replica that took the previous snapshot starts at once, and the others wait while it makes progress.
         """
         while True:
             await self._snapshot_due.next()
-            if self.lacks_snapshot and self.snapshots.taker not in (self.process.id, self.process.leader()):
+            while self.lacks_snapshot and self.snapshots.taker != self.process.id:
+                covered = self.snapshots.covered(memories := self.state.sessions.memories.memories)
                 await self.process.sleep((4 + self.process.id % 4) / 8 * self.state.sessions.size / COPY_BYTES_PER_MS)
+                if self.snapshots.covered(memories) == covered:
+                    break
             if self.lacks_snapshot and self.leader is None:
                 self.state.take_snapshot()
 
@@ -334,10 +340,21 @@ class Replica:
                 await self.state.advanced.next()
 
     async def install(self, memory: int, notes: Sequence[Any]) -> None:
-        """Install the newest snapshot on a memory if it is ahead of the local state."""
-        found = await self.snapshots.read(memory, notes)
-        if found is not None and found.slot > self.state.applied:
-            memories = self.state.sessions.memories
+        """Install the newest snapshot on a memory if it is ahead of the local state.
+
+        Installing a large state takes so long that the ring may wrap again. A follower therefore keeps such a state if
+        the snapshot has the batches that it lacks.
+        """
+        sessions = self.state.sessions
+        keeps_state = sessions.copies_in_background and sessions.size >= self.shape.large_bytes
+        keeps_state = keeps_state and self.leader is None and not sessions.has_diverged
+        found = await self.snapshots.read(memory, notes, self.state.applied if keeps_state else 0)
+        memories = sessions.memories
+        if found is not None and not found.state:
+            for slot, batch in enumerate(found.batches, found.base + 1):
+                if slot == self.state.applied + 1 and self.leader is None and sessions.memories is memories:
+                    self.apply(slot, batch)
+        elif found is not None and found.slot > self.state.applied:
             self.state.install(found)
             if self.state.sessions.memories != memories:
                 self._leave_memories()

@@ -36,6 +36,7 @@ from rayrdma.replication.consensus.interface import (
     READ_MOMENT,
     REFUSE,
     UPGRADE,
+    BackgroundCall,
     Moment,
     StateMachine,
 )
@@ -154,6 +155,8 @@ class Sessions:
 
     executes_first = False
     """Whether `prepare` executes a batch. If it does, batches carry outcomes instead of periodic digests."""
+    copies_in_background = False
+    """Whether `in_background` may succeed."""
     key = b""
     """The `Batch.key` of the batches that this replica proposes."""
     has_own_commands = False
@@ -324,6 +327,10 @@ class Sessions:
     def working(self, task: str) -> AbstractContextManager[None]:
         """Return a context for work that may take long, so that the other replicas do not suspect this one."""
         return nullcontext()
+
+    def in_background(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
+        """Start a function that serializes the current state while calls continue, or return None."""
+        return None
 
     def extra_state(self) -> bytes:
         """Return what a subclass adds to a snapshot."""

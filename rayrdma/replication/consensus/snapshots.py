@@ -5,12 +5,12 @@ replica can then always find such a snapshot, even if all other processes have c
 
 Snapshots are double-buffered: on each memory, a process has a region with two *halves*. It writes a new copy of the
 state to one half while the other keeps the previous snapshot intact. Once the new snapshot is complete, it blanks the
-previous one to free the space.
+previous one to free the space. A `Draft` is such a copy that is written while the previous snapshot still grows.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import groupby
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -37,6 +37,10 @@ MIN_INCREMENT_BUDGET_BYTES = 1 << 16
 The budget is the state's size if that is larger. A replica that installs the snapshot replays this minimum in a few
 milliseconds.
 """
+RENEWAL_SIZE_FACTOR = 2
+"""A snapshot is renewed in the background from this multiple of `LogShape.large_bytes`. A smaller state is copied about
+as fast as its process forks.
+"""
 
 
 class Snapshot(NamedTuple):
@@ -45,7 +49,7 @@ class Snapshot(NamedTuple):
     Attributes:
         slot: the last slot that the snapshot includes.
         base: the slot after which the state was copied.
-        state: the serialized state after slot ``base``.
+        state: the serialized state after slot ``base``; empty if the reader asked only for the batches after that slot.
         batches: the encoded batches of the slots after ``base``, up to ``slot``.
     """
 
@@ -53,6 +57,31 @@ class Snapshot(NamedTuple):
     base: int
     state: bytes
     batches: Sequence[bytes]
+
+
+class Draft:
+    """The next snapshot, while its copy of the state is being written. It has no header, so no reader finds it.
+
+    Attributes:
+        base: the slot after which the state was copied.
+        chunks: the chunks of the state so far.
+        increments: the chunks that the previous snapshot has gained since ``base``.
+        written: for each memory, how many of ``chunks`` it holds.
+        size: the size of the state so far, in bytes.
+        is_complete: whether the draft may replace the previous snapshot.
+    """
+
+    def __init__(self, base: int, memories: Iterable[int]) -> None:
+        self.base, self.written = base, dict.fromkeys(memories, 0)
+        self.chunks: list[Chunk] = []
+        self.increments: list[Chunk] = []
+        self.size = self.increment_bytes = 0
+        self.is_complete = False
+
+    @property
+    def copies(self) -> int:
+        """The number of memories that hold all chunks so far."""
+        return sum(count == len(self.chunks) for count in self.written.values())
 
 
 class Snapshots:
@@ -67,6 +96,7 @@ class Snapshots:
     Attributes:
         slot: the last slot in the newest snapshot that this process has taken.
         taker: the process that took the newest snapshot on the most recently polled memory.
+        draft: the snapshot that is being prepared in the background, if any.
     """
 
     def __init__(self, process: Process, shape: LogShape, lived: bool) -> None:
@@ -78,6 +108,10 @@ class Snapshots:
         self._chunks: list[Chunk] = []
         self._chunks_written: dict[int, int] = {}  # for each memory, how many of `_chunks` have been written
         self._increment_budget_bytes = 0  # bytes of batches that may still be appended before a full copy is cheaper
+        self.draft: Draft | None = None
+        self._adopted: Draft | None = None  # the draft that has become the newest snapshot, if there was one
+        # The remaining budget and the number of chunks at which a draft is due. None if this snapshot gets no draft.
+        self._renew_at: tuple[int, int] | None = None
         self._inherited_slot = 0  # the last slot in any snapshot of an earlier incarnation
         self.changed = process.signal()  # signalled when a snapshot is taken here or found complete on a memory
         # For each memory, the last slot in any process's complete snapshot.
@@ -94,12 +128,53 @@ class Snapshots:
             raise StateTooLarge(state.size, self._shape.snapshot_bytes)
         if slot == self.slot:
             return
-        self.slot = self._base = slot
+        self.slot, self._adopted = slot, None
         large = MIN_INCREMENT_BUDGET_BYTES < state.size < self._shape.chunk_bytes
-        self._chunks = [Chunk(slot, state)] if large else self._split_into_chunks(slot, b"".join(pieces))  # type: ignore[arg-type]
+        chunks = [Chunk(slot, state)] if large else self._split_into_chunks(slot, b"".join(pieces))  # type: ignore[arg-type]
+        self._begin_snapshot(slot, chunks, state.size)
+
+    def _begin_snapshot(self, base: int, chunks: list[Chunk], size: int) -> None:
+        self._base, self._chunks, self.draft = base, chunks, None
         self._chunks_written = dict.fromkeys(self._chunks_written, 0)
-        self._increment_budget_bytes = max(state.size, MIN_INCREMENT_BUDGET_BYTES)
+        self._increment_budget_bytes = budget = max(size, MIN_INCREMENT_BUDGET_BYTES)
+        is_large = size >= RENEWAL_SIZE_FACTOR * self._shape.large_bytes
+        self._renew_at = (budget // 2, (len(chunks) + self._shape.chunks) // 2) if is_large else None
         self.changed.happens()
+
+    @property
+    def is_renewal_due(self) -> bool:
+        """Whether a large snapshot has used half of its capacity for batches, and has had no draft yet."""
+        if self._renew_at is None:
+            return False
+        return self._increment_budget_bytes <= self._renew_at[0] or len(self._chunks) >= self._renew_at[1]
+
+    def begin_draft(self) -> Draft:
+        """Begin a draft of the state after `slot`."""
+        self.draft, self._renew_at = Draft(self.slot, self._chunks_written), None
+        return self.draft
+
+    def extend_draft(self, part: bytes) -> None:
+        """Add the next part of the state to the draft. The `write` tasks copy it to the memories."""
+        draft = self.draft
+        assert draft is not None
+        written_everywhere = min(draft.written.values())
+        draft.chunks[:written_everywhere] = [Chunk(draft.base, b"")] * written_everywhere
+        draft.chunks.append(Chunk(draft.base, Pieces([part]) if len(part) > MIN_INCREMENT_BUDGET_BYTES else part))  # type: ignore[arg-type]
+        draft.size += len(part)
+        self.changed.happens()
+
+    def drop_draft(self) -> None:
+        """Give up the draft, and begin no other for the current snapshot."""
+        draft, self.draft, self._renew_at = self.draft, None, None
+        if draft is not None:
+            self.changed.happens()
+
+    def _adopt_draft(self, draft: Draft) -> None:
+        self._adopted = draft
+        self._begin_snapshot(draft.base, draft.chunks, draft.size)
+        self._chunks += draft.increments
+        self._increment_budget_bytes -= draft.increment_bytes
+        draft.chunks, draft.increments = [], []
 
     def add(self, slot: int, batches: Sequence[bytes]) -> bool:
         """Extend the latest snapshot to ``slot`` by appending the batches since it was taken.
@@ -107,12 +182,23 @@ class Snapshots:
         Return False if a full snapshot is needed instead, for example because the batches do not fit or outgrow the
         state.
         """
-        size = sum(map(len, batches))
-        if self._base <= self._inherited_slot or size > self._increment_budget_bytes:
+        size, draft = sum(map(len, batches)), self.draft
+        if draft is not None and draft.is_complete:
+            budget = max(draft.size, MIN_INCREMENT_BUDGET_BYTES) - draft.increment_bytes
+            base, count = draft.base, len(draft.chunks) + len(draft.increments)
+        else:
+            base, budget, count = self._base, self._increment_budget_bytes, len(self._chunks)
+        if base <= self._inherited_slot or size > budget:
             return False
         chunks = self._split_into_chunks(slot, ENCODE(batches))
-        if len(self._chunks) + len(chunks) > self._shape.chunks:
+        if count + len(chunks) > self._shape.chunks:
             return False
+        # A draft is adopted only together with a later slot, so that its header differs from the previous snapshot's.
+        if draft is not None and draft.is_complete:
+            self._adopt_draft(draft)
+        elif draft is not None:
+            draft.increments += chunks
+            draft.increment_bytes += size
         self.slot = slot
         self._chunks += chunks
         self._increment_budget_bytes -= size
@@ -127,6 +213,7 @@ class Snapshots:
         """Direct future snapshots to a new set of memories. The next snapshot will be a full one."""
         self._chunks_written = dict.fromkeys(memories, 0)
         self.slot = self._increment_budget_bytes = 0
+        self.draft = self._adopted = self._renew_at = None
 
     async def write(self, memory: int, base: int) -> None:
         """Keep writing this process's newest snapshot to one memory, independently of the others. Never returns.
@@ -150,17 +237,33 @@ class Snapshots:
             # chunks.
             if self._base <= self._inherited_slot:
                 self.slot = 0
+                self.drop_draft()
         older = 0  # the previous snapshot's number of chunks, which are blanked once the new one is complete
+        spare: Draft | None = None  # the draft whose chunks are in the other half
         while True:
-            while self.slot <= done or self.slot < base:
+            if spare is not None and spare is not self.draft and spare is not self._adopted:
+                blank, spare = [Chunk(done, b"")] * spare.written[memory], None
+                await process.write_range(memory, region, (1 - half) * size, blank)
+                continue
+            if self.slot <= done or self.slot < base:
+                draft = self.draft
                 if there > 0 and self._complete_slots[memory] >= done + ring:  # superseded, so free its chunks
                     blank = [Chunk(self._complete_slots[memory], b"")] * there
                     there = self._increment_budget_bytes = 0
+                    self.drop_draft()
                     await process.write_range(memory, region, half * size, blank)
+                elif draft is not None and state == self._base and (count := draft.written[memory]) < len(draft.chunks):
+                    spare, chunks = draft, draft.chunks[count:]
+                    await process.write_range(memory, region, (1 - half) * size + count, chunks)
+                    draft.written[memory] += len(chunks)
+                    self.changed.happens()
                 else:
+                    chunks = []  # do not keep them alive while waiting
                     await self.changed.next()
+                continue
             if self._base != state:  # a new copy of the state: switch halves to keep the last complete snapshot intact
-                half, state, there, older = 1 - half, self._base, 0, there
+                half, state, older = 1 - half, self._base, there
+                there, spare = 0 if spare is None else spare.written[memory], None
             done, chunks = self.slot, self._chunks[there:]
             await process.write_range(memory, region, half * size + there, chunks)
             there += len(chunks)
@@ -199,23 +302,37 @@ class Snapshots:
         """Return the last slot in the newest snapshot on a memory, given the contents of its `NOTES` region."""
         return _newest_header(notes)[0].slot
 
-    async def read(self, memory: int, notes: Sequence[Any]) -> Snapshot | None:
-        """Return the newest snapshot on a memory, or None if there is none or it is being overwritten."""
+    async def read(self, memory: int, notes: Sequence[Any], applied: int = 0) -> Snapshot | None:
+        """Return the newest snapshot on a memory, or None if there is none or it is being overwritten.
+
+        Args:
+            applied: if not 0, return only the batches after this slot, provided that the snapshot has them all.
+        """
         header, note = _newest_header(notes)
         if header.slot == 0:
             return None
         process, half = divmod(note, NOTES_PER_PROCESS)
         first = (half - SNAPSHOT_HEADERS_OFFSET) * self._shape.chunks
-        chunks = await self._process.read_range(memory, snapshot_region(process), first, header.chunks)
-        if any(chunk is None or chunk.slot > header.slot for chunk in chunks):
-            return None
-        base, *parts = (
-            (slot, b"".join(chunk.part for chunk in group)) for slot, group in groupby(chunks, key=attrgetter("slot"))
-        )
-        return Snapshot(header.slot, *base, [batch for _, part in parts for batch in _read_batches(part)])
+        chunks: list[Chunk] = []
+        while (unread := header.chunks - len(chunks)) > 0:  # read backwards, in growing ranges
+            count = min(unread, len(chunks) // 2 + 1) if applied else unread
+            chunks[:0] = await self._process.read_range(memory, snapshot_region(process), first + unread - count, count)
+            if any(chunk is None or chunk.slot > header.slot for chunk in chunks):
+                return None
+            if chunks[0].slot <= applied:
+                batches = _batches_in(chunk for chunk in chunks if chunk.slot > applied)
+                return Snapshot(header.slot, applied, b"", batches[len(batches) - (header.slot - applied) :])
+        base = chunks[0].slot
+        state = b"".join(chunk.part for chunk in chunks if chunk.slot == base)
+        return Snapshot(header.slot, base, state, _batches_in(chunk for chunk in chunks if chunk.slot > base))
 
 
 _read_batches = msgspec.msgpack.Decoder(tuple[bytes, ...]).decode
+
+
+def _batches_in(chunks: Iterable[Chunk]) -> list[bytes]:
+    parts = (b"".join(chunk.part for chunk in group) for _, group in groupby(chunks, key=attrgetter("slot")))
+    return [batch for part in parts for batch in _read_batches(part)]
 
 
 def _newest_header(notes: Sequence[Any]) -> tuple[SnapshotHeader, int]:

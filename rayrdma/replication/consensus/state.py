@@ -232,6 +232,9 @@ class ReplicaState:
         self.snapshot_error = ""
         if self.add_to_snapshot():
             return
+        draft = self.snapshots.draft
+        if draft is not None and not draft.is_complete and self.applied - self.snapshots.slot <= len(self._batches):
+            return  # the draft is nearer to completion than a new copy, and `renewal` calls this method again
         if self.uncommitted is not None:
             if self.take_snapshot not in self._after_commit:
                 self.when_committed(self.take_snapshot)
@@ -245,6 +248,7 @@ class ReplicaState:
 
     def _take_full_snapshot(self) -> None:
         self._batches.clear()
+        self.snapshots.drop_draft()
         self.take_snapshot()
 
     def add_to_snapshot(self) -> bool:
@@ -257,6 +261,7 @@ class ReplicaState:
     def install(self, snapshot: Snapshot) -> None:
         """Replace the state with a snapshot's, and replay the snapshot's batches."""
         self.sessions.restore(snapshot.state)
+        self.snapshots.drop_draft()
         self.uncommitted = None
         self.end_term()
         for slot, data in enumerate(snapshot.batches, snapshot.base + 1):

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.consensus.entries import (
     DIGEST,
+    DIGEST_RESULT,
     PROOF,
     SNAPSHOT,
     STATE,
@@ -23,6 +24,7 @@ from rayrdma.replication.consensus.entries import (
     MemorySet,
     Outcome,
 )
+from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.replication.executor.budget import TimeBudget
 from rayrdma.replication.executor.commands import (
     MAX_AUTOMATIC_STATE_BYTES,
@@ -77,6 +79,8 @@ class Host(NamedTuple):
         on_diverged: called with the difference before this replica fails a call as a leader that has diverged. It may
             raise, so that another replica leads.
         warn: logs one line about a method that cannot be replayed.
+        fork: starts a function on a frozen copy of this process, with a timeout in seconds. It returns None if it
+            cannot.
     """
 
     key: bytes = b"\0"
@@ -85,6 +89,7 @@ class Host(NamedTuple):
     verify: bool = False
     on_diverged: Callable[[Difference], None] = lambda difference: None
     warn: Callable[[str], None] = lambda message: None
+    fork: Callable[[Callable[[], Sequence[bytes]], float], BackgroundCall | None] | None = None
 
 
 class Auditor(Follower):
@@ -183,6 +188,7 @@ class Auditor(Follower):
 
     def _publish_state(self, actors: Actors, needs_snapshot: bool = False) -> bytes | None:
         """Give the followers the state of some actors. Return it if it goes into the log, or None if that failed."""
+        self._deferred_digest = None
         if not needs_snapshot and (actors != ("",) or self.is_below(actors, MAX_LOGGED_STATE_BYTES, is_exact=True)):
             return self._log_state(actors) or None
         self.is_snapshot_due, self._snapshot_slot = True, self._slot
@@ -239,13 +245,35 @@ class Auditor(Follower):
         actor, outcome = request.actor_id, None
         if actor not in self.verifier.differences and self.is_user_actor(actor) is not None:
             if request.wants == DIGEST:
-                outcome = self._audit_digest(actor, self._audit_digests) if actor in self._unaudited else None
+                outcome = self._routine_digest(actor) if actor in self._unaudited else None
+            elif request.wants == DIGEST_RESULT:
+                outcome = self._deferred_outcome()
             elif request.wants == PROOF:
                 outcome = self._audit_digest(actor, self._proofs)
             else:
                 outcome = self._repair(request)
         self._outcomes.append(outcome)
         return b""
+
+    def _routine_digest(self, actor: str) -> Outcome | None:
+        if self._deferred_digest is not None:
+            return None
+        is_due = self.copies_in_background and self.time >= self._audit_digests.available_ns
+        if is_due and not self.is_below((actor,), MAX_AUTOMATIC_STATE_BYTES) and self._begin_background_digest():
+            del self._unaudited[actor]
+            return Outcome(digest_follows=True)
+        return self._audit_digest(actor, self._audit_digests)
+
+    def _deferred_outcome(self) -> Outcome | None:
+        deferred = self._deferred_digest
+        if deferred is None or deferred.logged is not None or (digest := deferred.poll()) is None:
+            return None
+        self._deferred_digest, self._background_digest_failed = None, not digest
+        if not digest:
+            self._unaudited[""] = COMMANDS_PER_LARGE_AUDIT
+            return None
+        self._audit_digests.charge(deferred.began_ns, self.time - deferred.began_ns)
+        return Outcome(state=digest, format=FORMAT)
 
     def _audit_digest(self, actor: str, budget: TimeBudget) -> Outcome | None:
         if self.time < budget.available_ns:
@@ -282,6 +310,15 @@ class Auditor(Follower):
             if now >= self._follower_deadline_ns:
                 self._has_verifier = False
                 audits += [Audit(actor, STATE) for actor in waiting]
+        self._compare_deferred_digest()
+        if (deferred := self._deferred_digest) is not None:
+            if (
+                "" in self.verifier.differences and deferred.logged is None
+            ):  # this replica's digest is not to be trusted
+                self._deferred_digest = None
+            elif deferred.logged is None and deferred.poll() is not None:
+                audits.append(Audit("", DIGEST_RESULT))
+            return audits
         if now < self._audit_digests.available_ns:
             return audits if self._unaudited or self.unverified else None
         for actor, count in [*islice(self._unaudited.items(), 16 * MAX_AUDITS_AT_ONCE)]:

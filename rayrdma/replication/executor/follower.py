@@ -12,13 +12,14 @@ import msgspec
 
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.consensus.entries import Audit, Batch, Command, Finding, MemorySet, Outcome
+from rayrdma.replication.consensus.entries import DIGEST_RESULT, Audit, Batch, Command, Finding, MemorySet, Outcome
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.executor.commands import Actors, MethodInfo
+from rayrdma.replication.executor.deferred_digest import DeferredDigest
 from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.replication.state_machine.execution import Execution
-from rayrdma.replication.state_machine.outcomes import first_error
+from rayrdma.replication.state_machine.outcomes import first_error, state_digest
 from rayrdma.replication.state_machine.verifier import Difference, MethodNames, Verifier
 
 MAX_FINDINGS = 256
@@ -70,6 +71,8 @@ class Follower(Sessions, ABC):
         self._doubtful: dict[int, None] = {}
         self._awaited_slot = 0  # the last slot whose result the leader holds back until a follower has verified it
         self._unchecked: set[str] = set()  # the actors with such slots that this replica could not execute
+        self._deferred_digest: DeferredDigest | None = None
+        self._background_digest_failed = False  # if so, the next digest is computed in this process
 
     @abstractmethod
     def describe(self, method: str, arguments: bytes) -> tuple[MethodInfo, Actors] | None:
@@ -98,6 +101,9 @@ class Follower(Sessions, ABC):
     def take_participants(self) -> Actors:
         """Return the actors that the transactions of the last command have changed."""
         return ()
+
+    def forget_calls(self) -> None:
+        """Make sure that no rollback of a stand-alone actor replays the calls so far."""
 
     def is_deferred(self, actor: str, outcome: Outcome | None = None, is_command: bool = False) -> bool:
         """Return whether this process has deferred an actor's commands. If so, keep the last one's outcome with it."""
@@ -191,9 +197,36 @@ class Follower(Sessions, ABC):
         stored, actor = None if self._expected is None else next(self._expected, None), request.actor_id
         if stored is not None:
             self._adopt(stored)
-            if stored.state and not self.is_deferred(actor):
-                self.verifier.check_digest(actor, stored, partial(self.state_digest, (actor,), True), slot)
+            digest = partial(self.state_digest, (actor,), True)
+            if request.wants == DIGEST_RESULT:
+                if self._deferred_digest is not None:
+                    self._deferred_digest.logged = stored
+                    self._compare_deferred_digest()
+            elif stored.digest_follows:
+                if not self._begin_background_digest():
+                    self._deferred_digest = DeferredDigest(state_digest(digest), self.time)
+            elif stored.state and not self.is_deferred(actor):
+                self.verifier.check_digest(actor, stored, digest, slot)
         return b""
+
+    def _begin_background_digest(self) -> bool:
+        """Start a digest of a stand-alone actor in the background. Return False if it must be computed here."""
+        self._compare_deferred_digest()
+        has_failed, self._background_digest_failed = self._background_digest_failed, False
+        call = None if has_failed else self.in_background(lambda: [b"%d" % self.state_digest(("",), True)])
+        if call is not None:
+            self.forget_calls()
+            self._deferred_digest = DeferredDigest(call, self.time)
+        return call is not None
+
+    def _compare_deferred_digest(self) -> None:
+        """Record a difference if this replica's deferred digest and the leader's are both known, and differ."""
+        deferred = self._deferred_digest
+        if deferred is not None and deferred.logged is not None and (own := deferred.poll()) is not None:
+            self._deferred_digest, self._background_digest_failed = None, not own
+            # A match says nothing about the commands since the digest began, so they remain suspects.
+            if own and own != deferred.logged.state:
+                self.verifier.check_digest("", deferred.logged, lambda: own, self._slot)
 
     def _adopt(self, outcome: Outcome) -> None:
         """Apply the parts of an outcome that do not depend on a replay."""
@@ -207,7 +240,7 @@ class Follower(Sessions, ABC):
             actors = self.import_state(outcome.new_state)
             if any(actor in self.verifier.differences for actor in actors):
                 self._drop_doubtful_results()
-            self._needs_snapshot = None
+            self._needs_snapshot = self._deferred_digest = None
             self.verifier.reset(actors)
             self._unchecked.difference_update(actors)
 
@@ -241,6 +274,7 @@ class Follower(Sessions, ABC):
 
     def report(self, previous: Report) -> Report | None:
         """Return what the leader must learn from this replica, given its last report that had no differences."""
+        self._compare_deferred_digest()
         verifier, slot = self.verifier, previous.slot if self._unchecked else self._awaited_slot
         if verifier.differences or slot > previous.slot or len(verifier.varying) > len(previous.varying):
             return Report(slot, dict(verifier.differences), (*verifier.varying,), self._slot * self.awaits_snapshot)
@@ -254,6 +288,7 @@ class Follower(Sessions, ABC):
 
     def restore_extra_state(self, data: bytes) -> None:
         self.verifier, self.unverified, self._unchecked = Verifier(), {}, set()
+        self._deferred_digest = None
         self.clock_ns, self.findings, self.verifier.differences, varying = _decode(data) if data else (0, {}, {}, [])
         self.verifier.varying = dict.fromkeys(varying)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import NamedTuple
@@ -27,6 +27,7 @@ from rayrdma.replication.consensus.interface import (
     READ_MOMENT,
     REFUSE,
     UPGRADE,
+    BackgroundCall,
     Call,
     Moment,
     StateTooLarge,
@@ -80,6 +81,8 @@ RECHECK_INTERVAL_NS = 1_000_000_000
 SIZE_MARGIN_BYTES = 1536
 """A call that may bring the state this close to its limit is checked."""
 MAX_KNOWN_METHODS = 1024
+BACKGROUND_TIMEOUT_S, BACKGROUND_BYTES_PER_S = 10.0, 1 << 20
+"""A background call is killed after this timeout, plus the time that the state takes at this speed."""
 
 
 class Growth(MethodInfo):
@@ -124,6 +127,7 @@ class StandAloneExecutor(Executor):
     def __init__(self, machine: ActorMachine, most: int, memories: MemorySet, room: int, tidy: int, host: Host) -> None:
         super().__init__(machine, most, memories, room, tidy, host)
         self._markers, self.may_verify = host.markers or ExecutionMarkers(), host.verify
+        self.copies_in_background = host.fork is not None
         self._methods: dict[str, tuple[Growth, Actors]] = {}
         self._read_counts: dict[str, int] = {}
         self._saved: SavedState | None = None  # the current state, if it was pickled for the log after the last command
@@ -153,6 +157,9 @@ class StandAloneExecutor(Executor):
     def state_digest(self, actors: Actors, with_primitives: bool) -> int:
         self.machine.forget_calls()
         return self.machine.digest()
+
+    def forget_calls(self) -> None:
+        self.machine.forget_calls()
 
     def sent_digest(self, actors: Actors) -> int:
         return self.machine.outbox.digest()
@@ -229,6 +236,11 @@ class StandAloneExecutor(Executor):
             yield
         finally:
             self._markers.end_call()
+
+    def in_background(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
+        if self._host.fork is None or self.size < COSTLY_CHECK_BYTES:
+            return None
+        return self._host.fork(function, BACKGROUND_TIMEOUT_S + self.size / BACKGROUND_BYTES_PER_S)
 
     def audit(self, request: Audit, slot: int) -> bytes:
         with self.working("an audit"):

@@ -9,10 +9,11 @@ import os
 import signal
 import subprocess
 import tempfile
-from collections.abc import Iterator, MutableMapping
+from collections.abc import Callable, Iterator, MutableMapping, Sequence
 from pathlib import Path
 from typing import NoReturn
 
+from rayrdma.actors.objects.common.forked_call import fork_call
 from rayrdma.actors.objects.hosting.replica_actor import release_free_heap
 from rayrdma.actors.objects.node.ray_user import trust_ray_user
 from rayrdma.actors.objects.replica import watchdog
@@ -27,6 +28,7 @@ from rayrdma.testing.world.volatile_disk import os_error
 
 MEMORY_BYTES = 8 << 30
 CPU_COUNT = 2
+FORKED_CALL_NS = 50_000_000
 _real_exit, _real_getpid = os._exit, os.getpid
 
 
@@ -68,6 +70,7 @@ class Host:
         linker.replace(atexit, "unregister", lambda function: None)
         linker.replace(gc, "callbacks", [])
         linker.allow(gc, "get_referents", "is_tracked")
+        linker.substitute(fork_call, lambda function, timeout_s: _ForkedCall(kernel, function))
         linker.substitute(release_free_heap, lambda: None)
         for module in signal, subprocess, tempfile:
             linker.facade(module)
@@ -131,6 +134,23 @@ class _Environment(MutableMapping[str, str]):
 
     def __len__(self) -> int:
         return len(self._kernel.process.environ)
+
+
+class _ForkedCall:
+    """A `ForkedCall`. Its function runs at once, but the result becomes available only after `FORKED_CALL_NS`."""
+
+    def __init__(self, kernel: Kernel, function: Callable[[], Sequence[bytes]]) -> None:
+        self._kernel, self._ready_ns = kernel, kernel.now_ns + FORKED_CALL_NS
+        try:
+            self._result = b"".join(function())
+        except Exception:
+            self._result = b""
+
+    def poll(self) -> int | None:
+        return len(self._result) if self._kernel.now_ns >= self._ready_ns else None
+
+    def read(self, start: int, stop: int) -> bytes:
+        return self._result[start:stop]
 
 
 class _Mutex:

@@ -11,7 +11,8 @@ import contextlib
 import os
 import time
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -27,20 +28,20 @@ from .segment import NO_SPACE_ERRORS, NoRoom, Segment
 
 NAME = b"/"
 """The first byte of a register that holds a file name. No encoded value longer than one byte starts with it."""
+_written_files: dict[int, str] = {}
+"""The latest file of each long value that this OS process has written and still holds, by the value's id. Writing the
+value to another register then takes only a hard link.
+"""
 
 
 class FileEndpoint(Endpoint):
     """An `Endpoint` for a region whose long values are stored in files."""
 
-    __slots__ = ("_files", "_folder", "_name")
-
-    _newest: tuple[Callable[[], Any], str] = lambda: None, ""
-    """A weak reference to the last long value that this OS process wrote, and the path of its file. Writing that value
-    to another memory then takes only a hard link.
-    """
+    __slots__ = ("_claim", "_files", "_folder", "_name")
 
     def __init__(self, segment: Segment, region: Region, process: int, instance: int) -> None:
         super().__init__(segment, region, process, instance)
+        self._claim = partial(segment.claim_on_demand, region.name, process)
         self._folder = str(segment.path.parent)
         self._name = f"value-{segment.path.name}-{region.name.replace(' ', '-')}-{process}"
         self._files: dict[int, str] | None = None  # the files that this process has written, by register
@@ -59,7 +60,8 @@ class FileEndpoint(Endpoint):
         self.region.check_register(first + len(values) - 1)
         outcome: Outcome | Pending = ACK
         for register, value in enumerate(values, first):
-            if FileEndpoint._newest[0]() is value:
+            self._claim(register)
+            if id(value) in _written_files:
                 outcome = self._write_long(register, value, ())
             elif sum(map(len, data := self.region.encode_pieces(value))) > self.region.short_bytes:
                 outcome = self._write_long(register, value, data)
@@ -104,11 +106,13 @@ class FileEndpoint(Endpoint):
     def _store_in_file(self, value: Any, data: Sequence[bytes], file: str) -> None:
         """Store a value, encoded as ``data``, in ``file``.
 
-        Empty ``data`` means that the value is the one in `_newest`, so its existing file is linked instead.
+        Empty ``data`` means that the value is in `_written_files`, so its existing file is linked instead.
         """
         if not data:
             try:
-                return os.link(FileEndpoint._newest[1], file)
+                os.link(_written_files[id(value)], file)
+                _written_files[id(value)] = file
+                return
             except FileNotFoundError:  # the register that named that file has been overwritten, which removed the file
                 data = self.region.encode_pieces(value)
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -125,7 +129,9 @@ class FileEndpoint(Endpoint):
         finally:
             os.close(descriptor)
         if not isinstance(value, msgspec.Raw):
-            FileEndpoint._newest = weakref.ref(value), file
+            if id(value) not in _written_files:
+                weakref.finalize(value, _written_files.pop, id(value)).atexit = False
+            _written_files[id(value)] = file
 
     def read(self, register: int) -> bytes | Nak | Pending | None:
         """Read one register, from its file if the value is long. Return None if it was never written."""

@@ -113,9 +113,10 @@ class RegionLayout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """Return the offset of the buffer that a holder owns initially."""
         return self.first_buffer + holder * self.buffer_stride
 
-    def written_by(self, process: int) -> Iterator[tuple[int, int]]:
-        """Yield (offset, length) of the areas that a process writes: the registers' buffers and its own buffer."""
-        yield self.first_buffer, self.registers * self.buffer_stride
+    def written_by(self, process: int, registers: range) -> Iterator[tuple[int, int]]:
+        """Yield (offset, length) of the areas that a process writes: some registers' buffers and its own buffer."""
+        if registers:
+            yield self.buffer(registers.start), len(registers) * self.buffer_stride
         yield self.buffer(self.registers + 1 + process), self.buffer_stride
 
     def initial_contents(self, offset: int, instance: int) -> Iterator[tuple[int, bytes]]:

@@ -28,6 +28,7 @@ from .context import new_context, read_permission
 from .layout import CRASH_WORD, DESCRIPTION, MAGIC, PREAMBLE, VERSION, SegmentLayout
 
 NO_SPACE_ERRORS = (errno.ENOSPC, errno.ENOMEM, errno.EDQUOT, errno.EFBIG)
+REGISTERS_PER_CLAIM = 32
 POPULATE = 22
 """MADV_POPULATE_READ (Linux 5.14 and later). It maps pages in advance, so that operations cause no page faults."""
 
@@ -75,6 +76,7 @@ class Segment:
         self.process_count = layout.process_count
         self.regions = layout.regions
         self._offsets = layout.offsets
+        self._claimed: dict[str, set[int]] = {}
         self._memory: mmap.mmap | None = memory
         self._export: ctypes.Array[ctypes.c_char] | None = (ctypes.c_char * layout.size).from_buffer(memory)
 
@@ -184,16 +186,20 @@ class Segment:
         """Return the address of a region in this process."""
         return ctypes.addressof(self.mapping) + self._offsets[region]
 
-    def claim(self, region: str, process: int) -> None:
+    def claim(self, region: str, process: int, registers: range | None = None) -> None:
         """Allocate the pages that a process writes in a region, if necessary, and map them in advance.
 
+        Args:
+            registers: the registers that the process will write; all by default.
         Raises:
             NoRoom: the file system does not have enough space.
         """
         layout, start = self.regions[region], self._offsets[region]
+        registers = range(layout.registers) if registers is None else registers
+        areas = [*layout.written_by(process, registers)]
         descriptor = open_trusted(self.path, os.O_RDWR)
         try:
-            for offset, length in layout.written_by(process):
+            for offset, length in areas:
                 os.posix_fallocate(descriptor, start + offset, length)
                 if self._memory is not None:
                     first = (start + offset) // mmap.PAGESIZE * mmap.PAGESIZE
@@ -201,10 +207,17 @@ class Segment:
                         self._memory.madvise(POPULATE, first, start + offset + length - first)
         except OSError as error:
             if error.errno in NO_SPACE_ERRORS:
-                raise NoRoom(self.path.parent, sum(length for _, length in layout.written_by(process))) from None
+                raise NoRoom(self.path.parent, sum(length for _, length in areas)) from None
             raise
         finally:
             os.close(descriptor)
+        self._claimed.setdefault(region, set()).update(registers)
+
+    def claim_on_demand(self, region: str, process: int, register: int) -> None:
+        """Claim a register and its neighbors, if this process has claimed only a part of the region."""
+        if (claimed := self._claimed.get(region)) is not None and register not in claimed:
+            stop = min(register + REGISTERS_PER_CLAIM, self.regions[region].registers)
+            self.claim(region, process, range(register, stop))
 
     def crash(self, instance: int) -> None:
         """Crash this memory: from now on, operations of ``instance`` and earlier instances get no response."""

@@ -1,0 +1,132 @@
+"""Runs a function on a frozen copy of this process, so that a replica keeps serving while its state is serialized.
+
+The child must see exactly the state at the fork, and must not affect the parent. It therefore gives up the parent's
+file descriptors and its access to shared mappings, which a fork does not freeze. If the function needs either, or would
+issue a new warning, the child fails. The caller then runs the function itself.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import faulthandler
+import gc
+import logging
+import math
+import os
+import resource
+import signal
+import struct
+import warnings
+import weakref
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import NoReturn
+
+from rayrdma.clusters.capacity import bytes_available
+
+FREE_MEMORY_FACTOR = 4
+"""A process forks only if this multiple of its resident memory is free. Several replicas may fork at once, and each
+child copies the pages that it touches.
+"""
+MAX_READ_BYTES = 1 << 30
+MFD_CLOEXEC, PR_SET_PDEATHSIG, PROT_NONE = 1, 1, 0
+_RESULT_SIZE = struct.Struct("Q")  # precedes the result, and is written last
+_libc = ctypes.CDLL(None)
+
+
+class ForkedCall:
+    """A function that runs in a child process. The child is killed if this object, or the thread that forked, ends."""
+
+    def __init__(self, pid: int, result_file: int) -> None:
+        self._running, self._file = [pid], result_file
+        weakref.finalize(self, _discard, self._running, result_file)
+
+    def poll(self) -> int | None:
+        """Return the size of the result in bytes, 0 if the function has failed, or None if it is still running."""
+        if _is_running(self._running):
+            return None
+        size: int = _RESULT_SIZE.unpack(os.pread(self._file, _RESULT_SIZE.size, 0))[0]
+        return size
+
+    def read(self, start: int, stop: int) -> bytes:
+        """Return a range of the result."""
+        return b"".join(
+            os.pread(self._file, min(MAX_READ_BYTES, stop - offset), _RESULT_SIZE.size + offset)
+            for offset in range(start, stop, MAX_READ_BYTES)
+        )
+
+
+def fork_call(function: Callable[[], Sequence[bytes]], timeout_s: float) -> ForkedCall | None:
+    """Start a function that returns consecutive pieces of bytes. Return None if this process cannot afford a fork."""
+    parent, resident_pages = os.getpid(), int(Path("/proc/self/statm").read_text().split()[1])
+    if bytes_available() < FREE_MEMORY_FACTOR * resident_pages * resource.getpagesize():
+        return None
+    # A memfd takes no space from /dev/shm, which may be small. conda's Python lacks os.memfd_create.
+    if not hasattr(_libc, "memfd_create") or (file := _libc.memfd_create(b"rayrdma", MFD_CLOEXEC)) < 0:
+        return None
+    try:
+        os.write(file, _RESULT_SIZE.pack(0))
+        pid = os.fork()
+    except OSError:
+        os.close(file)
+        return None
+    if pid == 0:
+        _run_child(function, file, parent, timeout_s)
+    return ForkedCall(pid, file)
+
+
+def _run_child(function: Callable[[], Sequence[bytes]], file: int, parent: int, timeout_s: float) -> NoReturn:
+    try:
+        _isolate(file, parent, timeout_s)
+        with open(file, "wb", closefd=False) as result:
+            size = sum(map(result.write, function()))
+        os.pwrite(file, _RESULT_SIZE.pack(size), 0)
+    finally:
+        os._exit(0)
+
+
+def _isolate(file: int, parent: int, timeout_s: float) -> None:
+    """Detach the child from everything that it shares with its parent, and bound its lifetime."""
+    gc.disable()
+    faulthandler.disable()
+    logging.disable()
+    warnings.showwarning = lambda *args, **kwargs: os._exit(0)
+    for number in signal.SIGALRM, signal.SIGSEGV, signal.SIGTERM:
+        signal.signal(number, signal.SIG_DFL)
+    signal.alarm(math.ceil(timeout_s))  # the function may wait for a lock that another thread held at the fork
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    if os.getppid() != parent:
+        os._exit(0)
+    with suppress(OSError):  # if memory runs out, the kernel should kill this child first
+        Path("/proc/self/oom_score_adj").write_text("1000")
+    for mapping in Path("/proc/self/maps").read_bytes().splitlines():
+        addresses, rights = mapping.split()[:2]
+        if rights[1:2] == b"w" and rights.endswith(b"s"):
+            start, stop = (int(address, 16) for address in addresses.split(b"-"))
+            if _libc.mprotect(ctypes.c_void_p(start), ctypes.c_size_t(stop - start), PROT_NONE):
+                os._exit(0)
+    descriptors = [int(name) for name in os.listdir("/proc/self/fd")]
+    # Replace the descriptors instead of closing them, so that no file that the function opens gets one's number.
+    unusable = os.open(os.devnull, os.O_PATH)
+    for descriptor in {*descriptors} - {file, unusable}:
+        os.dup2(unusable, descriptor)
+
+
+def _is_running(running: list[int]) -> bool:
+    """Return whether the child in the list still runs. If not, reap it and empty the list."""
+    try:
+        if running and os.waitpid(running[0], os.WNOHANG)[0]:
+            running.clear()
+    except ChildProcessError:  # this process ignores SIGCHLD, or is itself a fork of the one that started the child
+        running.clear()
+    return bool(running)
+
+
+def _discard(running: list[int], file: int) -> None:
+    if _is_running(running):
+        with suppress(ProcessLookupError, ChildProcessError):
+            os.kill(running[0], signal.SIGKILL)
+            os.waitpid(running[0], 0)
+    os.close(file)

@@ -1,0 +1,58 @@
+"""Replaces the snapshot of a large state without a pause.
+
+A replica that copies its state applies no slots meanwhile, so the ring fills up and the leader stops. To avoid that,
+the replica has the state serialized in the background, long before its snapshot can take no more batches. It writes the
+copy as a `Draft` in small steps, and keeps extending the old snapshot between them.
+"""
+
+from __future__ import annotations
+
+from rayrdma.model.quorums import majority
+from rayrdma.replication.consensus.entries import Chunk
+from rayrdma.replication.consensus.interface import BackgroundCall
+from rayrdma.replication.consensus.snapshots import Draft
+from rayrdma.replication.consensus.state import ReplicaState
+
+POLL_INTERVAL_MS, STEP_INTERVAL_MS = 5.0, 1.0
+"""The pauses between two checks of the background call, and between two chunks of a draft."""
+MIN_STEP_BYTES = 1 << 20
+STATE_CHUNK_DIVISOR = 8
+"""The copy of the state takes at most one in this many of a snapshot's chunks. The others are for batches."""
+
+
+async def renew_snapshots(state: ReplicaState) -> None:
+    """Write a draft whenever this replica's snapshot is due for renewal. Never returns."""
+    snapshots, sessions = state.snapshots, state.sessions
+    while True:
+        await snapshots.changed.next()
+        if snapshots.is_renewal_due and state.uncommitted is None and state.add_to_snapshot():
+            draft, estimate = snapshots.begin_draft(), sessions.size
+            size = await _write_draft(state, draft, sessions.in_background(sessions.pieces))
+            if snapshots.draft is draft:
+                if size:
+                    sessions.size = size + max(0, sessions.size - estimate)
+                    draft.is_complete = True
+                else:
+                    snapshots.drop_draft()
+                state.take_snapshot()
+
+
+async def _write_draft(state: ReplicaState, draft: Draft, call: BackgroundCall | None) -> int:
+    """Write the result of a call to a majority of the memories. Return its size, or 0 if there is none to use."""
+    process, snapshots, shape = state.process, state.snapshots, state.shape
+    if call is None:
+        return 0
+    while (size := call.poll()) is None and snapshots.draft is draft:
+        await process.sleep(POLL_INTERVAL_MS)
+    if not size or size > shape.snapshot_bytes:
+        return 0
+    step = max(MIN_STEP_BYTES, size * STATE_CHUNK_DIVISOR // shape.chunks + 1)
+    step, memories = min(step, shape.chunk_bytes - Chunk.OVERHEAD_BYTES), state.sessions.memories.memories
+    for start in range(0, size, step):
+        if snapshots.draft is not draft:
+            return 0
+        snapshots.extend_draft(call.read(start, min(size, start + step)))
+        await process.sleep(STEP_INTERVAL_MS)
+        while snapshots.draft is draft and draft.copies < majority(len(memories)):
+            await snapshots.changed.next()
+    return size
