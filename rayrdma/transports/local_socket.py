@@ -53,7 +53,7 @@ class MessageStream:
     def __init__(self, end: socket.socket) -> None:
         self.socket = end
         self.unsent: deque[tuple[bytes, memoryview]] = deque()
-        self._partial: list[bytes] = []
+        self._partial: list[memoryview] = []
 
     def send(self, data: bytes) -> bool:
         """Send as much of a message as fits without blocking, and queue the rest. Return whether all of it was sent.
@@ -112,7 +112,7 @@ class MessageStream:
         """
         piece = self.socket.recv(1 + MAX_PIECE_BYTES)
         if piece[:1] == MORE:
-            self._partial.append(piece[1:])
+            self._partial.append(memoryview(piece)[1:])
             return None
         if not self._partial:
             return piece[1:]

@@ -33,8 +33,12 @@ from rayrdma.actors.ray_support.nodes import NAMESPACE, pinned_actor_options, th
 from rayrdma.actors.ray_support.ray_private import actor_class_by_name
 from rayrdma.version import FORMAT
 
-M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES = -3, 1 << 20
-"""glibc's ``mallopt`` parameter, and its value: an allocation of this size returns to the OS as soon as it is freed."""
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
+MMAP_THRESHOLD_BYTES, TRIM_THRESHOLD_BYTES = 8 << 20, 32 << 20
+"""The size from which glibc returns an allocation to the OS as soon as it is freed, and the free space that it keeps.
+
+Memory that is returned must be faulted in again, which costs several times as much as copying a large argument.
+"""
 
 
 def release_free_heap() -> None:
@@ -43,6 +47,7 @@ def release_free_heap() -> None:
     gc.freeze()  # otherwise every collection scans all of Ray's Python objects while callers wait
     with contextlib.suppress(AttributeError):  # a C library other than glibc lacks these functions
         ctypes.CDLL(None).mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
+        ctypes.CDLL(None).mallopt(M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)
         ctypes.CDLL(None).malloc_trim(0)
 
 

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.command_parts import encoded_size, split_command
 from rayrdma.replication.consensus.entries import (
     Audit,
     Command,
@@ -18,7 +19,7 @@ from rayrdma.replication.consensus.entries import (
     Open,
     Request,
 )
-from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, split_command
+from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused
 
 Submission = Open | Command | Configure | Expire | Audit
 """The requests that can be queued. The leader derives the other kinds from them."""
@@ -62,7 +63,7 @@ class RequestQueue:
         """
         identity = _identity(request)
         if identity not in self._callbacks:
-            size = len(ENCODE(request))
+            size = encoded_size(request) if type(request) is Command else len(ENCODE(request))
             if len(self.waiting) >= MAX_QUEUED_REQUESTS:
                 return answer(AskAgain())
             if size <= self._max_request_bytes:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import math
 import zlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
@@ -19,6 +19,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from rayrdma.model.regions import Pieces, Record, Value
+from rayrdma.replication.consensus.command_parts import call_prefix, join_parts
 from rayrdma.replication.consensus.entries import (
     Audit,
     Batch,
@@ -236,7 +237,14 @@ class Sessions:
             return request.method, request.arguments
         if request.index < request.parts - 1 or len(session.parts) < request.index:
             return None
-        return _decode_call(b"".join((*session.parts[: request.index], request.data)))
+        return join_parts((*session.parts[: request.index], request.data))
+
+    def completes_upgrade(self, part: CommandPart) -> bool:
+        """Return whether a part would execute an upgrade if applied now, without joining any other command's parts."""
+        if part.index < part.parts - 1 or (session := self._open.get(part.session)) is None:
+            return False
+        first = session.parts[0] if session.parts else part.data
+        return first.startswith(call_prefix(UPGRADE)) and self.call_to_execute(part) is not None
 
     def _apply_command(self, request: Command, slot: int, moment: Moment) -> Any:
         """Return the reply to a command, executing the command only if it is the next one in its session."""
@@ -273,7 +281,7 @@ class Sessions:
                 self.size += len(part.data)
             if len(session.parts) < part.parts:
                 return AskAgain()
-            method, arguments = _decode_call(b"".join(session.parts))
+            method, arguments = join_parts(session.parts)
         return self._apply_command(Command(part.session, part.number, part.done_below, method, arguments), slot, moment)
 
     # Hooks for subclasses
@@ -458,15 +466,5 @@ def replaced(request: Command | CommandPart, method: str, arguments: bytes) -> C
     return Command(request.session, request.number, request.done_below, method, arguments)
 
 
-def split_command(command: Command, size: int) -> Iterator[CommandPart]:
-    """Split a command into parts with at most ``size`` bytes of data each."""
-    data = _encode((command.method, command.arguments))
-    parts = -(-len(data) // size)
-    for index in range(parts):
-        part = data[index * size : (index + 1) * size]
-        yield CommandPart(command.session, command.number, command.done_below, index, parts, part)
-
-
-_decode_call = msgspec.msgpack.Decoder(tuple[str, bytes]).decode
 _encode: Callable[[Any], bytes] = msgspec.msgpack.Encoder().encode
 _decode: Callable[[bytes], SessionsSnapshot] = msgspec.msgpack.Decoder(SessionsSnapshot).decode

@@ -254,7 +254,7 @@ class StandAloneExecutor(Executor):
         if type(request) is Command:
             return request.method == UPGRADE
         if type(request) is CommandPart:  # a part is always alone, so the state is up to date when it is prepared
-            return (call := self.call_to_execute(request)) is not None and call[0] == UPGRADE
+            return self.completes_upgrade(request)
         return super().needs_own_slot(request)
 
     def prepare_unexecuted(self, slot: int, batch: Batch, limit: int) -> Batch:

@@ -10,9 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.command_parts import split_command
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open, Request
 from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.consensus.sessions import AskAgain, Forgotten, Opened, Sessions, UnknownSession, split_command
+from rayrdma.replication.consensus.sessions import AskAgain, Forgotten, Opened, Sessions, UnknownSession
 from rayrdma.replication.serde.calls import pack, unpack
 from tests.replication.pool_members import LedActor
 

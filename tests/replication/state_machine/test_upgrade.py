@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.command_parts import split_command
 from rayrdma.replication.consensus.entries import Command, Upgraded
 from rayrdma.replication.consensus.interface import CLASS_VERSION, READ_MOMENT, REFUSE, UPGRADE, CodeUnavailable, Moment
-from rayrdma.replication.consensus.sessions import split_command
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import now
