@@ -5,7 +5,6 @@ All I/O goes through `os`, so that tests can replace the file system with one th
 
 from __future__ import annotations
 
-import errno
 import os
 import re
 import time
@@ -19,7 +18,10 @@ from rayrdma.storage.file_format import decode_file, encode_piece, group_parts, 
 from rayrdma.storage.operations import Append, Delete, Epochs, Get, List, Operation, Put, Read, Sync
 
 PREALLOCATE_BYTES = 1 << 16
-"""The extra space reserved whenever a stream's file grows. A sync takes half as long if the file does not grow."""
+"""The zeros that are appended whenever a stream's file grows, so that most syncs write no metadata.
+
+Space from fallocate would not do: the first write to each of its blocks changes the file's extents.
+"""
 ABANDONED_FILE_AGE_S = 600.0
 """The age after which an unchanged temporary file is assumed to be left by a dead writer, and is deleted."""
 _MIN_READ_BYTES = 1 << 16
@@ -159,8 +161,7 @@ class _Stream:
 
     def __init__(self, name: str, path: Path) -> None:
         self.name, self._pid = name, os.getpid()
-        # O_RDWR, because glibc's emulation of fallocate reads the file.
-        self._file = os.open(path, os.O_CREAT | os.O_RDWR, 0o600)
+        self._file = os.open(path, os.O_CREAT | os.O_WRONLY, 0o600)
         try:
             self.end = self._allocated = os.fstat(self._file).st_size
         except OSError:
@@ -170,12 +171,7 @@ class _Stream:
     def append(self, piece: bytes) -> None:
         end = self.end + len(piece)
         if end > self._allocated:
-            try:
-                os.posix_fallocate(self._file, self.end, len(piece) + PREALLOCATE_BYTES)
-            except OSError as error:
-                # Ignore the two errors that only mean that this file system cannot preallocate.
-                if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
-                    raise
+            _write(self._file, bytes(PREALLOCATE_BYTES), end)
             self._allocated = end + PREALLOCATE_BYTES
         _write(self._file, piece, self.end)
         os.fdatasync(self._file)

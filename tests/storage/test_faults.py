@@ -39,7 +39,7 @@ def test_a_stale_descriptor_is_replaced(tmp_path: Path, monkeypatch: pytest.Monk
 
         return call
 
-    for name in "pwrite", "fdatasync", "ftruncate", "posix_fallocate", "close":
+    for name in "pwrite", "fdatasync", "ftruncate", "close":
         monkeypatch.setattr(os, name, unless_stale(getattr(os, name)))
     with pytest.raises(StorageProblem, match=r" failed: Stale file handle$"):
         folder.execute(Append(STREAM, b"second"))
@@ -48,19 +48,7 @@ def test_a_stale_descriptor_is_replaced(tmp_path: Path, monkeypatch: pytest.Monk
     assert intact == [b"first", b"second"][next_stream != STREAM :]
 
 
-def emulated_fallocate(descriptor: int, offset: int, size: int) -> None:
-    """Do what glibc does if the file system cannot preallocate: read each existing block before writing to it."""
-    os.pread(descriptor, 1, offset)
-    os.pwrite(descriptor, b"\0", offset + size - 1)
-
-
-def missing_fallocate(descriptor: int, offset: int, size: int) -> None:
-    raise os_error(errno.EOPNOTSUPP)
-
-
-@pytest.mark.parametrize("fallocate", [emulated_fallocate, missing_fallocate])
-def test_streams_grow_without_fallocate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fallocate: Any) -> None:
-    monkeypatch.setattr(os, "posix_fallocate", fallocate)
+def test_streams_grow_beyond_their_padding(tmp_path: Path) -> None:
     folder, pieces = Folder(tmp_path), [bytes([number]) * 50_000 for number in range(1, 5)]
     for piece in pieces:
         folder.execute(Append(STREAM, piece))

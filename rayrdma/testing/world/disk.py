@@ -25,7 +25,7 @@ MAX_WRITE_BYTES = 1 << 16
 SURVIVAL_RATES = 0.0, 0.5, 0.9, 1.0
 """Each power loss draws one of these: the probability that an unsynced change has reached the disk."""
 _SYNC_CALLS = "fsync", "fdatasync"
-_CACHED_CALLS = "open", "read", "pwrite", "posix_fallocate", "listdir", "mkdir", "rmdir", "rename", "unlink"
+_CACHED_CALLS = "open", "read", "pwrite", "listdir", "mkdir", "rmdir", "rename", "unlink"
 _INSTANT_CALLS = "close", "ftruncate", "stat", "fstat"
 """The calls that never switch fibers. The garbage collector makes the first two, at times that the seed cannot fix."""
 

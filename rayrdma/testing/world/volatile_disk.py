@@ -18,7 +18,7 @@ from types import SimpleNamespace
 SECTOR_BYTES = 16
 """The unit in which data becomes durable. It is small, so that every write can be torn."""
 SYNCS = "fsync", "fdatasync", "fsync directory"
-ALLOCATING = "create", "mkdir", "rename", "pwrite", "fallocate", "fsync", "fdatasync"
+ALLOCATING = "create", "mkdir", "rename", "pwrite", "fsync", "fdatasync"
 """The calls that fail on a full disk. With delayed allocation, that includes syncing a file."""
 
 Survives = Callable[[str], bool]
@@ -236,11 +236,6 @@ class VolatileDisk:
         file.write(data, offset)
         file.modified_at = self.clock()
         return len(data)
-
-    def posix_fallocate(self, descriptor: int, offset: int, size: int) -> None:
-        file = self._file(descriptor)
-        self.before("fallocate")
-        file.resize(max(len(file.cached), offset + size))
 
     def ftruncate(self, descriptor: int, size: int) -> None:
         file = self._file(descriptor)
