@@ -36,7 +36,7 @@ Invariants, for slot k, term number b and batch v:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from rayrdma.model.process import COUNTS_PER_INCARNATION, Process
@@ -47,6 +47,7 @@ from rayrdma.replication.consensus.entries import (
     NOTES,
     NOTES_PER_PROCESS,
     PUBLISHED_COMMIT_OFFSET,
+    Entry,
     LogShape,
     MemorySet,
     read_batch,
@@ -64,6 +65,8 @@ from rayrdma.replication.consensus.state import DivergenceCallback, ReplicaState
 
 AUDIT_INTERVAL_MS = 100.0
 """How often an active leader checks whether a state needs a digest, or a result has waited too long for a follower."""
+MAX_ENTRIES_PER_READ = 32
+"""How many slots a follower reads in one operation. Each may hold ``entry_bytes``, so this also bounds the response."""
 
 
 class Replica:
@@ -283,9 +286,12 @@ class Replica:
                 (note for note in notes[PUBLISHED_COMMIT_OFFSET::NOTES_PER_PROCESS] if note is not None), default=0
             )
             commit = max(commit, after.commit if after is not None else 0)
+            entries: Iterator[Entry] = iter(())
             while slot <= commit:
-                # The entry must be read from the same memory as the commit index, and after it (L6).
-                entry = await process.read(memory, LOG, place(slot, process.n))
+                if (entry := next(entries, None)) is None:
+                    # The entries must be read from the same memory as the commit index, and after it (L6).
+                    count = min(commit - slot + 1, self.shape.ring - slot % self.shape.ring, MAX_ENTRIES_PER_READ)
+                    entry = next(entries := iter(await process.read_range(memory, LOG, place(slot, process.n), count)))
                 if entry.index > slot:  # the ring has wrapped and overwritten this slot
                     await self.install(memory, notes)
                     await self.catch_up_to(slot)
