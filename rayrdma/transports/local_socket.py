@@ -183,6 +183,11 @@ class LocalSocket:
             del self._numbers[descriptor]
         return None
 
+    @property
+    def is_quiet(self) -> bool:
+        """Whether `take` has handled all events that the last poll has found."""
+        return not self._ready
+
     def _flush(self, caller: MessageStream) -> None:
         with self._sending, contextlib.suppress(OSError):
             if caller.flush():

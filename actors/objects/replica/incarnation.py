@@ -427,7 +427,11 @@ class Incarnation:
                 continue
             if last is not None:
                 server.handle_request(last[0], last[1], True)
-            last = message[0], request
+            is_first, last = last is None, (message[0], request)
+            # A lone blocking caller sends nothing more, so do not delay its response with another poll.
+            command = request.request
+            if is_first and type(command) is Command and command.done_below == command.number and self.socket.is_quiet:
+                break
         if last is None:
             return False
         self.omega.wake()

@@ -7,6 +7,7 @@ from typing import Any
 
 from rayrdma.actors.objects.code.reference_check import check_no_transient_refs
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack
+from rayrdma.replication.serde.values import PICKLE_PREFIX
 from rayrdma.replication.state_machine.context import forbid_call_in_method
 
 
@@ -23,7 +24,8 @@ def pack_checked_arguments(args: Sequence[Any], kwargs: Mapping[str, Any], store
     if not (args or kwargs):
         return NO_ARGUMENTS
     data = pack(args, dict(kwargs))
-    check_no_transient_refs(
-        (args, kwargs), data, "an argument", stored, ", or pass the ObjectRef as a top-level argument"
-    )
+    if data[:1] == PICKLE_PREFIX:  # otherwise all arguments are scalars
+        check_no_transient_refs(
+            (args, kwargs), data, "an argument", stored, ", or pass the ObjectRef as a top-level argument"
+        )
     return data
