@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -17,7 +17,8 @@ from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
 
 from rayrdma.actors.objects.client.abandoned_calls import abandoned_commands
 from rayrdma.actors.objects.client.async_session import AsyncSession
-from rayrdma.actors.objects.client.blocking import BestEffortSender, InProcessReplica, LogClient
+from rayrdma.actors.objects.client.blocking import BestEffortSender, InProcessReplica
+from rayrdma.actors.objects.client.group_client import GroupClient
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.node.dialing import Dialer
 from rayrdma.actors.ray_support.head import head
@@ -52,13 +53,13 @@ class SessionPool:
     def forked(self) -> None:
         """Reset to having no sessions and no in-process replica. In a forked child, they belong to the parent."""
         self.replica = None
-        self._free_sessions: list[LogClient] = []
+        self._free_sessions: list[GroupClient] = []
         self._free_wait_sessions: list[AsyncSession] = []
         self._sender: BestEffortSender | None = None
         self._async_sessions: WeakKeyDictionary[asyncio.AbstractEventLoop, AsyncSession] = WeakKeyDictionary()
 
     @contextlib.contextmanager
-    def borrow(self) -> Iterator[LogClient]:
+    def borrow(self) -> Iterator[GroupClient]:
         """Lend a session for exclusive use during a ``with`` block."""
         session = self.take()
         try:
@@ -66,20 +67,20 @@ class SessionPool:
         finally:
             self._free_sessions.append(session)
 
-    def release(self, session: LogClient | AsyncSession) -> None:
+    def release(self, session: GroupClient | AsyncSession) -> None:
         """Return a session from `take` or `take_async` to the pool."""
-        if isinstance(session, LogClient):
+        if isinstance(session, GroupClient):
             self._free_sessions.append(session)
         else:
             self._free_wait_sessions.append(session)
 
-    def take(self) -> LogClient:
+    def take(self) -> GroupClient:
         """Take a blocking session for exclusive use, creating one if none is free. Return it with `release`."""
         try:
             return self._free_sessions.pop()
         except IndexError:
             self._dialer.check_available()
-            return LogClient(self._dialer, None, self._check_replicas, self.replica, self._abandoned)
+            return GroupClient(self._dialer, None, self._check_replicas, self.replica, self._abandoned)
 
     def call(
         self, method: str, arguments: bytes, reads: bool, timeout: float | None = None, stale: bool = False
@@ -92,6 +93,11 @@ class SessionPool:
             return session.command(method, arguments, timeout)
         finally:
             self._free_sessions.append(session)
+
+    def call_together(self, calls: Sequence[tuple[str, bytes]], timeout: float) -> list[Any]:
+        """Execute several commands on a free session, as `GroupClient.commands` does, and return their responses."""
+        with self.borrow() as session:
+            return session.commands(calls, timeout)
 
     def settle(self, timeout: float | None = None) -> float | None:
         """Settle abandoned commands before a call that bypasses this pool. Return the remaining timeout."""

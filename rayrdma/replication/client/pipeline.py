@@ -86,7 +86,7 @@ class Pipeline:
         session: it may outlive the pipeline. Its unsettled commands are then replaced by no-ops before the next call.
         numbers: yields the request numbers, which must be unique on a connection.
     Attributes:
-        group_size: how many commands `flush` may send in one request. The first then waits for the last.
+        group_size: how many commands may share one request. The first then waits for the last.
     """
 
     group_size = 1
@@ -134,7 +134,11 @@ class Pipeline:
         self._in_flight[message.number] = _Pending(message, call, send_count=1)
 
     def next_attempt(self) -> ClientRequest:
-        """Return the oldest request, and count it as sent. This replaces `on_connect` and `flush`."""
+        """Return the oldest request or group, and count it as sent. This replaces `on_connect` and `flush`."""
+        if self.group_size > 1:
+            self._unsent = deque(self._in_flight.values())
+            if (group := self._form_group()) is not None:
+                return group
         self._unsent.clear()
         pending = next(iter(self._in_flight.values()))
         pending.send_count += 1
@@ -151,8 +155,9 @@ class Pipeline:
         Until a response confirms that the replica is the leader, only the oldest request is due.
         """
         while self._offered or self._unsent:
-            if self._offered or (self.group_size > 1 and self._leader_confirmed and self._form_group()):
-                assert self._offered is not None
+            if self._offered is None and self.group_size > 1 and self._leader_confirmed:
+                self._offered = self._form_group()
+            if self._offered is not None:
                 if not offer(self._offered):
                     return False
                 self._offered = None
@@ -167,8 +172,8 @@ class Pipeline:
             self._unsent.popleft()
         return True
 
-    def _form_group(self) -> bool:
-        """Move the next commands that are due into one request, and return whether there were several."""
+    def _form_group(self) -> ClientRequest | None:
+        """Move the next commands that are due into one request and return it, or None unless there are several."""
         numbers, commands, size = [], [], 0
         for pending in islice(self._unsent, self.group_size):
             command, number = pending.message.request, pending.message.number
@@ -179,11 +184,10 @@ class Pipeline:
             numbers.append(number)
             commands.append(command)
         if len(numbers) < 2:
-            return False
+            return None
         for _ in numbers:
             self._unsent.popleft().send_count += 1
-        self._offered = ClientRequest(numbers[0], CommandGroup(numbers, commands))
-        return True
+        return ClientRequest(numbers[0], CommandGroup(numbers, commands))
 
     def on_reply(self, reply: Response | Redirect, now: float) -> Redirect | None:
         """Handle a reply. Return it if it is a redirect that the driver must follow."""
