@@ -1,6 +1,6 @@
 """Delivers a message to a plain Ray task or Ray actor, which runs it at least once.
 
-The functions run on a worker thread of the outbox dispatcher and block it until the call ends. They take no locks.
+The functions run on a worker that serves only this route, and block it until the call ends. They take no locks.
 """
 
 from __future__ import annotations

@@ -110,6 +110,7 @@ class MemberTable(MemberGroup):
         self.loaded, self.size = {}, sum(record.size for record in records)
         self.touched: set[str] | None = None
         self.outboxes: dict[str, Outbox] = {}
+        self._changed_outboxes: dict[str, None] | None = None  # see `take_changed_outboxes`
         self._seen_outbox_changes: dict[str, int] = {}  # the last seen change counter of each member's outbox
         # Why a member's replay in this process differs from its stored outcomes, by actor id.
         self._replay_differences: dict[str, str] = {}
@@ -155,7 +156,8 @@ class MemberTable(MemberGroup):
 
     def _unload(self, origin: str) -> None:
         self._touch(origin)
-        for table in self.loaded, self.outboxes, self._seen_outbox_changes, self._replay_differences:
+        self._index_outbox(origin, None)
+        for table in self.loaded, self._seen_outbox_changes, self._replay_differences:
             table.pop(origin, None)
 
     def replace_record(self, record: MemberRecord) -> None:
@@ -238,7 +240,7 @@ class MemberTable(MemberGroup):
         if (member := self.loaded.pop(record.origin, None)) is not None:
             self.pack(member)
         record.leaves = why
-        self.outboxes.pop(record.origin, None)
+        self._index_outbox(record.origin, None)
         self._touch(record.origin)
 
     def call_member(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bytes:
@@ -334,11 +336,20 @@ class MemberTable(MemberGroup):
             if len(self.touched) > MAX_TRACKED_CHANGES:  # nothing is resetting the set, so stop it from growing
                 self.touched = None
 
-    def _index_outbox(self, origin: str, outbox: Outbox) -> None:
-        if outbox.pending_count or outbox.failed:
+    def _index_outbox(self, origin: str, outbox: Outbox | None) -> None:
+        if outbox is not None and (outbox.pending_count or outbox.failed):
             self.outboxes[origin] = outbox
-        else:
-            self.outboxes.pop(origin, None)
+        elif self.outboxes.pop(origin, None) is None:
+            return
+        if (changed := self._changed_outboxes) is not None:
+            changed[origin] = None
+            if len(changed) > MAX_TRACKED_CHANGES + len(self.records):  # nothing is taking them, so stop tracking
+                self._changed_outboxes = None
+
+    def take_changed_outboxes(self) -> Iterable[str] | None:
+        """Return the ids of the members whose outboxes may have changed since the previous call; None if any may."""
+        changed, self._changed_outboxes = self._changed_outboxes, {}
+        return changed
 
     def read_member(self, origin: str, called: str, arguments: bytes, dry_run: bool) -> bytes:
         """Execute a read on a member, and return the packed result or exception.

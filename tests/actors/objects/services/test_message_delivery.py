@@ -11,7 +11,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.hosting.gateway import gateways_of
-from rayrdma.actors.objects.services.outbox_dispatcher import PROBE_VALID_S
+from rayrdma.actors.objects.services.destinations import PROBE_VALID_S
 from rayrdma.cli import main
 from tests.actors.leftovers import wait_for
 from tests.actors.message_kills import MessageKills
