@@ -50,6 +50,8 @@ STATE_BYTES_PER_IDLE_S = 10 << 20
 A larger state must be idle for longer, because a call that arrives during the snapshot waits until the state is
 pickled.
 """
+PREFERENCE_VALID_S = 0.5
+"""How long a replica trusts whether it is the preferred one. Finding out takes longer than a write to a fast disk."""
 RETRY_AFTER_S = 2.0
 """The minimum delay before a failed snapshot or garbage collection is retried."""
 SNAPSHOT_JOB, COLLECTION_JOB = "storing a snapshot", "deleting old files from the storage"
@@ -84,7 +86,8 @@ class Checkpoints:
         self._applied_bytes = self._writes = 0  # both are counted since the last snapshot
         self._written_bytes = 0  # bytes of batches stored since the last garbage collection
         self._snapshot_bytes = 0  # the size of the last snapshot, in bytes
-        self._stored_at = -math.inf
+        self._stored_at = self._preference_expires_at = -math.inf
+        self._was_preferred = False
         self._store_after, self._collect_after = 0.0, math.inf
 
     def record_applied(self, slot: int, size: int, now: float) -> None:
@@ -125,8 +128,11 @@ class Checkpoints:
 
     def _is_due(self, journal: JournalWriter | None, state_bytes: int, now: float) -> bool:
         threshold = max(MIN_BYTES_BETWEEN, self._snapshot_bytes)
-        if self._applied_bytes > threshold and self._is_preferred():
-            return True
+        if self._applied_bytes > threshold:
+            if now >= self._preference_expires_at:
+                self._was_preferred, self._preference_expires_at = self._is_preferred(), now + PREFERENCE_VALID_S
+            if self._was_preferred:
+                return True
         if journal is None or self._applied_slot <= self._snapshot_slot:
             return False
         if self._is_requested:
