@@ -78,9 +78,9 @@ soak: $(STAMP) ## run the soak test: 100 times as many schedules, examples and k
 bench: $(STAMP) ## measure decisions, transports and the simulator on this machine
 	$(BIN)/rayrdma bench
 
-compare: $(STAMP) ## benchmark replicated actors against plain actors, PySyncObj (added to .venv), and Redis and etcd if installed
+compare: $(STAMP) ## benchmark replicated actors against plain actors, PySyncObj (added to .venv), Redis and etcd; PAGE=1 rewrites the docs' page
 	@$(BIN)/python -m pip install --quiet $(ISOLATION) -e '.[compare]'
-	$(BIN)/rayrdma compare
+	$(if $(PAGE),$(BIN)/python -m tests.bench.page,$(BIN)/rayrdma compare)
 
 docs: $(STAMP) ## build the manual in docs/_build, running the commands of the tutorial and the reference
 	$(BIN)/python -m sphinx -q -W --keep-going -b html docs docs/_build

@@ -9,7 +9,9 @@ from tests.actors.leftovers import wait_for
 from tests.actors.object_kills import settled
 from tests.actors.sizes import memory
 
-SIZES, FILL_BATCH, CALLS = (10**4, 10**5, 10**6), 10_000, 20_000
+SIZES, FILL_BATCH, CALLS = (10**4, 10**5, 10**6), 10_000, 100_000
+WARM_UP_CALLS = 1_000
+"""The calls that are reported separately, because they wait for the first snapshot after the bulk load."""
 
 
 def dict_calls(entries, size):
@@ -34,7 +36,8 @@ def measure(kind, fill, size):
         times.append(time.perf_counter() - began)
     per_item = (memory(pids) - empty) / size
     print(
-        f"{kind.__name__}, {size:,} items: {median(times) * 1e6:.0f} us a call, {max(times) * 1e3:.0f} ms at most, "
+        f"{kind.__name__}, {size:,} items: {median(times) * 1e6:.0f} us a call, "
+        f"{max(times[WARM_UP_CALLS:]) * 1e3:.0f} ms at most, {max(times[:WARM_UP_CALLS]) * 1e3:.0f} ms after the load, "
         f"{per_item:,.0f} bytes an item"
     )
     primitive._actor.stop()

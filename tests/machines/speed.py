@@ -26,7 +26,7 @@ from tests.machines.hosts import machines, run, tell
 
 SAMPLES, TURNS = 200, 5
 MESSAGE = bytes(64)
-COLD = "a majority of three of ZeroMQ, after a pause"
+COLD = "a majority of three ZeroMQ round trips, after a pause"
 PAUSE = 0.005
 """Seconds before each bare majority. Rounds of an experiment do not follow each other at once either."""
 
@@ -91,10 +91,13 @@ def measure() -> list[Figure]:
         bare: dict[str, Callable[[], Any]] = {
             "a round trip of ZeroMQ": trip,
             "a call of a plain Ray actor": lambda: ray.get(other.echo.remote(MESSAGE)),
-            "a majority of three of them": lambda: ray.wait([e.echo.remote(MESSAGE) for e in echoes], num_returns=2),
+            "a majority of three plain Ray actors": lambda: ray.wait(
+                [e.echo.remote(MESSAGE) for e in echoes], num_returns=2
+            ),
         }
         acts = bare | {
             "a replicated actor, directly: a call": lambda: called.add(1),
+            "a replicated actor, by .remote(): a call": lambda: ray.get(called.add.remote(1)),
             "a replicated actor, directly: a call that only reads": called.get,
             "a replicated actor, joined where it leads: a call": lambda: joined.add(1),
             "a replicated actor, joined where it leads: a call that only reads": joined.get,
