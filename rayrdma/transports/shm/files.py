@@ -28,8 +28,8 @@ from .segment import NO_SPACE_ERRORS, NoRoom, Segment
 
 NAME = b"/"
 """The first byte of a register that holds a file name. No encoded value longer than one byte starts with it."""
-_written_files: dict[int, str] = {}
-"""The latest file of each long value that this OS process has written and still holds, by the value's id. Writing the
+_written_files: dict[int, tuple[weakref.ref[Any], str]] = {}
+"""Each long value that this OS process has written and still holds, and its latest file, by the value's id. Writing the
 value to another register then takes only a hard link.
 """
 
@@ -61,7 +61,7 @@ class FileEndpoint(Endpoint):
         outcome: Outcome | Pending = ACK
         for register, value in enumerate(values, first):
             self._claim(register)
-            if id(value) in _written_files:
+            if _file_of(value):
                 outcome = self._write_long(register, value, ())
             elif sum(map(len, data := self.region.encode_pieces(value))) > self.region.short_bytes:
                 outcome = self._write_long(register, value, data)
@@ -106,13 +106,12 @@ class FileEndpoint(Endpoint):
     def _store_in_file(self, value: Any, data: Sequence[bytes], file: str) -> None:
         """Store a value, encoded as ``data``, in ``file``.
 
-        Empty ``data`` means that the value is in `_written_files`, so its existing file is linked instead.
+        Empty ``data`` means that the value has a file already, which is linked instead.
         """
         if not data:
             try:
-                os.link(_written_files[id(value)], file)
-                _written_files[id(value)] = file
-                return
+                os.link(_file_of(value), file)
+                return _record_file(value, file)
             except FileNotFoundError:  # the register that named that file has been overwritten, which removed the file
                 data = self.region.encode_pieces(value)
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -129,9 +128,7 @@ class FileEndpoint(Endpoint):
         finally:
             os.close(descriptor)
         if not isinstance(value, msgspec.Raw):
-            if id(value) not in _written_files:
-                weakref.finalize(value, _written_files.pop, id(value)).atexit = False
-            _written_files[id(value)] = file
+            _record_file(value, file)
 
     def read(self, register: int) -> bytes | Nak | Pending | None:
         """Read one register, from its file if the value is long. Return None if it was never written."""
@@ -157,6 +154,16 @@ class FileEndpoint(Endpoint):
                 return value
             values.append(value)
         return values
+
+
+def _file_of(value: Any) -> str:
+    """Return the file to which this very object was last written, or an empty string. Its id alone may be reused."""
+    known = _written_files.get(id(value))
+    return known[1] if known is not None and known[0]() is value else ""
+
+
+def _record_file(value: Any, file: str) -> None:
+    _written_files[id(value)] = weakref.ref(value, partial(_written_files.pop, id(value))), file
 
 
 def _remove(file: str) -> None:
