@@ -164,7 +164,8 @@ class Checkpoints:
             self._store()
 
     def _store(self) -> None:
-        started_at = time.monotonic()
+        # A request that arrives from now on needs a later copy than this one.
+        started_at, self._is_requested = time.monotonic(), False
         try:
             if (snapshot := self._take_snapshot()) is None:
                 return
@@ -177,7 +178,7 @@ class Checkpoints:
         else:
             background_failures.resolve(self._actor_id, SNAPSHOT_JOB)
             self._snapshot_slot, self._snapshot_bytes, self._stored_at = slot, len(state), time.monotonic()
-            self._applied_bytes, self._writes, self._is_requested = 0, 0, False
+            self._applied_bytes = self._writes = 0
             self._collect_after = 0.0
 
     def _collect_garbage(self, steps: Steps[None]) -> None:
