@@ -16,6 +16,7 @@ import os
 import resource
 import signal
 import struct
+import time
 import warnings
 import weakref
 from collections.abc import Callable, Sequence
@@ -30,6 +31,7 @@ FREE_MEMORY_FACTOR = 4
 child copies the pages that it touches.
 """
 MAX_READ_BYTES = 1 << 30
+WAIT_POLL_S = 0.001
 MFD_CLOEXEC, PR_SET_PDEATHSIG, PROT_NONE = 1, 1, 0
 _RESULT_SIZE = struct.Struct("Q")  # precedes the result, and is written last
 _libc = ctypes.CDLL(None)
@@ -47,6 +49,12 @@ class ForkedCall:
         if _is_running(self._running):
             return None
         size: int = _RESULT_SIZE.unpack(os.pread(self._file, _RESULT_SIZE.size, 0))[0]
+        return size
+
+    def wait(self) -> int:
+        """Block until the function has ended or timed out, and return what `poll` then does."""
+        while (size := self.poll()) is None:
+            time.sleep(WAIT_POLL_S)
         return size
 
     def read(self, start: int, stop: int) -> bytes:

@@ -134,5 +134,8 @@ class BackgroundCall(Protocol):
     def poll(self) -> int | None:
         """Return the size of the result in bytes, 0 if the function has failed, or None if it is still running."""
 
+    def wait(self) -> int:
+        """Block until the function has ended, and return what `poll` then does."""
+
     def read(self, start: int, stop: int) -> bytes:
         """Return a range of the result."""

@@ -10,11 +10,16 @@ from __future__ import annotations
 from rayrdma.model.quorums import majority
 from rayrdma.replication.consensus.entries import Chunk
 from rayrdma.replication.consensus.interface import BackgroundCall
+from rayrdma.replication.consensus.leader import COPY_BYTES_PER_MS
 from rayrdma.replication.consensus.snapshots import Draft
 from rayrdma.replication.consensus.state import ReplicaState
 
 POLL_INTERVAL_MS, STEP_INTERVAL_MS = 5.0, 1.0
 """The pauses between two checks of the background call, and between two chunks of a draft."""
+MAX_BLOCKED_MS = 500.0
+"""How much longer than a copy would take a replica waits for the background call, once its snapshot is full. The call
+may hang on a lock that another thread held at the fork.
+"""
 MIN_STEP_BYTES = 1 << 20
 STATE_CHUNK_DIVISOR = 8
 """The copy of the state takes at most one in this many of a snapshot's chunks. The others are for batches."""
@@ -42,8 +47,12 @@ async def _write_draft(state: ReplicaState, draft: Draft, call: BackgroundCall |
     process, snapshots, shape = state.process, state.snapshots, state.shape
     if call is None:
         return 0
+    blocked_ms = 0.0
     while (size := call.poll()) is None and snapshots.draft is draft:
         await process.sleep(POLL_INTERVAL_MS)
+        blocked_ms = blocked_ms + POLL_INTERVAL_MS if state.applied >= snapshots.slot + shape.ring // 2 else 0.0
+        if blocked_ms > MAX_BLOCKED_MS + state.sessions.size / COPY_BYTES_PER_MS:
+            return 0
     if not size or size > shape.snapshot_bytes:
         return 0
     step = max(MIN_STEP_BYTES, size * STATE_CHUNK_DIVISOR // shape.chunks + 1)

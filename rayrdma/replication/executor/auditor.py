@@ -113,6 +113,7 @@ class Auditor(Follower):
         self._repaired_at: dict[str, int] = {}  # the slot of each actor's last repair
         self._states_in_flight: list[str] = []  # the actors whose state the uncommitted batch carries
         self._has_verifier = False  # whether a follower has reported since a result last waited for one in vain
+        self._digest_began_ns: int | None = None  # the log time of the deferred digest, if this term has started it
         self._follower_deadline_ns = 0
         self._snapshot_slot = 0  # the slot of the last snapshot that was taken for the followers
         self._snapshot_deadline_ns = 0  # the log time at which it counts as failed
@@ -136,7 +137,7 @@ class Auditor(Follower):
         """Return whether an actor has a user's class, or None if it does not exist."""
 
     def begin_term(self) -> None:
-        self._has_verifier = False
+        self._has_verifier, self._digest_began_ns = False, None
 
     def apply(self, slot: int, batch: Batch) -> list[Any]:
         # Another leader that executes a command has reproduced those slots. One that has diverged only logs refusals.
@@ -261,18 +262,19 @@ class Auditor(Follower):
         is_due = self.copies_in_background and self.time >= self._audit_digests.available_ns
         if is_due and not self.is_below((actor,), MAX_AUTOMATIC_STATE_BYTES) and self._begin_background_digest():
             del self._unaudited[actor]
+            self._digest_began_ns = self.time
             return Outcome(digest_follows=True)
         return self._audit_digest(actor, self._audit_digests)
 
     def _deferred_outcome(self) -> Outcome | None:
-        deferred = self._deferred_digest
-        if deferred is None or deferred.logged is not None or (digest := deferred.poll()) is None:
+        if self._deferred_digest is None or not self._deferred_digest.is_ready:
             return None
-        self._deferred_digest, self._background_digest_failed = None, not digest
-        if not digest:
+        began_ns, self._digest_began_ns = self._digest_began_ns, None
+        if not (digest := self._take_deferred_digest()):
             self._unaudited[""] = COMMANDS_PER_LARGE_AUDIT
             return None
-        self._audit_digests.charge(deferred.began_ns, self.time - deferred.began_ns)
+        if began_ns is not None:
+            self._audit_digests.charge(began_ns, self.time - began_ns)
         return Outcome(state=digest, format=FORMAT)
 
     def _audit_digest(self, actor: str, budget: TimeBudget) -> Outcome | None:
@@ -310,13 +312,10 @@ class Auditor(Follower):
             if now >= self._follower_deadline_ns:
                 self._has_verifier = False
                 audits += [Audit(actor, STATE) for actor in waiting]
-        self._compare_deferred_digest()
         if (deferred := self._deferred_digest) is not None:
-            if (
-                "" in self.verifier.differences and deferred.logged is None
-            ):  # this replica's digest is not to be trusted
+            if "" in self.verifier.differences:  # this replica's digest is not to be trusted
                 self._deferred_digest = None
-            elif deferred.logged is None and deferred.poll() is not None:
+            elif deferred.is_ready:
                 audits.append(Audit("", DIGEST_RESULT))
             return audits
         if now < self._audit_digests.available_ns:

@@ -199,34 +199,32 @@ class Follower(Sessions, ABC):
             self._adopt(stored)
             digest = partial(self.state_digest, (actor,), True)
             if request.wants == DIGEST_RESULT:
-                if self._deferred_digest is not None:
-                    self._deferred_digest.logged = stored
-                    self._compare_deferred_digest()
+                # A match says nothing about the commands since the digest began, so they remain suspects.
+                if (own := self._take_deferred_digest()) and own != stored.state:
+                    self.verifier.check_digest(actor, stored, lambda: own, slot)
             elif stored.digest_follows:
                 if not self._begin_background_digest():
-                    self._deferred_digest = DeferredDigest(state_digest(digest), self.time)
+                    self._deferred_digest = DeferredDigest(state_digest(digest))
             elif stored.state and not self.is_deferred(actor):
                 self.verifier.check_digest(actor, stored, digest, slot)
         return b""
 
     def _begin_background_digest(self) -> bool:
         """Start a digest of a stand-alone actor in the background. Return False if it must be computed here."""
-        self._compare_deferred_digest()
         has_failed, self._background_digest_failed = self._background_digest_failed, False
         call = None if has_failed else self.in_background(lambda: [b"%d" % self.state_digest(("",), True)])
         if call is not None:
             self.forget_calls()
-            self._deferred_digest = DeferredDigest(call, self.time)
+            self._deferred_digest = DeferredDigest(call)
         return call is not None
 
-    def _compare_deferred_digest(self) -> None:
-        """Record a difference if this replica's deferred digest and the leader's are both known, and differ."""
-        deferred = self._deferred_digest
-        if deferred is not None and deferred.logged is not None and (own := deferred.poll()) is not None:
-            self._deferred_digest, self._background_digest_failed = None, not own
-            # A match says nothing about the commands since the digest began, so they remain suspects.
-            if own and own != deferred.logged.state:
-                self.verifier.check_digest("", deferred.logged, lambda: own, self._slot)
+    def _take_deferred_digest(self) -> int:
+        """Wait for this replica's deferred digest and return it; 0 if there is none, or if it has failed."""
+        deferred, self._deferred_digest = self._deferred_digest, None
+        if deferred is None:
+            return 0
+        self._background_digest_failed = not (digest := deferred.result())
+        return digest
 
     def _adopt(self, outcome: Outcome) -> None:
         """Apply the parts of an outcome that do not depend on a replay."""
@@ -274,7 +272,6 @@ class Follower(Sessions, ABC):
 
     def report(self, previous: Report) -> Report | None:
         """Return what the leader must learn from this replica, given its last report that had no differences."""
-        self._compare_deferred_digest()
         verifier, slot = self.verifier, previous.slot if self._unchecked else self._awaited_slot
         if verifier.differences or slot > previous.slot or len(verifier.varying) > len(previous.varying):
             return Report(slot, dict(verifier.differences), (*verifier.varying,), self._slot * self.awaits_snapshot)

@@ -149,6 +149,10 @@ class _ForkedCall:
     def poll(self) -> int | None:
         return len(self._result) if self._kernel.now_ns >= self._ready_ns else None
 
+    def wait(self) -> int:
+        self._ready_ns = 0
+        return len(self._result)
+
     def read(self, start: int, stop: int) -> bytes:
         return self._result[start:stop]
 

@@ -1,6 +1,7 @@
 """Replicas copy and digest a large state in the background, and still lose nothing and notice every divergence."""
 
 import random
+import weakref
 from collections import Counter
 
 import pytest
@@ -12,6 +13,7 @@ from rayrdma.replication.consensus.state import ReplicaState
 from rayrdma.replication.executor.auditor import COMMANDS_PER_LARGE_AUDIT
 from rayrdma.replication.executor.follower import Follower
 from rayrdma.testing import SimulatedCluster
+from rayrdma.testing.world import host
 from tests.simulation.actors import SOURCES
 
 pytestmark = pytest.mark.world
@@ -125,8 +127,40 @@ def test_a_digest_finds_a_divergence_that_no_result_shows(monkeypatch, failure):
         assert "Large.add" in " ".join(scene.actor.status().nondeterministic)
 
 
+def test_a_restarted_replica_compares_its_digest_before_it_leads(monkeypatch):
+    with SimulatedCluster(storage=False) as cluster:
+        scene = Scene(cluster, monkeypatch, replicas=1)
+        scene.count = scene.actor.add(diverges=True)
+        scene.add(COMMANDS_PER_LARGE_AUDIT)
+        cluster.advance(1)
+        cluster.kill_leader(scene.actor)
+        for _ in range(3):
+            with pytest.raises(rayrdma.StateDiverged):
+                scene.add(1)
+            cluster.advance(1)
+
+
+def test_long_entries_reach_the_followers_while_the_interpreter_exits(monkeypatch):
+    monkeypatch.setattr(weakref.finalize, "_shutdown", True)  # as after weakref's exit handler
+    with SimulatedCluster(storage=False) as cluster:
+        scene = Scene(cluster, monkeypatch)
+        scene.add(60, ARGUMENT)
+        cluster.advance(1)
+        assert {each.machine.value.count for each in scene.incarnations.values()} == {scene.count}
+
+
+def test_a_hung_child_does_not_block_the_ring_for_long(monkeypatch):
+    with SimulatedCluster(storage=False) as cluster:
+        scene = Scene(cluster, monkeypatch, replicas=1)
+        monkeypatch.setattr(host, "FORKED_CALL_NS", 10**12)
+        assert scene.add(3 * CALLS_PER_DRAFT, ARGUMENT) < 1
+        assert scene.events["take"] > 0
+
+
 def test_a_replica_that_ignores_background_digests_is_caught(monkeypatch):
-    monkeypatch.setattr(Follower, "_compare_deferred_digest", lambda follower: None)
+    monkeypatch.setattr(
+        Follower, "_take_deferred_digest", lambda follower: setattr(follower, "_deferred_digest", None) or 1
+    )
     with pytest.raises((AssertionError, rayrdma.UsageError), match=r"== 1|different states"):
         test_a_digest_finds_a_divergence_that_no_result_shows(monkeypatch, None)
 
