@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from http.client import IncompleteRead
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
@@ -97,7 +98,7 @@ def ask(number):
             with urlopen(f"http://127.0.0.1:{port}/use?user={user}&id={number}", timeout=30) as response:
                 servers.append(int(response.read()))
                 return True
-        except OSError as error:
+        except (OSError, IncompleteRead) as error:  # the web server may be killed in the middle of its response
             if isinstance(error, HTTPError) and error.code == 429:
                 return False
             time.sleep(0.1)
