@@ -19,6 +19,20 @@ from rayrdma.actors.laboratory.call_benchmark import CONCURRENT_CALLS, Contender
 
 from .figures import Figure, against, figure
 
+GUARANTEES = {
+    "a plain Ray actor": "is one process on any node; Ray restarts it from its initial state",
+    "a replicated actor": "stays available with one of three replicas and two of three log copies, which are lost with "
+    "this node; a retried call is executed once",
+    "a replicated actor on disk": "also syncs each call to the disk before it responds, and survives its cluster",
+    "PySyncObj": "stays available with two of three processes; here its journal is in RAM and it is called from the "
+    "leader's process; a retried call is executed again",
+    "SQLite": "is a file that the caller's process opens itself; here it uses a write-ahead log",
+    "Redis with appendfsync always": "is one process that syncs each write to the disk before it responds",
+    "Redis of three": "keeps all data in RAM; this benchmark promotes a new leader immediately, while Sentinel takes "
+    "seconds",
+    "etcd of three": "writes three copies of each call, here all to the same disk",
+}
+"""What each contender promises, as the rest of a sentence that begins with its name."""
 CALLER_COUNTS = 1, 8, 100
 BURST_S = 0.3
 """The length of one burst of calls to one contender, in seconds."""

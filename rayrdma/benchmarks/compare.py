@@ -21,7 +21,7 @@ from rayrdma.actors.laboratory.call_benchmark import (
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.results.result import versions
 
-from .calls import measure_kill, time_calls
+from .calls import GUARANTEES, measure_kill, time_calls
 from .figures import Bench, Figure, against, figure
 from .raft import raft
 from .servers import SERVERS, servers
@@ -29,19 +29,6 @@ from .sqlite import sqlite
 from .terminal import show_tables
 from .waits import waits
 
-GUARANTEES = {
-    "a plain Ray actor": "is one process on any node; Ray restarts it from its initial state",
-    "a replicated actor": "stays available with one of three replicas and two of three log copies, which are lost with "
-    "this node; a retried call is executed once",
-    "a replicated actor on disk": "also syncs each call to the disk before it responds, and survives its cluster",
-    "PySyncObj": "stays available with two of three processes; here its journal is in RAM and it is called from the "
-    "leader's process; a retried call is executed again",
-    "SQLite": "is a file that the caller's process opens itself; here it uses a write-ahead log",
-    "Redis with appendfsync always": "is one process that syncs each write to the disk before it responds",
-    "Redis of three": "keeps all data in RAM; this benchmark promotes a new leader immediately, while Sentinel takes "
-    "seconds",
-    "etcd of three": "writes three copies of each call, here all to the same disk",
-}
 IDLE_ROW_NAMES = f"of a processor, idle: {REPLICA_COUNT} plain Ray actors", "of a processor, idle: a replicated actor"
 PARTS = 5
 DURABLE_DIRECTORY = "/var/tmp"

@@ -10,7 +10,7 @@ from matplotlib.figure import Figure as Plot
 from matplotlib.ticker import FuncFormatter, NullFormatter
 from rich.console import Console
 
-from rayrdma.benchmarks.compare import GUARANTEES, compare, show
+from rayrdma.benchmarks.calls import GUARANTEES
 from rayrdma.benchmarks.figures import Figure
 from tests.machines.hosts import machines, missing, run
 
@@ -113,6 +113,8 @@ def write_page(figures, between_nodes, docs=DOCS):
 
 
 if __name__ == "__main__":
+    from rayrdma.benchmarks.compare import compare, show  # needs PySyncObj, which only make compare installs
+
     if lack := missing():
         sys.exit(f"the rows between nodes need {lack}; run make compare without PAGE=1 for the other rows")
     bench = compare(lambda part, done, total: print(f"compare: {part} ({done + 1} of {total})", file=sys.stderr))
