@@ -38,8 +38,8 @@ The budget is the state's size if that is larger. A replica that installs the sn
 milliseconds.
 """
 RENEWAL_SIZE_FACTOR = 2
-"""A snapshot is renewed in the background from this multiple of `LogShape.large_bytes`. A smaller state is copied about
-as fast as its process forks.
+"""A snapshot is renewed in the background from this multiple of `LogShape.large_bytes`. A fork pauses the replica too,
+so it saves little for a smaller state.
 """
 
 
@@ -149,7 +149,7 @@ class Snapshots:
         return self._increment_budget_bytes <= self._renew_at[0] or len(self._chunks) >= self._renew_at[1]
 
     def begin_draft(self) -> Draft:
-        """Begin a draft of the state after `slot`."""
+        """Begin a draft of the state after `slot`. The caller must copy the state before it applies another slot."""
         self.draft, self._renew_at = Draft(self.slot, self._chunks_written), None
         return self.draft
 
@@ -252,6 +252,7 @@ class Snapshots:
                     there = self._increment_budget_bytes = 0
                     self.drop_draft()
                     await process.write_range(memory, region, half * size, blank)
+                # Until this memory has switched to the current snapshot, the other half is reserved for that snapshot.
                 elif draft is not None and state == self._base and (count := draft.written[memory]) < len(draft.chunks):
                     spare, chunks = draft, draft.chunks[count:]
                     await process.write_range(memory, region, (1 - half) * size + count, chunks)
