@@ -2,6 +2,7 @@
 
 import ast
 import re
+from collections import Counter
 
 import pytest
 
@@ -12,15 +13,16 @@ TEXT_OR_NAME = re.compile(rf"{ERROR_TEXT}|(?:type\(.*\)|__class__|_type)\.__(?:q
 SEARCHES = {"startswith", "endswith", "find", "search", "match", "fullmatch"}
 CUTS = {"partition", "rpartition", "split", "rsplit"}
 """These may cut a message into lines or words, which does not depend on its wording."""
-ALLOWED = {
-    "actors/objects/services/ray_delivery.py": "Ray reports a failed import as a RuntimeError",
-    "actors/ray_support/cluster.py": "older versions of Ray have no class for an authentication error",
-    "clusters/files.py": "a hint about networkx's own API is cut from its message",
-    "replication/serde/calls.py": "a stored result has only the name of an exception that cannot be pickled",
-    "replication/state_machine/actor_machine.py": "a class that is pickled by value has no identity across processes",
-    "transports/local_socket.py": "the text only keeps a warning from being logged twice",
-}
-"""The modules that have one such test each, and why."""
+ALLOWED = [
+    ("actors/objects/services/ray_delivery.py", "Ray reports a failed import as a RuntimeError"),
+    ("actors/ray_support/cluster.py", "older versions of Ray have no class for an authentication error"),
+    ("actors/ray_support/cluster.py", "Ray reports a node that did not start in time as a plain Exception"),
+    ("clusters/files.py", "a hint about networkx's own API is cut from its message"),
+    ("replication/serde/calls.py", "a stored result has only the name of an exception that cannot be pickled"),
+    ("replication/state_machine/actor_machine.py", "a class that is pickled by value has no identity across processes"),
+    ("transports/local_socket.py", "the text only keeps a warning from being logged twice"),
+]
+"""The module and the reason for each such test."""
 
 
 def text_tests(tree):
@@ -33,7 +35,7 @@ def text_tests(tree):
 
 def test_the_source_tests_types_and_fields():
     found = {path: codes for path, tree in MODULES.items() if (codes := list(text_tests(tree)))}
-    assert {path: len(codes) for path, codes in found.items()} == dict.fromkeys(ALLOWED, 1), found
+    assert {path: len(codes) for path, codes in found.items()} == Counter(path for path, _ in ALLOWED), found
 
 
 @pytest.mark.parametrize(

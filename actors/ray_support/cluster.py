@@ -82,6 +82,10 @@ for file in glob.glob(f"/dev/shm/sem.hdr{raylet}-*") + glob.glob(f"/dev/shm/sem.
 """
 
 
+class _StartTimedOut(EnvironmentProblem):
+    """Ray's node did not register in time. A raylet aborts unless its Python agents start within 15 seconds."""
+
+
 class Reaper:
     """A background process that kills the Ray that logs to ``folder`` and removes that directory.
 
@@ -169,7 +173,12 @@ def _connected(address: str | None, object_store_bytes: int) -> Iterator[bool]:
         finally:
             ray.shutdown()
         return
-    with _private_ray(max(OBJECT_STORE_BYTES, 2 * object_store_bytes)):
+    start = partial(_private_ray, max(OBJECT_STORE_BYTES, 2 * object_store_bytes))
+    with contextlib.ExitStack() as stack:
+        try:
+            stack.enter_context(start())
+        except _StartTimedOut:  # a second start is faster, because the first has compiled and cached Ray's modules
+            stack.enter_context(start())
         yield True
 
 
@@ -231,6 +240,11 @@ def _private_ray(object_store_bytes: int) -> Iterator[None]:
                     _temp_dir=folder,
                 )
             except Exception as error:
+                if "timed out during startup" in str(error):
+                    raise _StartTimedOut(
+                        "Ray could not be started on this host: its raylet did not start in time; if the host is "
+                        "busy, try again later; otherwise run `ray start --head` and read the raylet's log"
+                    ) from error
                 raise EnvironmentProblem(f"Ray could not be started on this host: {_one_line_reason(error)}") from error
             if raylet := _raylet(folder):
                 reaper.set_raylet_pid(raylet)

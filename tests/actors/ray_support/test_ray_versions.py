@@ -104,3 +104,32 @@ def test_a_background_job_does_not_start_a_ray() -> None:
     *refusals, last = done.stdout.splitlines()
     assert (len(refusals), last) == (2, "started by MainThread"), done.stderr
     assert refusals[1].startswith("this process is no longer connected to Ray")
+
+
+SLOW_START = """
+import sys
+import ray
+from ray._private import services
+from rayrdma import EnvironmentProblem
+from rayrdma.actors.ray_support import cluster
+get_node, failures = services.get_node, list(range(int(sys.argv[1])))
+def time_out(*arguments):
+    if failures:
+        failures.pop()
+        raise Exception("The current node timed out during startup. This could happen because ...")
+    return get_node(*arguments)
+services.get_node = time_out
+try:
+    with cluster.ray_session():
+        print(ray.get(ray.remote(lambda: 42).remote()))
+except EnvironmentProblem as error:
+    print(error)
+"""
+
+
+@pytest.mark.live
+@pytest.mark.parametrize(("failures", "expected"), [("1", "42"), ("2", "if the host is busy, try again later")])
+def test_a_start_that_times_out_is_repeated_once(private, failures, expected):
+    command = [sys.executable, "-c", SLOW_START, failures]
+    done = subprocess.run(command, env=environment(), capture_output=True, text=True)
+    assert expected in done.stdout, done.stderr
