@@ -13,7 +13,8 @@ from setuptools.command.build_ext import build_ext
 ZIG = [sys.executable, "-m", "ziglang", "cc", "-mcpu=baseline"]  # by default, zig targets the build host's CPU
 DEFAULT_CC = (os.environ.get("CC") or sysconfig.get_config_var("CC")).split()[0]
 FALLBACK_CC = None if shutil.which(DEFAULT_CC) else ["cc"] if shutil.which("cc") else ZIG
-SHM = Path("rayrdma/transports/shm")
+TRANSPORTS = Path("rayrdma/transports")
+SHM, PYTHON_ABI = TRANSPORTS / "shm", str(TRANSPORTS / "python_abi.h")
 WORDS = {name: value for name, value in runpy.run_path(str(SHM / "words.py")).items() if name.isupper()}
 
 
@@ -38,9 +39,10 @@ setup(
         kernels(
             "rayrdma.transports.shm.compiled",
             SHM / "compiled.c",
-            depends=[str(SHM / name) for name in ("kernels.c", "atomics.h", "words.py")],
+            depends=[PYTHON_ABI, *(str(SHM / name) for name in ("kernels.c", "atomics.h", "words.py"))],
             define_macros=[(name, f"({value})") for name, value in WORDS.items()],
         ),
+        kernels("rayrdma.transports.packets", TRANSPORTS / "packets.c", depends=[PYTHON_ABI]),
         kernels("rayrdma.simulator.batch._kernels", Path("rayrdma/simulator/batch/kernels.c")),
         kernels("rayrdma.clusters._attack_kernels", Path("clusters/attack_kernels.c"), libraries=["m"]),
     ],

@@ -24,6 +24,7 @@ from rayrdma.model.regions import ENCODE, Record
 
 from .links import Envelope
 from .ownership import UntrustedPath, check_peer, peer_credentials
+from .packets import receive_packet, send_packet
 
 MAX_PIECE_BYTES = 1 << 16
 """The largest packet, in bytes, that the kernel accepts however its buffer limits are set. A longer message is split
@@ -63,7 +64,7 @@ class MessageStream:
         """
         if len(data) <= MAX_PIECE_BYTES and not self.unsent:
             try:
-                self.socket.send(LAST + data)
+                send_packet(self.socket, LAST + data)
                 return True
             except BlockingIOError:
                 pass
@@ -110,7 +111,7 @@ class MessageStream:
         Raises:
             OSError: no data is available (BlockingIOError), or the connection is broken.
         """
-        piece = self.socket.recv(1 + MAX_PIECE_BYTES)
+        piece = receive_packet(self.socket)
         if piece[:1] == MORE:
             self._partial.append(memoryview(piece)[1:])
             return None

@@ -8,6 +8,7 @@ import os
 import select
 import socket
 import struct
+import sys
 import termios
 from collections.abc import Iterable
 from functools import partial
@@ -19,7 +20,7 @@ from rayrdma.testing.world.linker import Linker, NotSimulated
 from rayrdma.testing.world.polling import Epoll, EventCounter, Poll, event_counter
 from rayrdma.testing.world.sockets import DEFAULT_BACKLOG, Socket, UnixNamespace, UnixSocket
 from rayrdma.testing.world.tcp_sockets import TcpNamespace, TcpSocket
-from rayrdma.transports import sealed
+from rayrdma.transports import packets, sealed
 
 UNIX_BUFFER_BYTES = (212_992, 212_992, 4_608)
 """The seed chooses one of these as the size of a Unix socket's buffer: Linux's default, or its minimum."""
@@ -80,6 +81,8 @@ class Network:
         linker.replace(socket, "create_server", self._create_server)
         linker.replace(socket, "create_connection", self._create_connection)
         linker.replace(socket, "gethostname", lambda: f"node-{kernel.process.node.index}")
+        linker.substitute(packets.send_packet, lambda end, packet: end.send(packet))
+        linker.substitute(packets.receive_packet, lambda end: end.recv(sys.maxsize))
         linker.replace(fcntl, "ioctl", _ioctl)
         linker.replace(select, "poll", partial(Poll, kernel))
         linker.replace(select, "epoll", partial(Epoll, kernel))

@@ -1,42 +1,7 @@
-/* The Python extension module `compiled`, which exposes the functions of `kernels.c`. `compiled.pyi` documents them.
+/* The Python extension module `compiled`, which exposes the functions of `kernels.c`. `compiled.pyi` documents them. */
 
-   This file declares the part of Python's stable ABI that it needs. It therefore builds without Python's headers,
-   and the result works with Python 3.11 and later. */
-
-#include <stddef.h>
-
+#include "../python_abi.h"
 #include "kernels.c"
-
-typedef struct _object PyObject;
-typedef PyObject *Method(PyObject *module, PyObject *const *arguments, ptrdiff_t count);
-
-typedef struct {
-    const char *name;
-    Method *function;
-    int flags;
-    const char *doc;
-} PyMethodDef;
-
-typedef struct {
-    ptrdiff_t references;
-    void *type, *initialise;
-    ptrdiff_t index;
-    void *copy;
-    const char *name, *doc;
-    ptrdiff_t size;
-    PyMethodDef *methods;
-    void *slots, *traverse, *clear, *free;
-} PyModuleDef;
-
-enum { METH_FASTCALL = 0x80 };
-
-extern PyObject *PyCFunction_NewEx(PyMethodDef *method, PyObject *self, PyObject *module);
-extern PyObject *PyModuleDef_Init(PyModuleDef *definition);
-extern long long PyLong_AsLongLong(PyObject *number);
-extern PyObject *PyLong_FromLongLong(long long number);
-extern char *PyByteArray_AsString(PyObject *array);
-extern int PyBytes_AsStringAndSize(PyObject *bytes, char **start, ptrdiff_t *size);
-extern PyObject *PyBytes_FromStringAndSize(const char *start, ptrdiff_t size);
 
 typedef struct {
     char *start;
