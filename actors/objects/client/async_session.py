@@ -138,6 +138,8 @@ class AsyncSession:
                 return self._switch(redirect)
             if len(self._connections.open) > 1:
                 self._connections.close(keep=self._connections.failover.replica)
+            if not self._pipeline.is_active:  # no reply is due, so save the poll
+                return self._flush(connection)
         if data is not None:
             return self._switch(None)
         self._flush(connection)

@@ -136,7 +136,8 @@ class LogClient:
                     session.on_response(command, outcome, False)
                     return outcome
                 attempt = outcome
-            call = Call(method, arguments, [] if issued is None else issued, event, self._dialer.single_node)
+            attaches = event is not None and self._dialer.single_node
+            call = Call(method, arguments, [] if issued is None else issued, event, attaches)
             return self._drive(call, timeout, attempt, until)
         except BaseException:
             self._abandoned.add_unsettled(session)

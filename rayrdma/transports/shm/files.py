@@ -147,12 +147,14 @@ class FileEndpoint(Endpoint):
 
     def read_range(self, first: int, count: int) -> list[bytes | None] | Nak | Pending:
         """Read ``count`` registers, starting at ``first``. Each read is atomic, but the range is not a snapshot."""
-        values: list[bytes | None] = []
-        for register in range(first, first + count):
-            value = self.read(register)
-            if value is not None and not isinstance(value, bytes):
+        if not isinstance(values := super().read_range(first, count), list):
+            return values
+        # A file may be gone by now. Registers must be read in order, so start again at the first that names one.
+        start = next((index for index, held in enumerate(values) if held is not None and held[:1] == NAME), count)
+        for index in range(start, count):
+            if (value := self.read(first + index)) is not None and not isinstance(value, bytes):
                 return value
-            values.append(value)
+            values[index] = value
         return values
 
 
