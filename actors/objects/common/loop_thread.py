@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from contextvars import Context
 from typing import Any
+
+from rayrdma.actors.objects.common.loop_inbox import LoopInbox
 
 
 class LoopThread:
@@ -22,8 +22,7 @@ class LoopThread:
     def __init__(self) -> None:
         self._loops: list[asyncio.AbstractEventLoop] = []  # of concurrently created loops, only the first is used
         self._thread: threading.Thread | None = None
-        self._posted: deque[tuple[Callable[[Any], object], Any]] = deque()
-        self._is_awake = False
+        self._inbox = LoopInbox()
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
@@ -47,21 +46,5 @@ class LoopThread:
         return asyncio.run_coroutine_threadsafe(coroutine, self.loop)
 
     def post(self, function: Callable[[Any], object], argument: Any) -> None:
-        """Call ``function(argument)`` on the loop, after everything posted earlier. A burst wakes the loop once."""
-        self._posted.append((function, argument))
-        if not self._is_awake:
-            try:
-                self._is_awake = True
-                self.loop.call_soon_threadsafe(self._run_posted, context=Context())
-            except BaseException:  # after Ctrl-C, the next post must wake the loop
-                self._is_awake = False
-                raise
-
-    def _run_posted(self) -> None:
-        self._is_awake, posted = False, self._posted
-        for _ in range(len(posted)):  # a fast producer must not keep the loop from its sockets
-            function, argument = posted.popleft()
-            try:
-                function(argument)
-            except Exception as error:
-                self.loop.call_exception_handler({"message": f"{function} has failed", "exception": error})
+        """Call ``function(argument)`` on the loop, after everything posted earlier."""
+        self._inbox.post(self.loop, function, argument)

@@ -19,7 +19,7 @@ from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.waiter_actor import item_of
-from rayrdma.replication.serde.calls import error_in, make_portable
+from rayrdma.replication.serde.calls import error_in, make_portable, may_have_raised
 
 WAIT_SLICE_S = 0.1
 """The longest uninterrupted wait. Ray cancels a task by an exception that a thread notices only between waits."""
@@ -72,15 +72,18 @@ class DirectCall:
 
     def forget(self, callback: Callable[[], object]) -> None:
         """Remove a callback, unless it has run."""
-        try:  # noqa: SIM105 - every wait runs this, so it creates no context manager
-            self._callbacks.remove(callback)
+        try:
+            if self._callbacks:
+                self._callbacks.remove(callback)
         except ValueError:
             pass
 
     @property
     def has_failed(self) -> bool:
         """Whether the call has finished with an exception."""
-        return bool(error_in(self.outcome)) if isinstance(self.outcome, bytes) else self.outcome is not None
+        if isinstance(outcome := self.outcome, bytes):
+            return may_have_raised(outcome) and bool(error_in(outcome))
+        return outcome is not None
 
     def value(self, index: int = 0, count: int = 1) -> Any:
         """Return item ``index`` of the result of a finished call, or raise its exception as ``ray.get`` does."""

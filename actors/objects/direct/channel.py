@@ -25,7 +25,7 @@ TARGET_LATENCY_S = 0.05
 """The window grows while responses take less than this, and shrinks otherwise."""
 MAX_WINDOW_BYTES = 1 << 22
 """The limit on the arguments in flight, and on the results that the window is expected to hold."""
-METRIC_INTERVAL_S = 0.002
+METRIC_INTERVAL_S = 0.02
 """The minimum interval between two samples of the latency metric."""
 
 OnResponse: TypeAlias = Callable[[DirectCall, Any], None]

@@ -28,7 +28,7 @@ from rayrdma.replication.serde.calls import pack_exception
 GRACE_S = 0.005
 """How long to wait for an unfinished call before using the relay, whose process may have to be started."""
 RELAY_IDLE_S = 10.0
-"""How long an unused relay is kept."""
+"""How long an unused relay is kept. Starting another one delays a result by a second or more."""
 
 
 class ResultForwarder:

@@ -9,6 +9,7 @@ Threads and locks: there are no locks. Callers' threads run the public methods, 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import deque
 from collections.abc import Callable, Coroutine
 from functools import partial
@@ -25,7 +26,8 @@ from rayrdma.actors.objects.direct.sender import sender
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.ray_calls import has_object_refs
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.coroutines.protocol import CallSuspended
+from rayrdma.replication.coroutines.protocol import CallCancelled, CallSuspended
+from rayrdma.replication.coroutines.scheduler import TOO_MANY_CALLS
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import may_have_raised, raised_in
 from rayrdma.replication.serde.values import dump, load
@@ -41,6 +43,8 @@ Recover: TypeAlias = Callable[[ActorRef, Exception], tuple[ActorRef, Exception |
 """Takes a location and the error of a call to it. Returns the new location, and the error for commands that must not be
 repeated there. It may block, and raises if the actor cannot be found.
 """
+
+logger = logging.getLogger(__name__)
 
 
 class HandleQueue:
@@ -145,15 +149,12 @@ class HandleQueue:
                 break
 
     def _pause(self, step: Coroutine[Any, Any, None]) -> None:
-        async def run() -> None:
-            try:
-                await step
-            finally:
-                self._is_paused = False
-                self._resume()
+        def on_done(_: object) -> None:
+            self._is_paused = False
+            self._resume()
 
         self._is_paused = True
-        sender.start(run())
+        sender.start(step).add_done_callback(on_done)
 
     def _resume(self) -> None:
         if not self._bounced:
@@ -188,6 +189,29 @@ class HandleQueue:
         except Exception as error:
             response = error
         call.finish(response)
+        if type(response) is bytes and raised_in(response, CallCancelled):
+            self._refuse_backlog_if_over_limit(call, response)
+
+    def _refuse_backlog_if_over_limit(self, cancelled: DirectCall, response: bytes) -> None:
+        """Fail the unsent calls of a method that can no longer wait, instead of starting and cancelling each one."""
+        try:
+            result(response)
+        except CallCancelled as error:
+            if not error.is_over_limit:
+                return
+        unsent = [call for call in self.unanswered.copy() if call.method == cancelled.method and not call.is_sent]
+        refusal = CallCancelled(f"a call of {cancelled.method} was not executed, because {TOO_MANY_CALLS}")
+        for call in unsent:
+            call.is_seen = True  # one warning replaces a report for each call that nobody waits for
+            self._fail(call, refusal)
+        if unsent:
+            logger.warning(
+                "%d calls of %s on %r were not executed, because %s",
+                len(unsent),
+                cancelled.method,
+                cancelled.ref.name,
+                TOO_MANY_CALLS,
+            )
 
     async def _resolve_arguments(self, call: DirectCall) -> None:
         """Replace a call's ObjectRefs by their values. The call fails if one of them does."""
@@ -207,7 +231,10 @@ class HandleQueue:
             call.forget(values.cancel)
 
     async def _recover(self) -> None:
-        """Find the actor again. Repeat the bounced calls there, except commands that may have been executed."""
+        """Find the actor again. Repeat the bounced calls there, from after the last write that may have been executed.
+
+        An earlier read fails too, because it could otherwise see that write.
+        """
         first, cause = self._bounced[0]
         assert cause is not None
         old, recover = first.ref, self.unanswered[first][2]
@@ -216,12 +243,13 @@ class HandleQueue:
         except Exception as error:
             new, unknown_outcome = None, error
         bounced, self._bounced = self._bounced, []
+        may_have_written = False  # whether this call or a later one may have changed the state
         for call, bounce in reversed(bounced):
-            may_have_executed = call.is_sent and not (call.is_read and new is not None)
+            may_have_written = may_have_written or (call.is_sent and not call.is_read)
             if not call.method and new is None:  # the call that follows the barrier gets the error itself
                 self._release(call)
                 call.finish(NO_RESULT)
-            elif call.method and (new is None or may_have_executed):
+            elif call.method and (new is None or may_have_written):
                 self._fail(call, unknown_outcome or bounce or cause)
             elif call.is_cancelled:
                 call.is_cancelled = False

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import operator
+import weakref
 from collections.abc import Callable, Generator
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
@@ -18,6 +19,7 @@ from weakref import WeakValueDictionary
 import ray
 
 from rayrdma.actors.objects.common.fork_hooks import forks
+from rayrdma.actors.objects.common.loop_inbox import LoopInbox
 from rayrdma.actors.objects.direct.call import DirectCall
 from rayrdma.actors.objects.direct.forwarding import forwarder
 from rayrdma.actors.objects.refs.ray_calls import has_object_refs
@@ -25,6 +27,8 @@ from rayrdma.process_state import per_process
 
 forwarded: WeakValueDictionary[bytes, DirectObjectRef] = per_process(WeakValueDictionary)
 """The references that have been forwarded, by the id of their real ObjectRef."""
+_inboxes: WeakValueDictionary[weakref.ref[asyncio.AbstractEventLoop], LoopInbox] = per_process(WeakValueDictionary)
+"""The results that event loops have yet to take. Only its loop's scheduled callback keeps an inbox alive."""
 
 
 class CallbackThread:
@@ -81,11 +85,14 @@ class DirectObjectRef(ray.ObjectRef):  # type: ignore[misc]
     def as_future(self, _internal: bool = False) -> asyncio.Future[Any]:
         """Return an asyncio future of the result."""
         loop = asyncio.get_event_loop()
-        future = loop.create_future()
+        future, key = loop.create_future(), weakref.ref(loop)
+        _inboxes.pop(key, None)  # Ctrl-C may have discarded its callback
 
         def wake() -> None:
+            if (inbox := _inboxes.get(key)) is None:
+                inbox = _inboxes[key] = LoopInbox()
             with contextlib.suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(self._complete, future)
+                inbox.post(loop, self._complete, future)
 
         if self.call.outcome is None:
             forks.require_ray()

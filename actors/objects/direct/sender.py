@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from typing import Any
 
 from ray.exceptions import TaskCancelledError
@@ -64,16 +64,14 @@ class Sender(LoopThread):
                     self.channels.pop(key, None)
             self._prune_threshold = max(MIN_PRUNE_THRESHOLD, 2 * len(self.channels))
         assert ref.callers is not None
-        return self.channels.setdefault(ref.spec.birth, Channel(ref.log.name, ref.callers, self._call_soon))
+        return self.channels.setdefault(ref.spec.birth, Channel(ref.log.name, ref.callers, self._inbox.defer))
 
-    def _call_soon(self, function: Callable[[], None]) -> None:
-        self.loop.call_soon(function)
-
-    def start(self, coroutine: Coroutine[Any, Any, None]) -> None:
+    def start(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run a coroutine as a task. Only the sender thread may call this."""
         never_start_ray()
         self._tasks[task := asyncio.create_task(coroutine)] = None
         task.add_done_callback(self._tasks.pop)
+        return task
 
     def collect(self, call: DirectCall, ticket: int) -> None:
         """Finish a call that the actor has suspended, once it has its result."""
@@ -141,7 +139,7 @@ class Sender(LoopThread):
         error = ActorStopped("this process has disconnected from Ray during the call", "call ray.get() earlier")
         for call in (*calls, *self._suspended):
             call.finish(error)
-        self._run_posted()  # forwarded results are passed to Ray now, because that is unsafe while Ray disconnects
+        self._inbox.run()  # forwarded results are passed to Ray now, because that is unsafe while Ray disconnects
 
 
 def _cancelled(call: DirectCall) -> TaskCancelledError:

@@ -249,24 +249,24 @@ class CallRouter:
         if ray_calls.pending:
             ray_calls.wait(self.ref.spec.origin, sender=self)
         forks.require_ray()
-
-        def attempt(router: CallRouter) -> list[ray.ObjectRef]:
-            if can_restore(router.ref):
-                router.probe_if_idle()
-                router.ref.gateways.check_alive()
+        router = self
+        while True:  # `with_recovery`, inlined for speed
             ref = router.ref
-            if (
-                can_call_directly()
-                and ref.callers is not None
-                and not router.remote_calls.any_in_flight
-                and (not has_real_refs(args, kwargs) or self._queue.is_busy(ref))
-            ):
-                return self._submit_directly(ref, method, args, kwargs, count)
-            self._wait_for_sender(None)
-            return router._submit_through_ray(method, args, kwargs, Results(count))
-
-        # Safe to repeat, because an attempt that raises has sent nothing.
-        return self.with_recovery(attempt, repeatable=True)
+            try:
+                if can_restore(ref):
+                    router.probe_if_idle()
+                    router.ref.gateways.check_alive()
+                if (
+                    can_call_directly()
+                    and (current := router.ref).callers is not None
+                    and not router.remote_calls.any_in_flight
+                    and (not has_real_refs(args, kwargs) or self._queue.is_busy(current))
+                ):
+                    return self._submit_directly(current, method, args, kwargs, count)
+                self._wait_for_sender(None)
+                return router._submit_through_ray(method, args, kwargs, Results(count))
+            except RECOVERABLE_ERRORS as error:  # safe to repeat, because an attempt that raises has sent nothing
+                router = router.recover(ref, error, repeatable=True)
 
     def _submit_directly(
         self, ref: ActorRef, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], count: int

@@ -25,9 +25,14 @@ NO_RESULTS = ENCODE([])
 
 
 class CallCancelled(RayrdmaError, RuntimeError):
-    """A call of an async method was cancelled while it waited. Its earlier changes remain. Exit code 69."""
+    """A call of an async method was cancelled while it waited. Its earlier changes remain. Exit code 69.
+
+    Attributes:
+        is_over_limit: whether the cause is that the actor already has its maximum number of suspended calls.
+    """
 
     exit_code = 69
+    is_over_limit = False
 
 
 class StateNotCopyable(UsageError):

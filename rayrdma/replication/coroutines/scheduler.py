@@ -49,7 +49,7 @@ class Scheduler:
     Attributes:
         calls: the tasks of the unfinished calls, by ticket.
         semaphores: enforce the table's limits.
-        finished: a counter that grows whenever a call finishes.
+        finished: a counter that grows whenever a suspended call finishes. Each change re-evaluates all polls.
         with_effect: the tasks whose timers have caused the first outside effect of the latest tick.
     """
 
@@ -88,6 +88,7 @@ class Scheduler:
                 self._abort(task, MESSAGE_NEEDS_RESULT if message and message.then else TOO_MANY_CALLS)
                 loop.run_until_idle()
         if (result := table.take_result(ticket)) is not None:
+            self.finished -= 1  # the command's response has the result, so nobody polls for it
             return result
         if message is None:
             return pack_exception(CallSuspended(ticket))
@@ -164,7 +165,10 @@ class Scheduler:
 
     def _cancellation(self, task: Task) -> CallCancelled:
         reason = call_record(task).cancelled_because or "the actor has cancelled it, or a task that it awaited"
-        return CallCancelled(f"{self.name(task)} was cancelled, because {reason}")
+        error = CallCancelled(f"{self.name(task)} was cancelled, because {reason}")
+        if reason == TOO_MANY_CALLS:
+            error.is_over_limit = True
+        return error
 
     # The loop's `Host`
 

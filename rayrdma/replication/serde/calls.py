@@ -64,9 +64,8 @@ def pack(args: Sequence[Any] = (), kwargs: dict[str, Any] | None = None) -> byte
     Raises:
         UsageError: an argument cannot be pickled.
     """
-    kwargs = kwargs or {}
-    types = {*map(type, args), *map(type, kwargs.values())}
-    return dump((tuple(args), kwargs), "the arguments", types <= MSGPACK_TYPES, WRITABLE_ARRAYS_PROTOCOL)
+    is_plain = MSGPACK_TYPES.issuperset(map(type, (*args, *kwargs.values()) if kwargs else args))
+    return dump((tuple(args), kwargs or {}), "the arguments", is_plain, WRITABLE_ARRAYS_PROTOCOL)
 
 
 def largest_number(arguments: bytes) -> int:
@@ -113,6 +112,8 @@ def make_portable(error: BaseException, answer: object = None) -> None:
     If the exception comes from the packed result ``answer``, the caller loads it from there. The caller may have a
     class that this process lacks, or could not import at that moment.
     """
+    if "__reduce_ex__" in vars(error):  # calls may share an exception, and each new pickle would contain the last one
+        return
     if isinstance(answer, bytes) and isinstance(error, MethodError) and (record := _raised_record(answer)):
         vars(error)["__reduce_ex__"] = lambda protocol: (_exception, (record,))
         return

@@ -22,3 +22,11 @@ def test_the_caller_gets_an_exception_whose_class_the_gateway_could_not_import(m
         sent = pickle.dumps(raised.value)
         assert repr(pickle.loads(sent)) == "MethodError('Declined: no money')"
     assert repr(pickle.loads(sent)) == "Declined('no money')"
+
+
+def test_making_a_shared_exception_portable_again_does_not_grow_it():
+    error, sizes = KeyError("shared"), set()
+    for _ in range(3):
+        make_portable(error)
+        sizes.add(len(pickle.dumps(error)))
+    assert len(sizes) == 1

@@ -10,8 +10,10 @@ from ray.exceptions import GetTimeoutError, TaskCancelledError
 
 import rayrdma
 from rayrdma.actors.objects.client.session_pool import SessionPool
-from rayrdma.replication.coroutines import tail
+from rayrdma.actors.objects.direct.ray_hooks import SWITCH
+from rayrdma.replication.coroutines import scheduler, tail
 from rayrdma.testing import SimulatedCluster
+from rayrdma.testing.world.world import World
 from tests.simulation.actors import SOURCES
 
 pytestmark = pytest.mark.world
@@ -290,6 +292,19 @@ def test_a_timer_with_an_effect_waits_for_a_blocker_but_not_for_ever(cluster, bo
     assert (len(box.entries()), box.status().tasks.failed) == (1, 0)
 
 
+def test_a_backlog_beyond_the_limit_of_suspended_calls_fails_without_being_executed(monkeypatch, caplog):
+    monkeypatch.setattr(scheduler, "MAX_SUSPENDED_CALLS", 5)
+    with World(1, 1, environ={SWITCH: "1"}):
+        box = rayrdma.replicated(Mailbox).remote()
+        calls, put = [box.get.remote() for _ in range(500)], box.put.remote("item")
+        for call in calls[5:]:
+            with pytest.raises(rayrdma.CallCancelled, match="calls of the actor are already waiting"):
+                ray.get(call)
+        assert ray.get([calls[0], put]) == ["item", None], "calls of other methods are kept"
+        assert 0 < box.entries().count("cancelled") < 50
+    assert "were not executed" in caplog.text
+
+
 def test_a_cancelled_call_that_never_reached_the_log_blocks_no_later_one(box, monkeypatch):
     box.bump.remote()
     box.bump()
@@ -343,3 +358,38 @@ def test_results_that_callers_have_fetched_are_dropped(cluster, box):
 def test_a_concurrency_of_one_needs_async_methods_only(cluster):
     with pytest.raises(rayrdma.UsageError, match=r"cannot hold back Mailbox.bump .* Define it with async def"):
         rayrdma.replicated(max_concurrency=1)(Mailbox).remote()
+
+
+class Store:
+    def __init__(self):
+        self.data = b""
+
+    def add(self, size):
+        self.data += bytes(size)
+        return len(self.data)
+
+    async def wait(self, cleanup_bytes):
+        try:
+            await asyncio.Event().wait()
+        except asyncio.CancelledError:
+            self.add(cleanup_bytes)
+            raise
+
+
+@pytest.mark.parametrize("caller", ["cancels", "times out"])
+def test_a_cancelled_call_cleans_up_at_the_size_limit(cluster, caller):
+    store = rayrdma.replicated(state_bytes=4000)(Store).remote()
+    store.add(3000)
+    if caller == "cancels":
+        reference = store.wait.remote(2000)
+        time.sleep(1)
+        ray.cancel(reference)
+    else:
+        with pytest.raises(GetTimeoutError):
+            store.wait.options(timeout=1)(2000)
+    time.sleep(2)
+    assert store.status().tasks.calls == {}
+    cluster.kill_leader(store)
+    assert store.add(0) == 5000
+    with pytest.raises(rayrdma.UsageError, match="the limit is 4000"):
+        store.add(1)
