@@ -212,8 +212,7 @@ class WaitingLedger(Ledger):
         return self._record("call", call)
 
     async def _wake_later(self, call, seconds):
-        await asyncio.sleep(seconds)
-        self._record("resumed", call)
+        await self._wait(call, asyncio.sleep(seconds))
 
 
 def ledger_class(number, waits=False):

@@ -1,5 +1,6 @@
 """The last client of a run, which waits until the actors have recovered and records their final state."""
 
+import math
 import time
 
 from ray.util.queue import Empty
@@ -9,6 +10,8 @@ from tests.simulation.clients import RETRY_DELAY_S, Client
 from tests.simulation.configuration import LEASE_S
 
 WATCH_WAIT_S = 20.0
+CANCELLATION_WAIT_S = 20.0
+"""After this time, a call that is still suspended will never be cancelled, and so cannot change the ledger."""
 REFUSED_STEP = "was cancelled, because the state would take"
 """A background task ends with this failure if the state cannot grow during one of its steps."""
 
@@ -23,6 +26,7 @@ class Auditor(Client):
     waits_for = "", ""
 
     def work(self):
+        self._started = self.kernel.now
         created = [name for name in self.run.created if self._exists(name)]  # flush_seconds may lose a creation
         for name in [*self.run.permanent_actors, *created]:
             self._until("an actor is healthy", name, self._is_healthy)
@@ -70,7 +74,11 @@ class Auditor(Client):
             if any(REFUSED_STEP in failure for failure in status.tasks.failures):
                 self.history.closed_gates.add(name)
             waits = waits and name not in self.history.closed_gates
-        is_settled = not status.tasks.calls and [*status.tasks.background] == ["_open_periodically"] * waits
+        # As in Ray, a .remote() call outlives its caller. The leader must have cancelled every other call.
+        orphans = sum(call.through_ray and call.end == math.inf for call in self.history.of_kind("hang"))
+        orphans *= self.kernel.now > self._started + CANCELLATION_WAIT_S
+        has_calls = status.tasks.calls.keys() - {"hang"} or status.tasks.calls.get("hang", 0) > orphans
+        is_settled = not has_calls and [*status.tasks.background] == ["_open_periodically"] * waits
         return status.whole and is_settled and not (status.failures or status.messages.due or status.messages.timers)
 
     def _read(self, name):

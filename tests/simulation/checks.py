@@ -246,6 +246,9 @@ def check_suspended_calls(history):
         require(ends in ([], [resumed], [("gave up",)]), "a suspended call lost a variable", operation, ends, position)
         if operation.kind in ("append_and_wait", "spawn"):
             require(bool(ends) == bool(position), "a suspended call or a task never ended", operation, ends)
+        if operation.kind == "spawn" and ends == [("gave up",)]:
+            was_full = history.faults_during(("full_shared_memory",), 0.0, math.inf)
+            require(was_full, "a background task was cancelled without a cause", operation)
         if isinstance(operation.error, rayrdma.CallCancelled) and not _may_be_rolled_back(history, operation):
             require(ends != [resumed], "a suspended call continued after its cancellation", operation)
 
@@ -421,6 +424,8 @@ def _is_explained_by_faults(history, operation):
     if isinstance(error, StateTooLarge):
         return after("full_shared_memory")
     if isinstance(error, rayrdma.CallCancelled):
+        if "because the state would take" in str(error):
+            return after("full_shared_memory")
         if "stopped polling" in str(error):
             return bool(history.faults_during(LEADER_LOSSES, operation.start - WAITER_RESTART_S, operation.end))
         is_needed = "needs the actor's state" in str(error) and history.configuration.verified

@@ -15,7 +15,7 @@ from rayrdma.actors.objects.persistence.backups import accept_replay
 from rayrdma.actors.objects.primitives import claims
 from rayrdma.actors.objects.spec.actor_spec import NotRestored
 from tests.simulation.actors import Refused, ledger_class, variant
-from tests.simulation.configuration import POOL
+from tests.simulation.configuration import MAX_MEMBER_BYTES, POOL
 from tests.simulation.history import Watch, reports_divergence
 
 RETRY_DELAY_S = 0.3
@@ -176,7 +176,7 @@ class Caller(Client):
             "async": [self.call_from_tasks],
             "join": [self.join],
             "transactions": [self.transaction, self.transaction, self.nested_call],
-            "slow": [self.write_slowly],
+            "slow": [self.write_slowly, self.outgrow_pool],
             "awkward": [self.write_awkwardly],
             "messages": [self.send, self.send],
             "timers": [self.start_timer, self.start_timer, self.cancel_timer],
@@ -236,6 +236,10 @@ class Caller(Client):
     def write_slowly(self):
         if self.configuration.dense or self.random.random() < 0.3:
             self.call("write", self.pick_movable(), "append_slowly", self.random.choice([0.05, 0.15, 0.6]))
+
+    def outgrow_pool(self):
+        if self.configuration.dense or self.random.random() < 0.3:
+            self.call("write", self.pick_movable(), "append_and_keep", MAX_MEMBER_BYTES + 1)
 
     def write_awkwardly(self):
         name, size = self.pick(), self.random.choice([0, 0, 3_000, 100_000])

@@ -338,6 +338,19 @@ def test_a_suspended_call_ends_once_with_its_variables(endings, violation):
     story.accepted()
 
 
+@pytest.mark.parametrize(("kind", "violation"), [("spawn", "without a cause"), ("hang", "raised CallCancelled")])
+def test_only_full_shared_memory_explains_a_cancellation_at_the_size_limit(kind, violation):
+    story = Story()
+    if kind == "spawn":
+        story.write(kind=kind)
+    else:
+        story.add(kind, "a", error=rayrdma.CallCancelled("it was cancelled, because the state would take 9 bytes"))
+    story.record("a", "gave up", 0)
+    story.rejected(violation)
+    story.faults.append(Fault("full_shared_memory", 0, 15))
+    story.accepted()
+
+
 def test_only_two_kills_during_a_call_explain_its_refusal_as_fatal():
     story = Story()
     story.add("write", "a", at=(1, 4), error=rayrdma.UsageError("it crashed its process twice"))

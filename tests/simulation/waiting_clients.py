@@ -37,3 +37,11 @@ class Waiter(Client):
                 time.sleep(patience)
                 ray.cancel(reference)
             call.heads[WAITING_LEDGER] = ray.get(reference)
+
+
+class Deserter(Waiter):
+    """Makes one call that never ends. The nemesis kills it meanwhile."""
+
+    def work(self):
+        call = self.random.choice([self.block, self.call_from_task, self.call_through_ray])
+        call("hang", self.handle(WAITING_LEDGER).hang, 0.0, None)

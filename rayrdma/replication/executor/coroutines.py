@@ -17,7 +17,7 @@ from rayrdma.replication.consensus.sessions import OWN_SESSION
 from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.planner import STATE_NEEDED, Planner
-from rayrdma.replication.coroutines.protocol import StateNotCopyable
+from rayrdma.replication.coroutines.protocol import StateNotCopyable, read_tick
 from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.executor.auditor import Host
@@ -26,9 +26,15 @@ from rayrdma.replication.executor.stand_alone import ITSELF, SavedState, StandAl
 from rayrdma.replication.executor.trial import reproduces
 from rayrdma.replication.serde.calls import error_in
 from rayrdma.replication.serde.instance import load_state
+from rayrdma.replication.serde.values import load
 
 MAX_TRIAL_TAIL_COMMANDS = 256
 """A command gets no trial if the copy would first have to replay more commands than this."""
+CLEANUP_LIMIT_FACTOR, CLEANUP_MARGIN_BYTES = 2, 1 << 16
+"""How far the cleanup of cancelled coroutines may exceed the state's size limit. A refusal would undo the cancellation.
+
+The factor covers a node without free memory, on which the limit is half of the state's size.
+"""
 UNREPEATABLE_STEP = (
     "it waits after work that only the leader can do, such as file access; let a loop wait before that work, or "
     "schedule the work with rayrdma.send(self.method, every=seconds)"
@@ -92,6 +98,11 @@ class CoroutineExecutor(StandAloneExecutor):
         if self._outcomes is not None and self.planner is not None and (error := error_in(result)):
             self.planner.on_refusal(error.partition(": ")[2], moment.time_ns)
         return result
+
+    def _size_limit(self, method: str, arguments: bytes) -> int:
+        if method == TICK and not read_tick(load(arguments)[0][0]).due_ns:
+            return CLEANUP_LIMIT_FACTOR * self._limit + CLEANUP_MARGIN_BYTES
+        return super()._size_limit(method, arguments)
 
     # Suspended calls
 

@@ -281,6 +281,17 @@ def test_a_call_beyond_the_limit_may_run_but_not_wait(monkeypatch):
     assert actor.result(first) == "item"
 
 
+def test_only_the_end_of_a_suspended_call_makes_the_leader_evaluate_the_polls(monkeypatch):
+    monkeypatch.setattr(scheduler, "MAX_SUSPENDED_CALLS", 1)
+    actor = Driven(patterns.BoundedQueue)
+    actor.start("get", 0)
+    with pytest.raises(rayrdma.CallCancelled):
+        actor.call("get", 0)
+    assert actor.machine.scheduler.finished == 0
+    actor.call("put", "item")
+    assert actor.machine.scheduler.finished == 1
+
+
 def test_max_concurrency_queues_calls_in_order_also_across_a_restore():
     actor = Driven(patterns.CountsAndSleeps, limits={"": 2})
     tickets = [actor.start("work", number) for number in range(5)]
