@@ -204,6 +204,11 @@ class Process(WaitContext):
         self._check_range(region, first, len(values))
         return self._post(Operation(self, WRITE_RANGE, memory, region, first, tuple(values), self.current))
 
+    @property
+    def has_local_memories(self) -> bool:
+        """Whether a write that `write_all` completes at once was a local one, and so has cost next to nothing."""
+        return True
+
     def write_all(self, memories: Collection[int], region: str, register: int, value: Any) -> list[Completion[Outcome]]:
         """Write one value to several memories in parallel, and return one completion per memory, in order.
 

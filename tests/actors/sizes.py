@@ -13,7 +13,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.ray_support.cluster import ray_session
-from rayrdma.benchmarks.compare import DURABLE_DIRECTORY
+from rayrdma.benchmarks.calls import DURABLE_DIRECTORY
 from tests.actors.leftovers import wait_for
 from tests.actors.object_kills import settled
 

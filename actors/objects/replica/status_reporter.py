@@ -6,8 +6,12 @@ the state, and reads everything else without that lock.
 
 from __future__ import annotations
 
+import math
 import os
+import struct
 import time
+import weakref
+from typing import NamedTuple
 
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.replica.status import (
@@ -23,7 +27,7 @@ from rayrdma.actors.objects.replica.status import (
     task_status,
 )
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
-from rayrdma.actors.objects.spec.limits import state_capacity_bytes
+from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.executor.follower import Follower
 from rayrdma.replication.pools.pool_machine import Pool
@@ -35,6 +39,20 @@ MEASUREMENT_PAUSE_FACTOR = 100
 """After measuring its state, a replica waits this many times as long as that took before it measures again."""
 SLOW_METHOD_S = 0.3
 """How long a status request waits for the replica's lock before it reports the method that is running."""
+BACKGROUND_WAIT_S, BACKGROUND_POLL_S = 0.4, 0.01
+"""How long after its start a request waits for a background measurement, and how often it checks. If that is too short,
+a later request collects the result.
+"""
+_RESULT = struct.Struct("Qd")
+
+
+class _Measurement(NamedTuple):
+    """A background measurement, with the `Sessions.size_mark` and the monotonic time at its start."""
+
+    call: BackgroundCall
+    sessions: weakref.ref[Sessions]
+    mark: tuple[int, int]
+    began: float
 
 
 class StatusReporter:
@@ -43,6 +61,8 @@ class StatusReporter:
     def __init__(self, supervisor: ReplicaSupervisor, delivery_error: DeliveryErrorLookup) -> None:
         self._supervisor, self._delivery_error = supervisor, delivery_error
         self._next_measurement = 0.0  # the monotonic time before which the state is not measured again
+        self._may_fork = True
+        self._pending: _Measurement | None = None
 
     def status(self, members: str = "") -> ReplicaStatus:
         """Return the replica's status.
@@ -62,6 +82,8 @@ class StatusReporter:
                 self._measure(state.sessions, machine, members)
             finally:
                 supervisor.lock.release()
+            if (pending := self._pending) is not None:
+                self._collect(pending)
         # If slots were applied meanwhile, or none ever was, the replica is only catching up. Otherwise a slow method
         # holds the lock.
         elif state.applied == applied > 0:
@@ -87,7 +109,7 @@ class StatusReporter:
             or divergence
             or supervisor.last_error,
             state.sessions.size,
-            min(state.shape.limit, state_capacity_bytes(state.sessions.size)),
+            min(state.shape.limit, incarnation.capacity(state.sessions.size)),
             0 if incarnation.wal_writer is None else incarnation.wal_writer.unstored,
             # Read without the lock, which a slow method may be holding.
             outbox_status(machine.outboxes, self._delivery_error),
@@ -107,15 +129,46 @@ class StatusReporter:
         return failures + [Failure("restore", cause, os.getpid(), name) for name in withheld]
 
     def _measure(self, sessions: Sessions, machine: ActorMachine | Pool, member: str) -> None:
-        """Update the recorded size of the state, or of one member of a pool. The caller must hold the lock."""
+        """Update the recorded size of the state, or of one member of a pool. The caller must hold the lock.
+
+        A large state is measured in the background. A follower that stopped to measure it would take no snapshots
+        meanwhile, and so stop the leader too.
+        """
         supervisor, now = self._supervisor, time.monotonic()
         if isinstance(machine, Pool):  # a pool keeps track of its total size itself
             if member in machine.loaded:
                 machine.pack(machine.loaded[member])
         elif now > self._next_measurement and (sessions.size < MAX_LEADER_MEASURED_BYTES or not supervisor.is_leader):
+            if self._may_fork and (call := sessions.in_background(lambda: _measure_and_time(sessions))):
+                self._pending = _Measurement(call, weakref.ref(sessions), sessions.size_mark(), now)
+                self._next_measurement = math.inf
+                return
+            self._may_fork = False  # until a measurement has succeeded, and has resolved any reported failure
             with background_failures.attempt(supervisor.spec.origin, "state measurement"):
                 sessions.measure()  # fails if the state cannot be pickled
+                self._may_fork = True
             self._next_measurement = time.monotonic() + MEASUREMENT_PAUSE_FACTOR * (time.monotonic() - now)
+
+    def _collect(self, pending: _Measurement) -> None:
+        while (length := pending.call.poll()) is None and time.monotonic() < pending.began + BACKGROUND_WAIT_S:
+            time.sleep(BACKGROUND_POLL_S)
+        if length is None or not self._supervisor.lock.acquire(timeout=SLOW_METHOD_S):
+            return
+        try:
+            if self._pending is not pending:
+                return
+            # After a failure, the next request measures in this process, which shows the cause.
+            self._pending, self._may_fork, self._next_measurement = None, bool(length), 0.0
+            if length and (sessions := pending.sessions()) is not None:
+                size, ended = _RESULT.unpack(pending.call.read(0, length))
+                sessions.record_earlier_size(pending.mark, size)
+                self._next_measurement = ended + MEASUREMENT_PAUSE_FACTOR * (ended - pending.began)
+        finally:
+            self._supervisor.lock.release()
+
+
+def _measure_and_time(sessions: Sessions) -> list[bytes]:
+    return [_RESULT.pack(sessions.measure().size, time.monotonic())]
 
 
 def _describe_divergence(follower: Follower, members: str, is_leader: bool) -> str:

@@ -35,6 +35,7 @@ from rayrdma.replication.consensus.reads import PendingReads
 from rayrdma.replication.consensus.requests import RequestQueue, ResultCallback
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused
 from rayrdma.replication.consensus.state import ReplicaState
+from rayrdma.replication.consensus.succession import wait_for_other_snapshot
 
 FIRST_TERM_NUMBER = 1
 """The number of process 0's first term, which is the only term that starts without a takeover."""
@@ -49,12 +50,6 @@ FOLLOWER_SNAPSHOT_WAIT_MS = 15.0
 
 CHEAP_SNAPSHOT_BYTES = 1 << 17
 """The state size up to which a leader does not wait for a follower's snapshot, because taking its own is cheap."""
-COPY_BYTES_PER_MS = 50_000
-"""A lower bound on the speed of copying a state, in bytes per millisecond.
-
-A replica uses it to estimate how long to wait for another replica's snapshot before taking its own. The leader waits
-longest, because its snapshot blocks all callers.
-"""
 
 
 class MemoryState(Enum):
@@ -309,7 +304,7 @@ class Leader:
         that this process still has the write permission. Memories that are behind are written by their own tasks.
         """
         writes = self.process.write_all(self._current_memories, LOG, register, value)
-        self._commits_inline = not writes
+        self._commits_inline = not writes and self.process.has_local_memories
         if writes:
             self.hand_off_writes(writes, slot)
         by_majority = len(self._current_memories) >= self.majority
@@ -399,7 +394,7 @@ class Leader:
     def may_execute(self) -> bool:
         """Return False if this process has evidently been deposed, so that it executes nothing that it must undo.
 
-        If the memories respond at once, it costs little to confirm the write permission first.
+        If the memories are local, it costs little to confirm the write permission first.
         """
         if not self.state.sessions.executes_first:
             return True
@@ -470,15 +465,13 @@ class Leader:
 
     async def wait_for_follower_snapshot(self) -> None:
         """Wait while a follower makes room in the ring, unless this replica can do so without copying the state."""
-        state, snapshots, memories = self.state, self.state.snapshots, self.memories.memories
+        state, snapshots = self.state, self.state.snapshots
         is_large = state.sessions.size >= state.shape.large_bytes
         if is_large and snapshots.taker == self.process.id and state.add_to_snapshot():
             return
         await self.process.sleep(FOLLOWER_SNAPSHOT_WAIT_MS)
         while self.needs_snapshot and not state.add_to_snapshot():
-            covered = snapshots.covered(memories)
-            await self.process.sleep(state.sessions.size / COPY_BYTES_PER_MS)
-            if snapshots.covered(memories) == covered:
+            if not await wait_for_other_snapshot(state, is_leader=True):
                 return
 
     def up_to_date_memories(self, slot: int) -> list[int]:

@@ -53,7 +53,7 @@ from rayrdma.replication.consensus.entries import (
     read_batch,
 )
 from rayrdma.replication.consensus.interface import StateMachine
-from rayrdma.replication.consensus.leader import COPY_BYTES_PER_MS, FIRST_TERM_NUMBER, Leader
+from rayrdma.replication.consensus.leader import FIRST_TERM_NUMBER, Leader
 from rayrdma.replication.consensus.log_clock import LogClock
 from rayrdma.replication.consensus.own_commands import propose_own_commands
 from rayrdma.replication.consensus.reads import read_slot_from_majority
@@ -62,6 +62,7 @@ from rayrdma.replication.consensus.requests import RequestQueue, ResultCallback,
 from rayrdma.replication.consensus.sessions import AskAgain, Sessions
 from rayrdma.replication.consensus.snapshots import Snapshots
 from rayrdma.replication.consensus.state import DivergenceCallback, ReplicaState, SessionsFactory
+from rayrdma.replication.consensus.succession import wait_for_other_snapshot
 
 AUDIT_INTERVAL_MS = 100.0
 """How often an active leader checks whether a state needs a digest, or a result has waited too long for a follower."""
@@ -130,6 +131,8 @@ class Replica:
         while True:
             memories = self.state.sessions.memories
             self.snapshots.switch_memories(memories.memories)
+            if memories.memories and not self.state.applied and self.state.sessions.initial_state:
+                self.snapshots.start_from_initial_state(self.state.sessions.initial_snapshot())
             with self.process.nursery() as self._memory_set_tasks:
                 if memories.memories:
                     self._memory_set_tasks.start(self.lead())  # started first, so that the first leader skips polling
@@ -320,9 +323,7 @@ class Replica:
         while True:
             await self._snapshot_due.next()
             while self.lacks_snapshot and self.snapshots.taker != self.process.id:
-                covered = self.snapshots.covered(memories := self.state.sessions.memories.memories)
-                await self.process.sleep((4 + self.process.id % 4) / 8 * self.state.sessions.size / COPY_BYTES_PER_MS)
-                if self.snapshots.covered(memories) == covered:
+                if not await wait_for_other_snapshot(self.state, is_leader=False):
                     break
             if self.lacks_snapshot and self.leader is None:
                 self.state.take_snapshot()

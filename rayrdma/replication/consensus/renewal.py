@@ -7,12 +7,15 @@ copy as a `Draft` in small steps, and keeps extending the old snapshot between t
 
 from __future__ import annotations
 
+from functools import partial
+
 from rayrdma.model.quorums import majority
+from rayrdma.model.tasks import Event
 from rayrdma.replication.consensus.entries import Chunk
 from rayrdma.replication.consensus.interface import BackgroundCall
-from rayrdma.replication.consensus.leader import COPY_BYTES_PER_MS
 from rayrdma.replication.consensus.snapshots import Draft
 from rayrdma.replication.consensus.state import ReplicaState
+from rayrdma.replication.consensus.succession import COPY_BYTES_PER_MS
 
 POLL_INTERVAL_MS, STEP_INTERVAL_MS = 5.0, 1.0
 """The pauses between two checks of the background call, and between two chunks of a draft."""
@@ -24,18 +27,34 @@ MIN_STEP_BYTES = 1 << 20
 STATE_CHUNK_DIVISOR = 8
 """The copy of the state takes at most one in this many of a snapshot's chunks. The others are for batches."""
 
+Start = tuple[Draft, tuple[int, int], BackgroundCall | None]
+"""A new draft, the size mark of its state, and the call that serializes that state."""
+
 
 async def renew_snapshots(state: ReplicaState) -> None:
     """Write a draft whenever this replica's snapshot is due for renewal. Never returns."""
     snapshots, sessions = state.snapshots, state.sessions
+
+    def begin(began: Event[Start | None]) -> None:
+        if snapshots.is_renewal_due and state.add_to_snapshot():
+            began.set((snapshots.begin_draft(), sessions.size_mark(), sessions.in_background(sessions.pieces)))
+        else:
+            began.set(None)
+
     while True:
         await snapshots.changed.next()
-        if snapshots.is_renewal_due and state.uncommitted is None and state.add_to_snapshot():
-            draft, estimate = snapshots.begin_draft(), sessions.size
-            size = await _write_draft(state, draft, sessions.in_background(sessions.pieces))
+        if not snapshots.is_renewal_due:
+            continue
+        # A busy leader executes its next batch before this task resumes, so only a callback sees a committed state.
+        began: Event[Start | None] = state.process.event()
+        state.when_committed(partial(begin, began))
+        if (started := await began) is not None:
+            draft, mark, call = started
+            size = await _write_draft(state, draft, call)
+            del started, call, began  # release the child's output
             if snapshots.draft is draft:
                 if size:
-                    sessions.size = size + max(0, sessions.size - estimate)
+                    sessions.record_earlier_size(mark, size)
                     draft.is_complete = True
                 else:
                     snapshots.drop_draft()

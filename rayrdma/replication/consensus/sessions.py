@@ -158,6 +158,8 @@ class Sessions:
     """Whether `prepare` executes a batch. If it does, batches carry outcomes instead of periodic digests."""
     copies_in_background = False
     """Whether `in_background` may succeed."""
+    initial_state = b""
+    """The state machine's snapshot from before the first slot; empty if the replicas do not keep it."""
     key = b""
     """The `Batch.key` of the batches that this replica proposes."""
     has_own_commands = False
@@ -173,7 +175,7 @@ class Sessions:
         self.expired = False
         self.current_moment: Callable[[], Moment] = lambda: Moment(self.time, 0, self.outages)
         self.current_time_ns: Callable[[], int] = lambda: self.time
-        self.size = 0
+        self.size = self._measurements = 0
         self.clock_ns, self.is_snapshot_due = 0, False
         self.unverified: dict[int, Sequence[str]] = {}
         self._max_sessions = most
@@ -340,6 +342,10 @@ class Sessions:
         """Start a function that serializes the current state while calls continue, or return None."""
         return None
 
+    def prefers_background_copy(self, min_bytes: int) -> bool:
+        """Return whether `in_background` is available, and the state really has this size. Pickle at most that much."""
+        return False
+
     def extra_state(self) -> bytes:
         """Return what a subclass adds to a snapshot."""
         return b""
@@ -433,7 +439,13 @@ class Sessions:
 
     def pieces(self) -> Sequence[bytes]:
         """Return a `snapshot` as consecutive pieces, which avoids copying a large state into one buffer."""
-        machine = self.measure()
+        return self._pieces_around(self.measure())
+
+    def initial_snapshot(self) -> bytes:
+        """Return a snapshot from before the first slot. It omits `initial_state`, which every replica has."""
+        return b"".join(self._pieces_around(Pieces(())))
+
+    def _pieces_around(self, machine: Pieces) -> Sequence[bytes]:
         evicted = self._eviction_candidates()
         sessions = {
             name: msgspec.structs.replace(session, answers={}) if name in evicted else session
@@ -445,14 +457,29 @@ class Sessions:
     def measure(self) -> Pieces:
         """Return a snapshot of the state machine, and set `size` to its exact size."""
         state = Pieces(self.machine.pieces())
-        self.size = state.size
+        self.record_size(state.size)
         return state
+
+    def record_size(self, size: int) -> None:
+        """Set `size` from a measurement, which supersedes those that are still running in the background."""
+        self.size, self._measurements = size, self._measurements + 1
+
+    def size_mark(self) -> tuple[int, int]:
+        """Return what `record_earlier_size` needs to know about the start of a background measurement."""
+        return self._measurements, self.size
+
+    def record_earlier_size(self, mark: tuple[int, int], size: int) -> None:
+        """Record the size that the state had at a `size_mark`, unless it has been measured since."""
+        measurements, estimate = mark
+        if measurements == self._measurements:
+            self.record_size(size + max(0, self.size - estimate))
 
     def restore(self, data: bytes) -> None:
         """Replace the sessions and the state machine's state with those in a snapshot."""
         self.memories, self._open, machine, self.time, self.outages, self.expired, extra = astuple(_decode(data))
+        machine = machine or self.initial_state
         self.machine.restore(machine if len(machine) > HUGE_SNAPSHOT_BYTES else bytes(machine))  # a view saves a copy
-        self.size = len(machine)
+        self.record_size(len(machine))
         self.restore_extra_state(extra)
 
 

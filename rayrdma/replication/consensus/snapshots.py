@@ -95,15 +95,17 @@ class Snapshots:
 
     Attributes:
         slot: the last slot in the newest snapshot that this process has taken.
-        taker: the process that took the newest snapshot on the most recently polled memory.
+        polled_memory: the most recently polled memory.
+        taker: the process that took the newest snapshot on that memory.
         draft: the snapshot that is being prepared in the background, if any.
+        may_be_outgrown: whether the newest snapshot is intact and small, so that `bridge_to_draft` applies.
     """
 
     def __init__(self, process: Process, shape: LogShape, lived: bool) -> None:
         self._process = process
         self._restarted = lived
         self._shape = shape
-        self.slot = self.taker = 0
+        self.slot = self.taker = self.polled_memory = 0
         self._base = 0  # the slot after which the state in this process's newest snapshot was copied
         self._chunks: list[Chunk] = []
         self._chunks_written: dict[int, int] = {}  # for each memory, how many of `_chunks` have been written
@@ -112,7 +114,8 @@ class Snapshots:
         self._adopted: Draft | None = None  # the draft that has become the newest snapshot, if there was one
         # The remaining budget and the number of chunks at which a draft is due. None if this snapshot gets no draft.
         self._renew_at: tuple[int, int] | None = None
-        self._inherited_slot = 0  # the last slot in any snapshot of an earlier incarnation
+        self.may_be_outgrown = False
+        self._inherited_slot = -1  # the last slot in any snapshot of an earlier incarnation, if there is one
         self.changed = process.signal()  # signalled when a snapshot is taken here or found complete on a memory
         # For each memory, the last slot in any process's complete snapshot.
         self._complete_slots = [0] * len(process.memories)
@@ -139,7 +142,31 @@ class Snapshots:
         self._increment_budget_bytes = budget = max(size, MIN_INCREMENT_BUDGET_BYTES)
         is_large = size >= RENEWAL_SIZE_FACTOR * self._shape.large_bytes
         self._renew_at = (budget // 2, (len(chunks) + self._shape.chunks) // 2) if is_large else None
+        self.may_be_outgrown = not is_large
         self.changed.happens()
+
+    def take_over(self, chunks: list[Chunk]) -> bool:
+        """Start a snapshot from the chunks of another process's, if that is safe. Return whether it is.
+
+        A reader recognizes an overwritten snapshot by a chunk with a later slot. So the chunks must be newer than all
+        of this process's snapshots.
+        """
+        base = chunks[0].slot
+        if base <= max(self.slot or -1, self._base or -1, self._inherited_slot):
+            return False
+        self.slot, self._adopted = chunks[-1].slot, None
+        self._begin_snapshot(base, chunks, sum(len(chunk.part) for chunk in chunks if chunk.slot == base))
+        self._increment_budget_bytes -= sum(len(chunk.part) for chunk in chunks if chunk.slot > base)
+        return True
+
+    def start_from_initial_state(self, snapshot: bytes) -> None:
+        """Keep a snapshot from before the first slot. It is written only if `bridge_to_draft` needs one to extend."""
+        self._chunks, self.may_be_outgrown = [Chunk(0, snapshot)], True
+
+    def bridge_to_draft(self, size: int) -> None:
+        """Make a draft due for a large state of ``size`` bytes, and extend its small snapshot meanwhile."""
+        self._increment_budget_bytes += 2 * size  # for the batches that have made it grow, and as many again
+        self._renew_at, self.may_be_outgrown = (self._increment_budget_bytes, 0), False
 
     @property
     def is_renewal_due(self) -> bool:
@@ -166,6 +193,7 @@ class Snapshots:
     def drop_draft(self) -> None:
         """Give up the draft, and begin no other for the current snapshot."""
         draft, self.draft, self._renew_at = self.draft, None, None
+        self.may_be_outgrown = False
         if draft is not None:
             self.changed.happens()
 
@@ -214,6 +242,7 @@ class Snapshots:
         self._chunks_written = dict.fromkeys(memories, 0)
         self.slot = self._increment_budget_bytes = 0
         self.draft = self._adopted = self._renew_at = None
+        self.may_be_outgrown = False
 
     async def write(self, memory: int, base: int) -> None:
         """Keep writing this process's newest snapshot to one memory, independently of the others. Never returns.
@@ -232,7 +261,7 @@ class Snapshots:
             newest = max(headers, key=attrgetter("slot"))
             half, done, there = headers.index(newest), newest.slot, newest.chunks
             self.record_complete(memory, done)
-            self._inherited_slot = max(self._inherited_slot, done)
+            self._inherited_slot = max(self._inherited_slot, done or -1)
             # Force a new snapshot. This one is no newer than the previous incarnation's, so a reader could mix up their
             # chunks.
             if self._base <= self._inherited_slot:
@@ -296,7 +325,7 @@ class Snapshots:
     def observe_headers(self, memory: int, notes: Sequence[Any]) -> None:
         """Record the newest snapshot on a memory, given the contents of the memory's `NOTES` region."""
         header, note = _newest_header(notes)
-        self.taker = note // NOTES_PER_PROCESS
+        self.taker, self.polled_memory = note // NOTES_PER_PROCESS, memory
         self.record_complete(memory, header.slot)
 
     def newest_slot(self, notes: Sequence[Any]) -> int:
@@ -309,9 +338,18 @@ class Snapshots:
         Args:
             applied: if not 0, return only the batches after this slot, provided that the snapshot has them all.
         """
-        header, note = _newest_header(notes)
-        if header.slot == 0:
+        if not (chunks := await self.read_chunks(memory, notes, applied)):
             return None
+        base, slot = chunks[0].slot, self.newest_slot(notes)
+        if applied and base <= applied:
+            batches = _batches_in(chunk for chunk in chunks if chunk.slot > applied)
+            return Snapshot(slot, applied, b"", batches[len(batches) - (slot - applied) :])
+        state = b"".join(chunk.part for chunk in chunks if chunk.slot == base)
+        return Snapshot(slot, base, state, _batches_in(chunk for chunk in chunks if chunk.slot > base))
+
+    async def read_chunks(self, memory: int, notes: Sequence[Any], applied: int = 0) -> list[Chunk]:
+        """Return the chunks that `read` needs, or an empty list if there is no intact snapshot."""
+        header, note = _newest_header(notes)
         process, half = divmod(note, NOTES_PER_PROCESS)
         first = (half - SNAPSHOT_HEADERS_OFFSET) * self._shape.chunks
         chunks: list[Chunk] = []
@@ -319,13 +357,10 @@ class Snapshots:
             count = min(unread, len(chunks) // 2 + 1) if applied else unread
             chunks[:0] = await self._process.read_range(memory, snapshot_region(process), first + unread - count, count)
             if any(chunk is None or chunk.slot > header.slot for chunk in chunks):
-                return None
+                return []
             if chunks[0].slot <= applied:
-                batches = _batches_in(chunk for chunk in chunks if chunk.slot > applied)
-                return Snapshot(header.slot, applied, b"", batches[len(batches) - (header.slot - applied) :])
-        base = chunks[0].slot
-        state = b"".join(chunk.part for chunk in chunks if chunk.slot == base)
-        return Snapshot(header.slot, base, state, _batches_in(chunk for chunk in chunks if chunk.slot > base))
+                break
+        return chunks
 
 
 _read_batches = msgspec.msgpack.Decoder(tuple[bytes, ...]).decode

@@ -18,7 +18,7 @@ from rayrdma.replication.consensus.entries import Batch, LogShape, MemorySet, Re
 from rayrdma.replication.consensus.interface import Moment, StateMachine
 from rayrdma.replication.consensus.log_clock import LogClock
 from rayrdma.replication.consensus.sessions import Sessions
-from rayrdma.replication.consensus.snapshots import Snapshot, Snapshots
+from rayrdma.replication.consensus.snapshots import RENEWAL_SIZE_FACTOR, Snapshot, Snapshots
 
 RESULT_CACHE_BYTES = 1 << 17
 """The capacity in bytes of the cache of results for clients that retry. Recent results are kept even beyond it."""
@@ -94,7 +94,8 @@ class ReplicaState:
             tidy=max(1, shape.ring // 4),
         )
         self.sessions.current_moment, self.sessions.current_time_ns = self.moment, clock.peek
-        self.sessions.measure()
+        if self.sessions.size < shape.large_bytes:  # a large size is already known, and would be slow to measure
+            self.sessions.measure()
         self.clock = clock
         self._diverged = diverged
         self._memory_limit = room
@@ -232,8 +233,12 @@ class ReplicaState:
         self.snapshot_error = ""
         if self.add_to_snapshot():
             return
+        if self.may_bridge and self.sessions.prefers_background_copy(RENEWAL_SIZE_FACTOR * self.shape.large_bytes):
+            self.snapshots.bridge_to_draft(self.sessions.size)
+            if self.add_to_snapshot():
+                return
         draft = self.snapshots.draft
-        if draft is not None and not draft.is_complete and self.applied - self.snapshots.slot <= len(self._batches):
+        if draft is not None and not draft.is_complete and self.has_batches_after(self.snapshots.slot):
             return  # the draft is nearer to completion than a new copy, and `renewal` calls this method again
         if self.uncommitted is not None:
             if self.take_snapshot not in self._after_commit:
@@ -245,6 +250,16 @@ class ReplicaState:
             self.snapshots.take(self.applied, pieces)
         except UsageError as error:  # the state is too large, or contains a value that cannot be serialized
             self.snapshot_error = str(error)
+
+    @property
+    def may_bridge(self) -> bool:
+        """Whether this replica could extend a small snapshot up to now, while the state is copied in the background."""
+        has_batches = self.has_batches_after(self.snapshots.slot)
+        return has_batches and self.snapshots.may_be_outgrown and self.sessions.copies_in_background
+
+    def has_batches_after(self, slot: int) -> bool:
+        """Return whether this replica has applied a slot, and still has the batches of all later ones."""
+        return 0 <= self.applied - slot <= len(self._batches)
 
     def _take_full_snapshot(self) -> None:
         self._batches.clear()

@@ -81,6 +81,7 @@ class Host(NamedTuple):
         warn: logs one line about a method that cannot be replayed.
         fork: starts a function on a frozen copy of this process, with a timeout in seconds. It returns None if it
             cannot.
+        initial_state: the snapshot from which every replica of a stand-alone actor starts; empty if it is unknown.
     """
 
     key: bytes = b"\0"
@@ -90,6 +91,7 @@ class Host(NamedTuple):
     on_diverged: Callable[[Difference], None] = lambda difference: None
     warn: Callable[[str], None] = lambda message: None
     fork: Callable[[Callable[[], Sequence[bytes]], float], BackgroundCall | None] | None = None
+    initial_state: bytes = b""
 
 
 class Auditor(Follower):

@@ -128,6 +128,7 @@ class StandAloneExecutor(Executor):
         super().__init__(machine, most, memories, room, tidy, host)
         self._markers, self.may_verify = host.markers or ExecutionMarkers(), host.verify
         self.copies_in_background = host.fork is not None
+        self.initial_state, self.size = host.initial_state, len(host.initial_state)
         self._methods: dict[str, tuple[Growth, Actors]] = {}
         self._read_counts: dict[str, int] = {}
         self._saved: SavedState | None = None  # the current state, if it was pickled for the log after the last command
@@ -185,7 +186,7 @@ class StandAloneExecutor(Executor):
         machine.drop_values_cached_by_reads()
         pickle = pack_state if self.size >= HUGE_SNAPSHOT_BYTES else pack_loadable_state
         saved = SavedState(pickle(machine.value), machine.outbox.snapshot(), self._image())
-        self.size = saved.size
+        self.record_size(saved.size)
         return saved
 
     def _image(self) -> Image | None:
@@ -241,6 +242,12 @@ class StandAloneExecutor(Executor):
         if self._host.fork is None or self.size < COSTLY_CHECK_BYTES:
             return None
         return self._host.fork(function, BACKGROUND_TIMEOUT_S + self.size / BACKGROUND_BYTES_PER_S)
+
+    def prefers_background_copy(self, min_bytes: int) -> bool:
+        if not self.copies_in_background or self.size < min_bytes:
+            return False
+        with self.working("a snapshot"):
+            return not self.is_below(ITSELF, min_bytes)
 
     def audit(self, request: Audit, slot: int) -> bytes:
         with self.working("an audit"):
@@ -349,6 +356,13 @@ class StandAloneExecutor(Executor):
         elif time >= growth.vetted_until_ns:
             growth.vetted_until_ns = time + RECHECK_INTERVAL_NS if self.size < CHEAP_CHECK_BYTES else float("inf")
 
+    def _size_limit(self, method: str, arguments: bytes) -> int:
+        """Return the size in bytes to which a command may grow the state."""
+        # The actor's messages to itself count towards its size now, but are removed once they are delivered.
+        if method.startswith(OUTBOX_PREFIX) and getattr(read_command(load(arguments)[0][0]), "sender", None) == "":
+            return self._limit + len(arguments)
+        return self._limit
+
     def _check(
         self,
         growth: Growth,
@@ -359,10 +373,8 @@ class StandAloneExecutor(Executor):
         result: bytes,
     ) -> None:
         """Roll a command back if it has exceeded the limit, run out of memory, or left an uncopyable state."""
-        (method, arguments, moment), limit = command, self._limit
-        # The actor's messages to itself count towards its size now, but are removed once they are delivered.
-        if method.startswith(OUTBOX_PREFIX) and getattr(read_command(load(arguments)[0][0]), "sender", None) == "":
-            limit += len(arguments)
+        method, arguments, moment = command
+        limit = self._size_limit(method, arguments)
         try:
             try:
                 if check_class is not None:

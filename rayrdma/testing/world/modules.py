@@ -10,6 +10,8 @@ from __future__ import annotations
 import ast
 import linecache
 import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from functools import lru_cache, wraps
 from types import CodeType, ModuleType
 from typing import Any
@@ -49,6 +51,9 @@ class _View:
         self._finders: list[BundleImporter] = []
         self._bundles: set[bytes] = set()
 
+    def has(self, importer: BundleImporter) -> bool:
+        return importer in self._finders
+
     def add(self, importer: BundleImporter, code: ClassCode) -> None:
         """Hide the user's modules that a bundle replaces, and add its importer. The view must be in effect."""
         if importer not in self._finders:
@@ -74,6 +79,15 @@ class _View:
                 sys.meta_path.remove(finder)
 
 
+@contextmanager
+def forked_child(process: Process) -> Iterator[None]:
+    """Run the code of a forked child in its parent. What a new importer loads meanwhile does not reach the parent."""
+    with ExitStack() as undo:
+        process.state[forked_child] = undo
+        undo.callback(process.state.pop, forked_child, None)
+        yield
+
+
 class Modules:
     """Keeps the view of the running process in effect."""
 
@@ -86,6 +100,9 @@ class Modules:
         use = BundleImporter.use
 
         def use_in_view(importer: BundleImporter, code: ClassCode, alone: bool = True) -> None:
+            state = self._kernel.process.state
+            if forked_child in state and not self._own_view().has(importer):
+                state[forked_child].callback(self._return_to, state.pop(_View))
             self._own_view().add(importer, code)
             use(importer, code, alone)
 
@@ -124,6 +141,10 @@ class Modules:
             self._enter(state[_View])
         view: _View = state[_View]
         return view
+
+    def _return_to(self, view: _View) -> None:
+        self._kernel.process.state[_View] = view
+        self._enter(view)
 
     def _switch_to(self, process: Process) -> None:
         self._enter(process.state.get(_View))

@@ -8,8 +8,9 @@ import pytest
 
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.protocol import Protocol
+from rayrdma.model.regions import ENCODE
 from rayrdma.mutants.diff import read_patches
-from rayrdma.replication.consensus.entries import NOTES, LogShape, snapshot_region
+from rayrdma.replication.consensus.entries import NOTES, Chunk, LogShape, snapshot_region
 from rayrdma.replication.consensus.snapshots import Snapshots
 from rayrdma.simulator.kernel import Kernel
 from rayrdma.simulator.schedule import Jitter
@@ -59,6 +60,12 @@ class Drafting(Protocol):
                 draft.is_complete = not (rest := rest[30:])
             elif draft is not None and choice > 0.95:
                 snapshots.drop_draft()
+            elif draft is None and choice < 0.4:
+                base, slot = max(0, slot - rng.randint(-2, 9)), slot + 3
+                state = state_after(base)
+                chunks = [Chunk(base, state[start : start + 30]) for start in range(0, len(state), 30)]
+                chunks += [Chunk(each, ENCODE(batches(each, each))) for each in range(base + 1, slot + 1)]
+                snapshots.take_over(chunks)
             else:
                 slot += rng.randint(1, 3)
                 if choice > 0.9 or not snapshots.add(slot, batches(snapshots.slot + 1, slot)):
@@ -73,7 +80,7 @@ class Drafting(Protocol):
             found = await snapshots.read(memory, await process.read_region(memory, NOTES))
             self.check(found, 0, is_required=True)
             chunks = filter(None, await process.read_region(memory, snapshot_region(WRITER)))
-            if found.slot != slot or any(chunk.part and not found.base <= chunk.slot for chunk in chunks):
+            if found.slot != snapshots.slot or any(chunk.part and not found.base <= chunk.slot for chunk in chunks):
                 self.problems.append(f"memory {memory} holds stale chunks")
 
     async def keep_reading(self, memory):
@@ -93,7 +100,7 @@ class Drafting(Protocol):
             self.problems += ["the newest snapshot is unreadable"] * is_required
         elif [*found.batches] != batches(found.base + 1, found.slot):
             self.problems.append(f"wrong batches in {found}")
-        elif found.state != (b"" if applied >= found.base else state_after(found.base)):
+        elif found.state != (b"" if applied and applied >= found.base else state_after(found.base)):
             self.problems.append(f"wrong state in {found}")
 
 

@@ -3,6 +3,7 @@
 import random
 import weakref
 from collections import Counter
+from itertools import product
 
 import pytest
 
@@ -12,6 +13,7 @@ from rayrdma.replication.consensus.snapshots import Snapshots
 from rayrdma.replication.consensus.state import ReplicaState
 from rayrdma.replication.executor.auditor import COMMANDS_PER_LARGE_AUDIT
 from rayrdma.replication.executor.follower import Follower
+from rayrdma.replication.executor.stand_alone import StandAloneExecutor
 from rayrdma.testing import SimulatedCluster
 from rayrdma.testing.world import host
 from tests.simulation.actors import SOURCES
@@ -71,6 +73,111 @@ def test_a_snapshot_is_renewed_without_a_pause(monkeypatch, options):
         assert scene.add(3 * CALLS_PER_DRAFT + 200, ARGUMENT) < 0.03
         assert scene.events["take"] == 0
         assert scene.events["_adopt_draft"] >= 2
+
+
+def test_a_leader_that_always_has_a_batch_in_flight_renews_its_snapshot_too(monkeypatch):
+    with SimulatedCluster(storage=False, nodes=3) as cluster:
+        scene = Scene(cluster, monkeypatch, replicas=1)
+        cluster.run(*[lambda: [scene.actor.add(ARGUMENT) for _ in range(CALLS_PER_DRAFT * 2 // 3)]] * 4)
+        assert scene.events["take"] == 0 < scene.events["_adopt_draft"]
+
+
+class Loaded(list):
+    def load(self, data):
+        self.append(data)
+        return len(self)
+
+
+@pytest.mark.parametrize("kills_at", [None, 135, 399])
+def test_a_state_that_a_bulk_load_has_made_large_is_never_copied_in_the_foreground(monkeypatch, kills_at):
+    take, copied = Snapshots.take, []
+    monkeypatch.setattr(Snapshots, "take", lambda *args: copied.append(sum(map(len, args[2]))) or take(*args))
+    with SimulatedCluster(storage=False) as cluster:
+        actor = rayrdma.replicated()(Loaded).remote()
+        cluster.advance(1)
+        for count in range(1, 400):
+            assert actor.load(bytes(50_000 * (count < 100))) == count
+            cluster.advance(0.002)
+            if count == kills_at:
+                for process, _ in [*cluster._replicas]:
+                    cluster._world.kernel.kill(process)
+        assert actor.count(bytes(50_000)) == 99
+        assert kills_at or max(copied, default=0) < 1 << 20
+
+
+@pytest.mark.parametrize(
+    ("origin", "replicas"), [*product(["constructor", "one call", "restore"], [1, 3]), ("pool", 3)]
+)
+def test_the_first_snapshot_of_a_large_state_needs_no_pause(monkeypatch, origin, replicas):
+    with SimulatedCluster(storage=origin == "restore") as cluster:
+        options, ballast = {"pool": "small"} if origin == "pool" else {"replicas": replicas}, bytes(5 << 20)
+        actor = rayrdma.replicated(**options)(Loaded).options(name="a").remote([ballast * (origin == "constructor")])
+        actor.load(ballast * (origin != "constructor"))
+        if origin == "restore":
+            cluster.restart()
+        cluster.advance(5)
+        actor.load(b"")
+        take, copied, longest = Snapshots.take, [], 0
+        monkeypatch.setattr(Snapshots, "take", lambda *args: copied.append(sum(map(len, args[2]))) or take(*args))
+        for count in range(4, 700):
+            began = cluster.now
+            assert actor.load(b"") == count
+            longest = max(longest, cluster.now - began)
+            cluster.advance(0.0005)
+        assert max(copied, default=0) < 1 << 20
+        assert longest < 0.03
+
+
+@pytest.mark.parametrize("storage", [False, True])
+def test_replicas_recover_from_a_snapshot_that_omits_the_initial_state(monkeypatch, storage):
+    monkeypatch.setattr(host, "FORKED_CALL_NS", 10**12)  # no draft replaces that snapshot
+    install, bases = ReplicaState.install, []
+    monkeypatch.setattr(ReplicaState, "install", lambda *args: bases.append(args[1].base) or install(*args))
+    with SimulatedCluster(storage=storage) as cluster:
+        actor = rayrdma.replicated()(Loaded).options(name="a").remote([bytes(BALLAST_BYTES)])
+        for count in range(2, 1000):
+            assert actor.load(count) == count
+            cluster.advance(0.0005)
+            for process, _ in [*cluster._replicas] * (count % 450 == 0):
+                cluster._world.kernel.kill(process)
+        assert bases[0] == 0
+        assert actor.copy() == [bytes(BALLAST_BYTES), *range(2, 1000)]
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+@pytest.mark.parametrize(("replicas", "nodes"), [(2, 1), (3, 1), (3, 3)])
+def test_another_replica_takes_over_a_snapshot_without_serializing_the_state(monkeypatch, fault, replicas, nodes):
+    with SimulatedCluster(storage=False, nodes=nodes) as cluster:
+        scene, kernel = Scene(cluster, monkeypatch, replicas=replicas), cluster._world.kernel
+        scene.add(CALLS_PER_DRAFT + 400, ARGUMENT)
+        holder = max(scene.incarnations, key=lambda process: scene.incarnations[process].replica.snapshots.slot)
+        getattr(kernel, fault)(holder)
+        scene.add(300)
+        assert scene.events["take"] == 0
+        for process in scene.incarnations:
+            kernel.kill(process)
+        scene.add(1)
+        assert scene.events["install"] > 0
+
+
+def test_the_status_measures_a_large_state_in_the_background(monkeypatch):
+    with SimulatedCluster(storage=False) as cluster:
+        scene, forks, fork = Scene(cluster, monkeypatch), [], StandAloneExecutor.in_background
+        scene.add(20, bytes(50_000))
+        monkeypatch.setattr(StandAloneExecutor, "in_background", lambda *args: forks.append(1) or fork(*args))
+        cluster.advance(60)
+        assert scene.actor.status().size == pytest.approx(BALLAST_BYTES, rel=0.01)
+        assert forks
+
+
+def test_a_late_measurement_keeps_the_growth_and_yields_to_a_newer_one(monkeypatch):
+    with SimulatedCluster(storage=False) as cluster:
+        sessions = next(iter(Scene(cluster, monkeypatch).incarnations.values())).executor
+        mark = sessions.size_mark()
+        sessions.size += 7
+        for _ in range(2):
+            sessions.record_earlier_size(mark, 10 * BALLAST_BYTES)
+            assert sessions.size == 10 * BALLAST_BYTES + 7
 
 
 def test_a_replica_that_cannot_fork_copies_the_state_itself(monkeypatch):

@@ -1,0 +1,67 @@
+"""Decides when a replica takes over the snapshots of a large state, and lets it do so without serializing the state.
+
+One replica at a time extends a snapshot. If it stops, the ring fills up. Its successor then copies the bytes of that
+snapshot into its own region, which is much faster than serializing many objects, and extends the copy.
+"""
+
+from __future__ import annotations
+
+from rayrdma.replication.consensus.entries import NOTES
+from rayrdma.replication.consensus.snapshots import RENEWAL_SIZE_FACTOR
+from rayrdma.replication.consensus.state import ReplicaState
+
+COPY_BYTES_PER_MS = 50_000
+"""A lower bound on the speed of serializing a state, from which a replica estimates how long another one may need."""
+FIRST_SNAPSHOT_WAIT_MS = 10.0
+"""How long a replica waits for a log's first snapshot, which needs no copy of the state."""
+MIN_TAKEOVER_WAIT_MS, TAKEOVER_BYTES_PER_MS = 80.0, 500_000
+"""A replica waits this long before a takeover, plus the time that copying the snapshot's bytes takes at this speed."""
+LEADER_WAIT_FACTOR = 2
+"""How much longer the leader waits before a takeover, because its work on snapshots delays all callers."""
+
+
+async def wait_for_other_snapshot(state: ReplicaState, is_leader: bool) -> bool:
+    """Wait for another replica's snapshot. Return False if none came, so that this replica must take one."""
+    process, sessions, memories, ring = (
+        state.process,
+        state.sessions,
+        state.sessions.memories.memories,
+        state.shape.ring,
+    )
+    covered = state.snapshots.covered(memories)
+
+    def has_come() -> bool:
+        return state.snapshots.covered(memories) != covered
+
+    wait_ms = (1 if is_leader else (4 + process.id % 4) / 8) * sessions.size / COPY_BYTES_PER_MS
+    if sessions.copies_in_background and sessions.size >= RENEWAL_SIZE_FACTOR * state.shape.large_bytes:
+        # A leader extends its snapshot only when the ring is three quarters full, so none is overdue before that.
+        while covered and not is_leader and state.applied < covered + ring - ring // 8:
+            await state.advanced.next()
+            if has_come():
+                return True
+        early_ms = MIN_TAKEOVER_WAIT_MS + sessions.size / TAKEOVER_BYTES_PER_MS if covered else FIRST_SNAPSHOT_WAIT_MS
+        early_ms = min(wait_ms, early_ms * (LEADER_WAIT_FACTOR if is_leader else (1 + process.id % 3) / 2))
+        await process.sleep(early_ms)
+        if has_come():
+            return True
+        if state.may_bridge or await _take_over(state, wait_ms):
+            return False
+        wait_ms -= early_ms
+    await process.sleep(wait_ms)
+    return has_come()
+
+
+async def _take_over(state: ReplicaState, timeout_ms: float) -> bool:
+    """Try to make the newest snapshot this replica's own, and return whether that has succeeded."""
+    process, snapshots = state.process, state.snapshots
+
+    async def copy_from(memory: int) -> bool:
+        chunks = await snapshots.read_chunks(memory, await process.read_region(memory, NOTES))
+        return bool(chunks) and state.has_batches_after(chunks[-1].slot) and snapshots.take_over(chunks)
+
+    async def time_out() -> bool:  # the memory may have crashed
+        await process.sleep(timeout_ms)
+        return False
+
+    return snapshots.taker != process.id and bool(await process.race(time_out(), copy_from(snapshots.polled_memory)))

@@ -1,0 +1,32 @@
+"""A simulated fork must not change its parent's modules."""
+
+import importlib
+
+import pytest
+
+from rayrdma.actors.objects.code.bundle import bundle_class
+from rayrdma.actors.objects.code.importer import BundleImporter
+from rayrdma.actors.objects.services import member_move
+from rayrdma.testing import SimulatedCluster
+
+pytestmark = pytest.mark.world
+
+
+class Box:
+    pass
+
+
+def test_what_a_forked_child_imports_does_not_reach_its_parent():
+    modules = []
+
+    def load():
+        BundleImporter().use(code)
+        modules.append(importlib.import_module(__name__))
+        return [b"loaded"]
+
+    with SimulatedCluster(storage=False):
+        code = bundle_class(Box, {}, Box())
+        load()
+        assert member_move.fork_call(load, 1).wait()
+        parents, childs = modules
+        assert importlib.import_module(__name__) is parents is not childs
