@@ -47,7 +47,7 @@ QUESTIONS = [
 
 @pytest.fixture
 def counter() -> Iterator[HandshakeServer]:
-    counter = HandshakeServer("127.0.0.1", dict(SECRETS))
+    counter = HandshakeServer("tcp://127.0.0.1:*", dict(SECRETS).get)
     yield counter
     counter.close()
 

@@ -58,7 +58,14 @@ class Context:
 
     def query_port(self, port: int) -> Any:
         return SimpleNamespace(
-            lid=0, link_layer=IBV_LINK_LAYER_ETHERNET, active_mtu=IBV_MTU_1024, state=IBV_PORT_ACTIVE, gid_tbl_len=1
+            lid=0,
+            link_layer=IBV_LINK_LAYER_ETHERNET,
+            active_mtu=IBV_MTU_1024,
+            state=IBV_PORT_ACTIVE,
+            gid_tbl_len=1,
+            flags=0,
+            active_speed=1,
+            active_width=1,
         )
 
     def query_gid(self, port: int, index: int) -> Any:

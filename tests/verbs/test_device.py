@@ -45,7 +45,7 @@ OLD, NEW = "IB/RoCE v1", "RoCE v2"
 def test_of_the_gids_of_a_card_one_is_taken_that_is_routed(gids: list[tuple[str, str]], taken: int) -> None:
     class Card(Device):
         def __init__(self) -> None:
-            self.port, self._context = 1, self
+            self.port, self._context, self._is_ethernet = 1, self, True
 
         def query_gid(self, port: int, index: int) -> Any:
             return SimpleNamespace(gid=gids[index][0])

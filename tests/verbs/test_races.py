@@ -9,7 +9,7 @@ import os
 
 import pytest
 
-from rayrdma.transports.verbs.agent import Revocation, VerbsMemory, Writing, _Part
+from rayrdma.transports.verbs.agent import Part, Revocation, VerbsMemory, Writing
 from rayrdma.transports.verbs.device import Device, DeviceMemory
 from tests.verbs.revocations import Account, Taker
 
@@ -45,7 +45,7 @@ def test_no_write_lands_after_its_revocation(races: int) -> None:
 class SaysSo(VerbsMemory):
     """Takes a permission away and leaves it at that."""
 
-    def _revoke(self, writing: Writing, part: _Part) -> None:
+    def _revoke(self, writing: Writing, part: Part) -> None:
         writing.allowed = False
 
     def _allow(self, writing: Writing, memory: DeviceMemory) -> None:

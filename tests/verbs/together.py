@@ -7,13 +7,12 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
-import pyverbs.enums as e
-
 from rayrdma.model.regions import Region
 from rayrdma.transports.connection import PENDING
 from rayrdma.transports.verbs.agent import Revocation, VerbsMemory
 from rayrdma.transports.verbs.connection import VerbsConnection
 from rayrdma.transports.verbs.device import SWAP, Device, QueuePair, request, set_swap, set_target
+from rayrdma.transports.verbs.device import _e as e
 from rayrdma.transports.verbs.lines import Line, Port
 from tests.parity.party import PROCESSES, REGIONS, Op
 

@@ -34,6 +34,7 @@ from .handshake import (
     Address,
     ChangeAccess,
     Connect,
+    Grow,
     HandshakeReply,
     HandshakeRequest,
     HandshakeServer,
@@ -42,7 +43,7 @@ from .handshake import (
     Recall,
     Settle,
 )
-from .layout import TORN, Committed, InPlace, layout_of
+from .layout import MAX_PROCESSES, TORN, Committed, InPlace, layout_of
 
 _STOP_CHECK_INTERVAL_MS = 100
 """How often the agent's thread checks whether it should exit."""
@@ -52,6 +53,10 @@ _LIFE = 1 << 32
 Each incarnation numbers its requests from a random start. A number that is lower than the last one by less than this
 bound is therefore a late request, and any other comes from a new incarnation.
 """
+
+
+class Forgotten(EnvironmentProblem):
+    """The agent no longer knows whether a write took effect. Repeating the request cannot help."""
 
 
 class Revocation(Enum):
@@ -103,14 +108,18 @@ class Writing:
     left: tuple[int, bytes] = (0, b"")
 
 
-class _Part:
+class Part:
     """One region of the memory: its bytes, its layout and its current permission."""
 
-    def __init__(self, region: Region, layout: InPlace | Committed) -> None:
+    def __init__(self, region: Region, layout: InPlace | Committed, memory: DeviceMemory | None = None) -> None:
         self.region = region
         self.layout = layout
-        self.memory = DeviceMemory(layout.size)
+        self.memory = memory or DeviceMemory(layout.size)
         self.permission = region.permission
+
+    def records(self) -> bytes:
+        """Return a copy of the region, without any heap."""
+        return self.memory.bytes[: self.layout.size]
 
     @property
     def access(self) -> int:
@@ -126,7 +135,7 @@ class VerbsMemory:
     """A memory that processes access through an RDMA device, with the agent thread that manages it.
 
     Args:
-        host: the address on which the agent listens.
+        host: the address on which the agent listens. With None it has no thread, and the caller must call `handle`.
         regions: the memory's regions. A view that covers other regions gets no storage.
         secrets: maps each authorised process's secret to its id. The agent identifies requesters by their secrets.
         revocation: the mechanism that revokes write permission; None selects it by the device.
@@ -139,10 +148,12 @@ class VerbsMemory:
         EnvironmentProblem: the device lacks a required feature, or the limit on locked memory is too low.
     """
 
+    max_lateness: float = _LIFE
+
     def __init__(
         self,
         device: Device,
-        host: str,
+        host: str | None,
         regions: Iterable[Region],
         secrets: Mapping[str, int],
         revocation: Revocation | None = None,
@@ -151,12 +162,13 @@ class VerbsMemory:
         self._device = device
         self._processes = sorted(secrets.values())
         n = n or self._processes[-1] + 1
-        if n > 256:
+        self._highest = self._processes[-1] if secrets else n - 1
+        if n > MAX_PROCESSES:
             raise EnvironmentProblem(
-                f"over verbs a memory supports at most 256 processes, not {n}; use another transport"
+                f"over verbs a memory supports at most {MAX_PROCESSES} processes, not {n}; use another transport"
             )
         self.revocation = revocation or Revocation.of(device)
-        self._parts = {region.name: _Part(region, layout_of(region, n)) for region in regions if not region.covers}
+        self._parts = {region.name: self._new_part(region, n) for region in regions if not region.covers}
         self._completions = device.completions()
         self._reading = {process: Reading(device.domain()) for process in self._processes}
         self._writing = {
@@ -169,10 +181,15 @@ class VerbsMemory:
         self._instance = -1
         self._lock = threading.Lock()
         self._crashed = self._closing = False
-        self._counter = HandshakeServer(host, dict(secrets))
-        self.address = self._counter.address
-        self._thread = threading.Thread(target=self._serve, name="agent", daemon=True)
-        self._thread.start()
+        self._thread: threading.Thread | None = None
+        if host is not None:
+            server = HandshakeServer(f"tcp://{host}:*", dict(secrets).get)
+            self.address = server.address
+            self._thread = threading.Thread(target=self._serve, args=(server,), name="agent", daemon=True)
+            self._thread.start()
+
+    def _new_part(self, region: Region, n: int) -> Part:
+        return Part(region, layout_of(region, n))
 
     # Instances
 
@@ -195,18 +212,18 @@ class VerbsMemory:
     def close(self) -> None:
         """Stop the agent and release all device resources."""
         self._closing = True
-        self._thread.join()
-        self._counter.close()
+        if self._thread is not None:
+            self._thread.join()
         with self._lock:
             self._drop_pairs()
             for reading in self._reading.values():
                 for registration in reading.registrations.values():
                     registration.close()
-                reading.domain.close()
             for writing in self._writing.values():
                 if writing.registration is not None:
                     writing.registration.close()
-                writing.domain.close()
+            for held in self._all_held():
+                held.domain.close()
             self._reading, self._writing = {}, {}
             self._completions.close()
 
@@ -241,11 +258,14 @@ class VerbsMemory:
         for process in self._processes:
             reading, writing = self._reading[process], self._writing[process, name]
             if process in new.readers and name not in reading.registrations:
-                reading.registrations[name] = Registration(reading.domain, part.memory, MAY_READ)
+                reading.registrations[name] = self._register_for_reading(reading, part)
             if process in new.writers and not writing.allowed:
                 self._allow(writing, part.memory)
 
-    def _revoke(self, writing: Writing, part: _Part) -> None:
+    def _register_for_reading(self, reading: Reading, part: Part) -> Registration:
+        return Registration(reading.domain, part.memory, MAY_READ)
+
+    def _revoke(self, writing: Writing, part: Part) -> None:
         """Revoke a process's write permission. When this returns, none of its writes to the region can take effect."""
         writing.allowed = False
         key = writing.registration.key if writing.registration is not None else 0
@@ -256,7 +276,7 @@ class VerbsMemory:
             writing.registration.close()
             writing.registration = None
         if isinstance(part.layout, InPlace):
-            writing.left = key, bytes(part.memory.bytes)
+            writing.left = key, part.records()
 
     def _allow(self, writing: Writing, memory: DeviceMemory) -> None:
         """Grant write permission under a new key, so that the process can detect that it was revoked in between."""
@@ -288,28 +308,28 @@ class VerbsMemory:
 
     # Requests
 
-    def _serve(self) -> None:
+    def _serve(self, server: HandshakeServer) -> None:
         while not self._closing:
-            found = self._counter.next(_STOP_CHECK_INTERVAL_MS)
-            if found is None:
-                continue
-            to, process, request = found
-            with self._lock:
-                if self._crashed:
-                    continue
-                answered = self._answered.get(process)
-                if answered is not None and 0 <= (late := answered.number - request.number) < _LIFE:
-                    if not late:  # a retransmission: repeat the reply, but do not execute it again
-                        self._counter.answer(to, answered)
-                    continue  # an older request was delayed on a broken connection and overtaken, so drop it
+            if (found := server.next(_STOP_CHECK_INTERVAL_MS)) is not None:
                 try:
-                    reply = self._reply(process, request)
+                    self.handle(server, *found)
                 except RayrdmaError as error:
-                    self._counter.refuse(to, request.number, str(error))
-                    continue
-                self._answered[process] = reply
-                self._counter.answer(to, reply)
-                self._renew()
+                    server.refuse(found[0], found[2].number, str(error))
+        server.close()
+
+    def handle(self, server: HandshakeServer, to: bytes, process: int, request: HandshakeRequest) -> None:
+        """Execute a request unless it is a duplicate, and reply. Raise RayrdmaError, without a reply, if it fails."""
+        with self._lock:
+            if self._crashed:
+                return
+            answered = self._answered.get(process)
+            if answered is not None and 0 <= (late := answered.number - request.number) < self.max_lateness:
+                if not late:  # a retransmission: repeat the reply, but do not execute it again
+                    server.answer(to, answered)
+                return  # an older request was delayed on a broken connection and overtaken, so drop it
+            self._answered[process] = reply = self._reply(process, request)
+            server.answer(to, reply)
+            self._renew()
 
     def _reply(self, process: int, request: HandshakeRequest) -> HandshakeReply:
         what = request.what
@@ -325,6 +345,8 @@ class VerbsMemory:
             return self._tell(process, request, ())
         if isinstance(what, ChangeAccess):
             self._change(process, what)
+            return self._tell(process, request, (what.region,))
+        if isinstance(what, Grow):
             return self._tell(process, request, (what.region,))
         if isinstance(what, Recall):
             return self._tell(process, request, (what.region,), value=self._recall(process, what))
@@ -343,7 +365,9 @@ class VerbsMemory:
                 write = writing.registration if writing.allowed else None
                 layout, memory = self._parts[name].layout, self._parts[name].memory
                 slots = layout.slots(memoryview(memory.bytes), process) if isinstance(layout, Committed) else {}
-                keys[name] = Keys(memory.address, read.key if read else 0, write.key if write else 0, slots)
+                keys[name] = Keys(
+                    memory.address, read.key if read else 0, write.key if write else 0, slots, memory.size
+                )
         return HandshakeReply(request.number, self._instance, keys, **more)
 
     def _connect(self, process: int, what: Connect) -> Address:
@@ -369,9 +393,7 @@ class VerbsMemory:
             new = Permission(what.read, what.write, what.readwrite)
         except RayrdmaError:
             return
-        legal = new.highest <= self._processes[-1] and part.region.legal_change(
-            process, what.region, part.permission, new
-        )
+        legal = new.highest <= self._highest and part.region.legal_change(process, what.region, part.permission, new)
         if legal and new != part.permission:
             self._give(what.region, new)
 
@@ -405,11 +427,11 @@ class VerbsMemory:
         """Return the record that an in-place register held when the process lost its write permission.
 
         Raises:
-            EnvironmentProblem: the process has regained and lost the permission since, so that copy is gone.
+            Forgotten: the process has regained and lost the permission since, so that copy is gone.
         """
         layout, (key, left) = self._parts[what.region].layout, self._writing[process, what.region].left
         if not left or key != what.key or not 0 <= what.register < layout.registers or isinstance(layout, Committed):
-            raise EnvironmentProblem(
+            raise Forgotten(
                 "whether a write took effect can no longer be determined: its permission was revoked too long ago"
             )
         return layout.written(memoryview(left), what.register)

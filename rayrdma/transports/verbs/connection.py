@@ -16,8 +16,11 @@ from .committed import CommittedOperations
 from .exchange import Steps, VerbsExchange
 from .handshake import ChangeAccess, Learn
 from .in_place import InPlaceOperations
-from .layout import InPlace
+from .layout import InPlace, Spilled
 from .lines import Port, Side
+from .spilled import SpilledOperations
+
+Operations = InPlaceOperations | CommittedOperations | SpilledOperations
 
 
 class VerbsConnection(VerbsExchange):
@@ -28,23 +31,34 @@ class VerbsConnection(VerbsExchange):
         endpoint: the address of the memory's agent.
         secret: identifies the process to the agent.
         n: the number of processes that the memory was created for.
+        number: the number after which the requests to the agent are numbered; None for a random one.
     """
 
     transport = "verbs"
 
     def __init__(
-        self, port: Port, endpoint: str, secret: str, regions: Sequence[Region], process: int, n: int, instance: int = 0
+        self,
+        port: Port,
+        endpoint: str,
+        secret: str,
+        regions: Sequence[Region],
+        process: int,
+        n: int,
+        instance: int = 0,
+        number: int | None = None,
     ) -> None:
         sides = [Side(region, n) for region in regions if not region.covers]
-        super().__init__(port, endpoint, secret, sides, instance)
+        super().__init__(port, endpoint, secret, sides, instance, number)
         self._process = process
         self._views = {region.name: region for region in regions if region.covers}
-        self._operations: dict[str, InPlaceOperations | CommittedOperations] = {
-            side.region.name: InPlaceOperations(self, side, side.layout)
-            if isinstance(side.layout, InPlace)
-            else CommittedOperations(self, side, side.layout, process)
-            for side in sides
-        }
+        self._operations = {side.region.name: self._operations_for(side) for side in sides}
+
+    def _operations_for(self, side: Side) -> Operations:
+        if isinstance(side.layout, Spilled):
+            return SpilledOperations(self, side, side.layout)
+        if isinstance(side.layout, InPlace):
+            return InPlaceOperations(self, side, side.layout)
+        return CommittedOperations(self, side, side.layout, self._process)
 
     def open(self, seconds: float) -> None:
         """Connect the queue pairs for reading and for every region that the process may ever write.
@@ -68,7 +82,7 @@ class VerbsConnection(VerbsExchange):
             if line.region is None or self._sides[line.region].may_ever_write(self._process):
                 yield from self.connect(line)
 
-    def operations(self, region: str) -> InPlaceOperations | CommittedOperations:
+    def operations(self, region: str) -> Operations:
         """Return the object that operates on a region's registers. The region must not be a view of other regions."""
         return self._operations[region]
 
@@ -112,9 +126,7 @@ class VerbsConnection(VerbsExchange):
             return self.begin(self._change(operation))
         return operations.compare_and_swap(register, *operation.argument)
 
-    def _read_range(
-        self, operations: InPlaceOperations | CommittedOperations, region: Region, first: int, count: int
-    ) -> Steps:
+    def _read_range(self, operations: Operations, region: Region, first: int, count: int) -> Steps:
         values = yield from operations.read_range(first, count)
         return tuple(map(region.value_of, values)) if isinstance(values, list) else values
 
@@ -138,4 +150,6 @@ class VerbsConnection(VerbsExchange):
 
     def _change(self, operation: Call) -> Generator[None, Any, None]:
         new = operation.argument
+        if isinstance(operations := self._operations[operation.region], SpilledOperations):
+            operations.forget_heap()
         yield from self.ask(ChangeAccess(operation.region, sorted(new.read), sorted(new.write), sorted(new.readwrite)))

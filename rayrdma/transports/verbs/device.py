@@ -11,9 +11,14 @@ import os
 import re
 import resource
 import secrets
+import select
+import threading
+from collections import ChainMap
 from collections.abc import Callable
 from dataclasses import dataclass
+from enum import EnumMeta
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, TypeVar
 
 import pyverbs.device as _device
@@ -21,7 +26,7 @@ from pyverbs.addr import GID, AHAttr, GlobalRoute
 from pyverbs.cq import CQ, CompChannel
 from pyverbs.mr import MR
 from pyverbs.pd import PD
-from pyverbs.pyverbs_error import PyverbsError
+from pyverbs.pyverbs_error import PyverbsError as PyverbsError
 from pyverbs.qp import QP, QPAttr, QPCap, QPInitAttr
 from pyverbs.wr import SGE, SendWR
 
@@ -29,12 +34,22 @@ from rayrdma.model.errors import EnvironmentProblem
 
 from .handshake import Address
 from .layout import PACKET_BYTES
+from .pyverbs_link import SYSFS
 
 try:
-    import pyverbs.enums as _e
+    import pyverbs.enums as _enums
 except ImportError:  # the module was renamed in rdma-core 59
-    import pyverbs.libibverbs_enums as _e
+    import pyverbs.libibverbs_enums as _enums
 
+
+def constants_of(module: Any) -> Any:
+    """Return the constants of a pyverbs module by name. Since Cython 3.1, a named enum keeps its own in a class."""
+    classes = [each for each in vars(module).values() if isinstance(each, EnumMeta)]
+    names = ChainMap[str, Any](vars(module), *(dict(each.__members__) for each in classes))
+    return SimpleNamespace(**{name: int(value) for name, value in names.items() if name.startswith("IBV_")})
+
+
+_e = constants_of(_enums)
 T = TypeVar("T")
 
 GET, PUT, SWAP = _e.IBV_WR_RDMA_READ, _e.IBV_WR_RDMA_WRITE, _e.IBV_WR_ATOMIC_CMP_AND_SWP
@@ -61,7 +76,16 @@ _TIMEOUT, _RETRIES = 15, 6
 Seven retries would be the maximum, but rxe treats 7 as "retry forever". The standard gives 7 that meaning only in the
 receiver-not-ready retry count.
 """
-_GIDS = 16
+_HOP_LIMIT = 64
+_GRH_REQUIRED = 1
+"""The port flag IBV_QPF_GRH_REQUIRED, which pyverbs does not export. Virtual functions on InfiniBand have it."""
+_LANES = {1: 1, 16: 2, 2: 4, 4: 8, 8: 12}
+"""The number of lanes of a port, by the code for its width."""
+_SUBNET_CHARS = 19
+"""The length of the subnet prefix in a GID's text."""
+DEVICE_FILES = Path("/dev/infiniband")
+_event_files_lock = threading.Lock()
+"""Held while a device or a completion channel is opened or closed. See `_event_files`, which cannot tell them apart."""
 _IPV4 = "0000:0000:0000:0000:0000:ffff:"
 _ROCE_V2 = "RoCE v2"
 _SOFT = ("rxe", "siw")
@@ -107,7 +131,7 @@ def _try(what: str, function: Callable[..., T], *arguments: Any, **more: Any) ->
 
 
 class Device:
-    """One open port of an RDMA device.
+    """One open port of an RDMA device. Among several, the default is the fastest one in hardware, or else the first.
 
     Attributes:
         name, driver: the kernel's names for the device and for its driver.
@@ -120,6 +144,11 @@ class Device:
     def __init__(self, choice: Choice | None = None) -> None:
         choice = choice or Choice()
         names = device_names()
+        if not DEVICE_FILES.exists() and (known := sorted(path.name for path in SYSFS.glob("*"))):
+            raise EnvironmentProblem(
+                f"the kernel has the RDMA device {known[0]}, but {DEVICE_FILES} is missing; give it to this container "
+                "(docker run --device, or an RDMA device plugin), or run modprobe ib_uverbs"
+            )
         if not names:
             raise EnvironmentProblem(
                 "there is no RDMA device here; create a software device on any network card: "
@@ -127,22 +156,28 @@ class Device:
             )
         if choice.name and choice.name not in names:
             raise EnvironmentProblem(f"there is no RDMA device {choice.name!r}; this host has {', '.join(names)}")
-        problem = ""
+        problem, ranks = "", dict[str, tuple[bool, int]]()
         for name in [choice.name] if choice.name else names:
             try:
                 self._open(name, choice)
             except EnvironmentProblem as error:
                 problem = problem or str(error)
             else:
-                return
-        raise EnvironmentProblem(problem)
+                if choice.name or len(names) == 1:
+                    return
+                ranks[name] = not self.soft, self._rate
+                self.close()
+        if not ranks:
+            raise EnvironmentProblem(problem)
+        self._open(max(ranks, key=ranks.__getitem__), choice)
 
     def _open(self, name: str, choice: Choice) -> None:
-        self._context = _try(f"opening the RDMA device {name}", _device.Context, name=name)
+        with _event_files_lock:
+            self._context = _try(f"opening the RDMA device {name}", _device.Context, name=name)
         try:
             self._configure(name, choice)
         except EnvironmentProblem:
-            self._context.close()
+            self.close()
             raise
 
     def _configure(self, name: str, choice: Choice) -> None:
@@ -150,6 +185,10 @@ class Device:
         self.name = name
         self.driver = _driver(name)
         self.soft = self.driver in _SOFT
+        if self.driver == "efa":
+            raise EnvironmentProblem(
+                f"{name} is an AWS EFA device, which has neither reliable connections nor atomic operations; use TCP"
+            )
         capabilities = self._context.query_device()
         if not capabilities.atomic_caps:
             raise EnvironmentProblem(
@@ -158,7 +197,9 @@ class Device:
         self.port = self._find_port(capabilities.phys_port_cnt, choice.port)
         port = self._context.query_port(self.port)
         self._lid = port.lid
-        self._global = port.link_layer == _e.IBV_LINK_LAYER_ETHERNET
+        self._is_ethernet = port.link_layer == _e.IBV_LINK_LAYER_ETHERNET
+        self._global = self._is_ethernet or bool(port.flags & _GRH_REQUIRED)
+        self._rate: int = port.active_speed * _LANES.get(port.active_width, 1)
         if _MTU[port.active_mtu] < PACKET_BYTES:
             raise EnvironmentProblem(
                 f"port {self.port} of {name} sends {_MTU[port.active_mtu]} bytes per packet, "
@@ -185,13 +226,11 @@ class Device:
     def _find_gid(self, count: int, wanted: int | None) -> int:
         """Return the index of the requested GID or, if there is no request, prefer an IPv4-based GID, then RoCE v2."""
         gids: dict[int, str] = {}
-        for index in range(min(count, max(_GIDS, (wanted or 0) + 1))):
-            try:
-                gid = self._context.query_gid(self.port, index).gid
-            except PyverbsError:
-                continue
-            if gid.strip("0:"):
+        for index in range(count):
+            if gid := self._gid_at(index):
                 gids[index] = gid
+                if wanted is None and (not self._is_ethernet or self._gid_rank(index, gid) == (False, False)):
+                    return index
         if wanted is not None:
             if wanted not in gids:
                 raise EnvironmentProblem(
@@ -202,18 +241,37 @@ class Device:
             raise EnvironmentProblem(
                 f"port {self.port} of {self.name} has no GID; give its network interface an address"
             )
-        return min(gids, key=lambda index: (not gids[index].startswith(_IPV4), self._gid_type(index) != _ROCE_V2))
+        return min(gids, key=lambda index: self._gid_rank(index, gids[index]))
+
+    def _gid_rank(self, index: int, gid: str) -> tuple[bool, bool]:
+        return not gid.startswith(_IPV4), self._gid_type(index) != _ROCE_V2
 
     def _gid_type(self, index: int) -> str:
         """Return a GID's RoCE version. A card lists each address once per version, and only v2 is routable."""
         try:
-            folder = Path("/sys/class/infiniband") / self.name / "ports" / str(self.port) / "gid_attrs/types"
+            folder = SYSFS / self.name / "ports" / str(self.port) / "gid_attrs/types"
             return (folder / str(index)).read_text().strip()
         except OSError:
             return ""
 
     def __str__(self) -> str:
         return f"{self.name}:{self.port}:{self._gid_index} ({self.driver})"
+
+    def check(self) -> None:
+        """Raise EnvironmentProblem if the port has gone down or lost its address, or if the device is gone."""
+        _try(f"querying the RDMA device {self.name}", self._find_port, self.port, self.port)
+        if self._gid_at(self._gid_index) != self.gid:
+            raise EnvironmentProblem(
+                f"the RDMA device {self.name} has lost GID {self._gid_index}; restore its network interface's address"
+            )
+
+    def _gid_at(self, index: int) -> str:
+        """Return an entry of the port's GID table, or an empty string if it is unused."""
+        try:
+            gid: str = self._context.query_gid(self.port, index).gid
+        except PyverbsError:
+            return ""
+        return gid if gid.strip("0:") else ""
 
     def domain(self) -> Any:
         """Allocate a protection domain. Its queue pairs can access only the memory that is registered in it."""
@@ -229,7 +287,8 @@ class Device:
 
     def close(self) -> None:
         """Close the device, and with it all of its resources that are still open."""
-        self._context.close()
+        with _event_files_lock:
+            self._context.close()
 
     # Helpers for QueuePair
 
@@ -240,12 +299,12 @@ class Device:
             attributes.dest_qp_num = peer.number
             attributes.path_mtu = self._mtu
             attributes.rq_psn, attributes.sq_psn = peer.first_packet, first_packet
-            attributes.max_dest_rd_atomic = attributes.max_rd_atomic = self._reads
+            attributes.max_dest_rd_atomic = attributes.max_rd_atomic = min(self._reads, peer.reads)
             attributes.min_rnr_timer = 12
             attributes.timeout, attributes.retry_cnt, attributes.rnr_retry = _TIMEOUT, _RETRIES, 7
-            if self._global:
-                route = GlobalRoute(dgid=GID(peer.gid), sgid_index=self._gid_index)
-                attributes.ah_attr = AHAttr(gr=route, is_global=1, port_num=self.port)
+            if self._global or peer.is_global or peer.gid[:_SUBNET_CHARS] != self.gid[:_SUBNET_CHARS]:
+                route = GlobalRoute(dgid=GID(peer.gid), sgid_index=self._gid_index, hop_limit=_HOP_LIMIT)
+                attributes.ah_attr = AHAttr(gr=route, dlid=peer.lid, is_global=1, port_num=self.port)
             else:
                 attributes.ah_attr = AHAttr(dlid=peer.lid, is_global=0, port_num=self.port)
         return attributes
@@ -257,16 +316,22 @@ def _driver(name: str) -> str:
     Software devices have no driver link in sysfs. Among them, only rxe has a ``parent`` file.
     """
     try:
-        return os.path.basename(os.readlink(f"/sys/class/infiniband/{name}/device/driver"))
+        return os.path.basename(os.readlink(SYSFS / name / "device/driver"))
     except OSError:
-        return "rxe" if Path(f"/sys/class/infiniband/{name}/parent").exists() else "siw"
+        return "rxe" if (SYSFS / name / "parent").exists() else "siw"
 
 
 class DeviceMemory:
-    """A private, page-aligned buffer with a fixed address, which devices can access once it is registered."""
+    """A page-aligned buffer with a fixed address, which devices can access once it is registered.
 
-    def __init__(self, size: int) -> None:
-        self.bytes = mmap.mmap(-1, max(1, size), flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
+    Args:
+        source: the size of a new buffer, or a mapped file.
+    """
+
+    def __init__(self, source: int | mmap.mmap) -> None:
+        # The mapping is shared, because after a fork, a write could move a private page that the device still uses.
+        # MADV_DONTFORK is no alternative: a child that frees this object would unmap whatever has taken its address.
+        self.bytes = mmap.mmap(-1, max(1, source), flags=mmap.MAP_SHARED) if isinstance(source, int) else source
         self._export = (ctypes.c_char * len(self.bytes)).from_buffer(self.bytes)
         self.address = ctypes.addressof(self._export)
         self.size = len(self.bytes)
@@ -313,11 +378,13 @@ class Completions:
     """
 
     def __init__(self, context: Any, depth: int) -> None:
-        before = _event_files()
-        self._channel = _try("creating a completion channel", CompChannel, context)
-        (self.descriptor,) = _event_files() - before
+        with _event_files_lock:
+            before = _event_files()
+            self._channel = _try("creating a completion channel", CompChannel, context)
+            (self.descriptor,) = _event_files() - before
         self.queue = _try("creating a completion queue", CQ, context, depth, None, self._channel, 0)
-        self._armed = False
+        self._armed, self._readable = False, select.poll()
+        self._readable.register(self.descriptor, select.POLLIN)
 
     def arm(self) -> None:
         """Make the descriptor readable at the next completion. The caller must poll once more before it sleeps."""
@@ -331,10 +398,17 @@ class Completions:
         self.queue.ack_events(1)
         self._armed = False
 
+    def rearm(self) -> None:
+        """Consume the completion event if there is one, and `arm` the queue."""
+        if self._armed and self._readable.poll(0):
+            self.awake()
+        self.arm()
+
     def close(self) -> None:
         """Destroy the completion queue. Its queue pairs must be closed first."""
         self.queue.close()
-        self._channel.close()
+        with _event_files_lock:
+            self._channel.close()
 
 
 def _event_files() -> set[int]:
@@ -379,7 +453,8 @@ class QueuePair:
         The address includes the first packet sequence number, which changes at each reset so that packets of an earlier
         connection are rejected.
         """
-        return Address(self._device.gid, self._device._lid, self.number, self._first_packet)
+        device = self._device
+        return Address(device.gid, device._lid, self.number, self._first_packet, device._reads, device._global)
 
     def reset(self) -> None:
         """Reset the connection. Once this returns, its unfinished operations never take effect."""

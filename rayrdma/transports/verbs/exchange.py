@@ -25,8 +25,6 @@ from .lines import DONE, REFUSED, Line, LocalRange, OutcomeUnknown, Port, Reques
 
 _RESEND_INTERVAL_S = 1.0
 """An unanswered request to the agent is resent after this long, in case a broken connection has lost it."""
-_POLLS_PER_CLOCK_CHECK = 512
-"""The number of polls between two reads of the clock."""
 Steps = Generator[None, Any, Any]
 
 
@@ -41,7 +39,9 @@ class VerbsExchange:
             at offset ``word``, and data that is read is stored at offset ``room``.
     """
 
-    def __init__(self, port: Port, endpoint: str, secret: str, sides: Sequence[Side], instance: int) -> None:
+    def __init__(
+        self, port: Port, endpoint: str, secret: str, sides: Sequence[Side], instance: int, number: int | None = None
+    ) -> None:
         self.lost: str | None = None
         self.refused = self.reconnected = 0
         self.port = port
@@ -49,19 +49,18 @@ class VerbsExchange:
         self._sides = {side.region.name: side for side in sides}
         self.reading = Line(None)
         self._lines = [self.reading, *(side.line for side in sides)]
-        self.word = max((side.layout.header + side.region.register_bytes for side in sides), default=0)
+        self.word = max((side.layout.header + side.layout.limit for side in sides), default=0)
         self.room = self.word + WORD_BYTES
         self._staging = DeviceMemory(self.room + max((side.reading_room for side in sides), default=0))
         self.bytes = self._staging.bytes
         self._registration = Registration(port.domain, self._staging, 0)
         self._address, self._local_key = self._staging.address, self._registration.local_key
-        self._caller = HandshakeClient(endpoint, secret)
+        self._caller = HandshakeClient(endpoint, secret, number)
         self._steps: Steps | None = None
         self._attempt: Callable[[int], Any] | None = None
         self._line: Line | None = None
         self._asked = False
         self.outcome: int | None = None
-        self._polls = 0
         self._due = 0.0
 
     def abandon(self, instance: int) -> None:
@@ -120,8 +119,7 @@ class VerbsExchange:
         if reply is not None:
             self._asked = False
             return self._resume(reply)
-        self._polls += 1
-        if self._polls % _POLLS_PER_CLOCK_CHECK == 0 and time.monotonic() > self._due:
+        if time.monotonic() > self._due:
             self._due = time.monotonic() + _RESEND_INTERVAL_S
             self._caller.repeat()
         return PENDING

@@ -11,6 +11,7 @@ The *agent* is the thread on the memory's host that grants and revokes access, b
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
 from secrets import randbits as random_bits
 from typing import Annotated, Any
 
@@ -33,12 +34,19 @@ _Of24Bits = Annotated[int, msgspec.Meta(ge=0, lt=1 << 24)]
 
 
 class Address(msgspec.Struct, frozen=True, array_like=True):
-    """The information that a peer needs to connect to a queue pair. Decoding rejects fields that are out of range."""
+    """The information that a peer needs to connect to a queue pair. Decoding rejects fields that are out of range.
+
+    Attributes:
+        reads: how many READs and swaps the queue pair can have in flight, in each direction. Both ends use the minimum.
+        is_global: whether packets to the port need a global route header.
+    """
 
     gid: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{4}(:[0-9a-f]{4}){7}\Z")]
     lid: Annotated[int, msgspec.Meta(ge=0, lt=1 << 16)]
     number: _Of24Bits
     first_packet: _Of24Bits
+    reads: Annotated[int, msgspec.Meta(ge=1, le=255)] = 16
+    is_global: bool = False
 
 
 class Keys(msgspec.Struct, frozen=True, array_like=True):
@@ -46,12 +54,14 @@ class Keys(msgspec.Struct, frozen=True, array_like=True):
 
     ``base`` is the region's address on the memory's side. ``slots`` maps each register whose word points to one of the
     process's two slots to that slot's index. It includes slots that an earlier incarnation of the process committed.
+    ``size`` is the region's current size in bytes.
     """
 
     base: int
     read: int
     write: int
     slots: dict[int, int] = {}
+    size: int = 0
 
     @property
     def swap(self) -> int:
@@ -100,7 +110,14 @@ class Recall(msgspec.Struct, frozen=True, tag=True, array_like=True):
     key: int
 
 
-AgentRequest = Learn | Connect | ChangeAccess | Settle | Recall
+class Grow(msgspec.Struct, frozen=True, tag=True, array_like=True):
+    """A writer's request to extend a region to ``size`` bytes. Only a durable memory does so."""
+
+    region: str
+    size: int
+
+
+AgentRequest = Learn | Connect | ChangeAccess | Settle | Recall | Grow
 
 
 class HandshakeRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -136,10 +153,10 @@ _decode_any = msgspec.msgpack.Decoder(list[Any]).decode
 class HandshakeClient:
     """The process's end of the control channel. It has one request in flight at a time."""
 
-    def __init__(self, address: str, secret: str) -> None:
+    def __init__(self, address: str, secret: str, number: int | None = None) -> None:
         self._secret = secret
-        # random, so that the agent does not mistake a restarted process's requests for duplicates.
-        self._number = random_bits(62)
+        # The agent must not mistake a restarted process's requests for duplicates.
+        self._number = random_bits(62) if number is None else number
         self._frame = b""
         self._socket: Any = zmq.Context.instance().socket(zmq.DEALER)
         self._socket.set(zmq.LINGER, 0)
@@ -158,6 +175,11 @@ class HandshakeClient:
         """Resend the latest request. The agent executes it only once."""
         with contextlib.suppress(zmq.Again):
             self._socket.send(self._frame, zmq.NOBLOCK)
+
+    @property
+    def has_reply(self) -> bool:
+        """Whether a reply is waiting. If not, the next one signals ``descriptor``."""
+        return bool(self._socket.get(zmq.EVENTS) & zmq.POLLIN)
 
     def take(self) -> HandshakeReply | None:
         """Return the reply to the latest request, or None if it has not arrived.
@@ -187,13 +209,17 @@ class HandshakeClient:
 class HandshakeServer:
     """The memory's end of the control channel. It receives all processes' requests and authenticates each."""
 
-    def __init__(self, host: str, secrets: dict[str, int]) -> None:
-        """Listen on a free port of ``host``. ``secrets`` maps each secret to the id of its process."""
-        self._secrets = secrets
+    def __init__(self, endpoint: str, identify: Callable[[str], int | None], key: str = "") -> None:
+        """Listen as `listen` does. ``identify`` returns the id of the process that has a secret, or None."""
+        self._identify = identify
         self._socket: Any = zmq.Context.instance().socket(zmq.ROUTER)
         self._socket.set(zmq.LINGER, 200)
         self._socket.set(zmq.MAXMSGSIZE, REQUEST_BYTES)
-        self.address = listen(self._socket, f"tcp://{host}:*")
+        try:
+            self.address = listen(self._socket, endpoint, key)
+        except zmq.ZMQError:
+            self._socket.close()
+            raise
         self._poller = zmq.Poller()
         self._poller.register(self._socket, zmq.POLLIN)
 
@@ -215,7 +241,7 @@ class HandshakeServer:
             request = _decode_request(frame)
         except MALFORMED_DATA_ERRORS:
             return None
-        process = self._secrets.get(request.secret)
+        process = self._identify(request.secret)
         if process is None:
             self.refuse(to, request.number, "this memory belongs to another run, and this process is not part of it")
             return None

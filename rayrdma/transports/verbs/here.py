@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import os
+import resource
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.transports.verbs.pyverbs_link import DEBIAN, check
+from rayrdma.transports.verbs.pyverbs_link import DEBIAN, SYSFS, check
 
 if TYPE_CHECKING:
     from .device import Device
@@ -14,6 +17,11 @@ if TYPE_CHECKING:
 VARIABLE = "RAYRDMA_DEVICE"
 """The environment variable that selects a host's device, as ``NAME[:PORT[:GID]]``. The value ``none`` disables verbs.
 """
+MIN_LOCKABLE_BYTES = 256 << 20
+"""The lowest limit on locked memory with which a replicated actor uses verbs. Its logs alone may take half of that."""
+RDMA_JOB = "RDMA"
+"""The start of the names under which a `VerbsServer` reports its failures."""
+_CAP_IPC_LOCK = 14
 
 
 def open_device() -> Device:
@@ -28,6 +36,36 @@ def open_device() -> Device:
     try:
         from .device import Choice, Device
     except ImportError as error:
+        if not any(SYSFS.glob("*")):
+            raise EnvironmentProblem(
+                "there is no RDMA device here, and no pyverbs; docs/operations/rdma.md explains how to set up both"
+            ) from None
         check(DEBIAN)
         raise EnvironmentProblem(f"pyverbs cannot be imported here ({error}); run make verbs") from None
     return Device(Choice.parse(wanted))
+
+
+def lockable_bytes() -> float:
+    """Return how much memory this process may register with a device; infinity if there is no limit."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_MEMLOCK)
+    capabilities = Path("/proc/self/status").read_text().partition("CapEff:")[2].split()[0]
+    return math.inf if limit == resource.RLIM_INFINITY or int(capabilities, 16) >> _CAP_IPC_LOCK & 1 else limit
+
+
+def check_usable_for_actors(allow_limit: bool = False) -> str:
+    """Return the description of the device that replicated actors would use on this host.
+
+    Args:
+        allow_limit: whether to accept a finite limit on locked memory, which also limits the size of an actor's state.
+    Raises:
+        EnvironmentProblem: there is no usable device, or too little memory may be locked.
+    """
+    device = open_device()
+    device.close()
+    if (limit := lockable_bytes()) < (MIN_LOCKABLE_BYTES if allow_limit else math.inf):
+        why = f"verbs needs {MIN_LOCKABLE_BYTES >> 20} MiB" if allow_limit else "that would limit an actor's state"
+        raise EnvironmentProblem(
+            f"only {int(limit) >> 10:,} KiB may be locked, and {why}; start Ray after ulimit -l unlimited, or give its "
+            "container the capability IPC_LOCK"
+        )
+    return str(device)

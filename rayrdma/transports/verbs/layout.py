@@ -3,7 +3,7 @@
 A device moves bytes, not registers. It guarantees no order among the bytes of a READ, or of a concurrent WRITE. Only
 the *operations* of one queue pair are ordered, so that a READ or an atomic after a WRITE sees what that wrote (IBTA
 1.4, 9.5 and 10.8.3.3). Only atomic operations are atomic, and only with respect to other operations of the same device.
-Every register therefore carries checksums that show whether it is torn. There are two layouts:
+Every register therefore carries checksums that show whether it is torn. There are three layouts:
 
 * *In place*, if permissions allow at most one writer at a time. A register is a record with its length and two
   checksums, written by one WRITE that fits in one packet. A dying writer either sends the packet or does not, and no
@@ -12,6 +12,8 @@ Every register therefore carries checksums that show whether it is torn. There a
   slots per register, and the register's *word* says which slot is valid. A writer fills its idle slot and then swaps
   the word; the queue pair preserves this order. A process that dies in between leaves the register unchanged, and no
   process waits for another. Values of up to five bytes are stored in the word itself.
+* *Spilled*, for the values of any size that a replicated actor's log and snapshots hold. The registers are in place,
+  and a long value is in a heap behind them. See `spilled`.
 """
 
 from __future__ import annotations
@@ -23,7 +25,8 @@ from enum import Enum
 from functools import lru_cache
 from typing import Final, Literal
 
-from rayrdma.model.regions import Region
+from rayrdma.model.permissions import exclusive_write_to_caller, static
+from rayrdma.model.regions import UNLIMITED_BYTES, Region
 
 
 class _Torn(Enum):
@@ -36,6 +39,11 @@ Torn = Literal[_Torn.TORN]
 
 PACKET_BYTES = 1024
 """The payload size in bytes that every supported port can send in a single packet."""
+TRANSFER_BYTES = 1 << 20
+"""The largest part of a long value that one work request moves."""
+MIN_HEAP_BYTES = 1 << 19
+MAX_PROCESSES = 256
+"""The limit on a memory's processes, because a word has one byte for a process id."""
 _HEADER = struct.Struct("<QII")
 WORD_BYTES = 8
 INLINE_BYTES = 5
@@ -59,9 +67,9 @@ class InPlace:
 
     header = _HEADER.size
 
-    def __init__(self, region: Region) -> None:
+    def __init__(self, region: Region, limit: int = 0) -> None:
         self.registers = region.registers
-        self.limit = region.register_bytes
+        self.limit = limit or region.register_bytes
         self.stride = self.header + _round_up_to_word(self.limit)
         self.spare = self.registers * self.stride
         self.size = self.spare + WORD_BYTES
@@ -101,6 +109,13 @@ class InPlace:
         """Reset a register to the never-written state."""
         start = self.offset(register)
         memory[start : start + self.header] = bytes(self.header)
+
+
+class Spilled(InPlace):
+    """The records of a region with values of any size. The heap begins at ``size``, and ends where the region does."""
+
+    def __init__(self, region: Region) -> None:
+        super().__init__(region, min(max(region.short_bytes, 64), PACKET_BYTES - self.header))
 
 
 def _sums(word: int, data: bytes) -> tuple[int, int]:
@@ -214,5 +229,8 @@ def inline_value(word: int) -> bytes | Torn | None:
 
 def layout_of(region: Region, n: int) -> InPlace | Committed:
     """Choose the layout for a region of a memory that serves ``n`` processes."""
+    is_unlimited = region.register_bytes == UNLIMITED_BYTES and len(region.permission.readers) == n
+    if is_unlimited and region.one_writer and region.legal_change in (static, exclusive_write_to_caller):
+        return Spilled(region)
     in_place = region.one_writer and InPlace.header + region.register_bytes <= PACKET_BYTES
     return InPlace(region) if in_place else Committed(region, n)

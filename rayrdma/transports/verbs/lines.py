@@ -27,7 +27,7 @@ from rayrdma.model.regions import Region
 
 from .device import DENIED, GET, PUT, STATUS, SUCCESS, SWAP, Device, QueuePair, request, set_swap, set_target
 from .handshake import Keys
-from .layout import WORD_BYTES, InPlace, layout_of
+from .layout import TRANSFER_BYTES, WORD_BYTES, InPlace, Spilled, layout_of
 
 DONE, REFUSED, UNKNOWN = range(3)
 """The possible outcomes of a list of work requests."""
@@ -90,8 +90,9 @@ class Port:
         self._owners[number] = owner
         post(requests[0])
 
-    def collect(self) -> None:
-        """Poll the completion queue, and set the outcome of each owner whose list has completed."""
+    def collect(self) -> int:
+        """Poll the completion queue, set the outcome of each owner whose list has completed, and return the count."""
+        count: int
         count, completed = self._poll(_COMPLETIONS)
         if count:
             for found in completed:
@@ -102,6 +103,7 @@ class Port:
                     if outcome == UNKNOWN:
                         status = STATUS.get(found.status, found.status)
                         self.why = f"the device reports {status}: whether the operation took effect is unknown"
+        return count
 
     def forget(self, owner: Owner) -> None:
         """Stop reporting completions to an owner for the requests that it has already posted."""
@@ -169,8 +171,9 @@ class Side:
         self.together = max(1, min(MAX_CHAINED_REQUESTS, _MAX_BATCH_READ_BYTES // self.layout.stride))
         slots = min(self.together, region.registers) * self.layout.stride
         self.reading_room = self.layout.size if in_place else max(slots, region.registers * WORD_BYTES)
+        if isinstance(self.layout, Spilled):
+            self.reading_room = max(self.reading_room, TRANSFER_BYTES)
         self._requests: dict[tuple[int, int, int], Requests] = {}
-        self._aimed: dict[tuple[int, int, int, int], Requests] = {}  # cached requests that have the current key
 
     def may_ever_write(self, process: int) -> bool:
         """Return whether a process has write permission initially, or could be granted it later."""
@@ -183,9 +186,7 @@ class Side:
         That record is up to date, because this process has no write in flight while it waits for the agent.
         """
         self.slots = dict(keys.slots)
-        if keys != self.keys:
-            self.keys = keys
-            self._aimed.clear()
+        self.keys = keys
 
     def empty(self) -> None:
         """Forget the cached words and the keys, for a new instance."""
@@ -221,13 +222,10 @@ class Side:
         return tuple(reversed(made))
 
     def _made(self, opcode: int, local: LocalRange, offset: int, key: int) -> Requests:
-        name = opcode, local[1], offset, key
-        made = self._aimed.get(name)
+        made = self._requests.get(name := (opcode, local[0], local[1]))
         if made is None:
-            made = self._requests.get(name[:3]) or (request(opcode, local),)
-            self._requests[name[:3]] = made
-            set_target(made[0], self.keys.base + offset, key)
-            self._aimed[name] = made
+            made = self._requests[name] = (request(opcode, local),)
+        set_target(made[0], self.keys.base + offset, key)
         return made
 
     def swap(self, local: LocalRange, offset: int, key: int, expected: int, new: int) -> Requests:

@@ -17,6 +17,8 @@ from rayrdma.model.errors import EnvironmentProblem
 DEBIAN = Path("/usr/lib/python3/dist-packages/pyverbs")
 """The directory in which Debian's ``python3-pyverbs`` installs the package."""
 
+SYSFS = Path("/sys/class/infiniband")
+"""Where the kernel lists its RDMA devices, with or without pyverbs."""
 INSTALL = "apt install python3-pyverbs ibverbs-providers rdma-core"
 
 
