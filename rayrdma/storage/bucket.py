@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from rayrdma.model.errors import UsageError
+from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.storage.credentials import Credentials, has_ambiguous_credentials, keyring, split_credentials
 from rayrdma.storage.errors import cause_of, storage_problem
 from rayrdma.storage.file_format import decode_file, encode_piece, group_parts, is_stream, part_name
@@ -20,13 +20,21 @@ from rayrdma.storage.operations import Append, Delete, Epochs, Get, List, Operat
 
 T = TypeVar("T")
 MAX_CONCURRENT_REQUESTS = 32
+GCS_RETRY_LIMIT_S = 15
+"""How long Google's client retries a request. By default it does so for 15 minutes, and reports nothing meanwhile."""
 _EPOCH_DIRECTORY = re.compile(r"\d{8}")
 
 
 def open_file_system(uri: str) -> tuple[Any, str]:
     """Return pyarrow's file system for a URI, and the URI's path within that file system."""
-    from pyarrow import fs  # imported here because it is slow to import, and few actors need it
-
+    try:
+        from pyarrow import fs  # imported here because it is slow to import, and few actors need it
+    except ImportError as error:
+        raise EnvironmentProblem(
+            "a storage path in a bucket needs pyarrow on every node: pip install pyarrow"
+        ) from error
+    if uri.startswith(("gs://", "gcs://")) and "retry_limit_seconds=" not in uri:
+        uri += f"{'&' if '?' in uri else '?'}retry_limit_seconds={GCS_RETRY_LIMIT_S}"
     return fs.FileSystem.from_uri(uri)  # type: ignore[no-any-return]
 
 

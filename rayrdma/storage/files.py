@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import partial
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 from urllib.parse import unquote
@@ -57,13 +57,14 @@ def run_storage_steps(files: StorageFiles, steps: Steps[T]) -> T:
 
     A storage error is raised inside the generator, so that it can clean up.
     """
-    resume = partial(steps.send, None)
+    resume: Callable[[Any], Operation] = steps.send
+    outcome: Any = None
     while True:
         try:
-            operation = resume()
+            operation = resume(outcome)
         except StopIteration as end:
             return end.value  # type: ignore[no-any-return]
         try:
-            resume = partial(steps.send, files.execute(operation))
+            resume, outcome = steps.send, files.execute(operation)
         except EnvironmentProblem as error:
-            resume = partial(steps.throw, error)
+            resume, outcome = steps.throw, error

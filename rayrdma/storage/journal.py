@@ -54,6 +54,7 @@ class SignOfLife(Record, frozen=True):
         time: when the heartbeat was written, in seconds since 1970.
         stored: the last slot up to which all batches were durable at that time.
         pid_namespace: the namespace that ``pid`` belongs to. Containers with one host name may have different ones.
+        pause_s: how long the leader may pause before its next heartbeat, beyond the usual interval.
     """
 
     host: str
@@ -61,6 +62,7 @@ class SignOfLife(Record, frozen=True):
     time: float
     stored: int = 0
     pid_namespace: str = ""
+    pause_s: float = 0.0
 
 
 class Claim(Record, frozen=True):

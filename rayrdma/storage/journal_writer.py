@@ -152,7 +152,9 @@ class JournalWriter:
     def _missing_epoch_error(self) -> JournalIncomplete:
         return JournalIncomplete(f"epoch {self.epoch} is missing from storage; use a storage_path that all nodes share")
 
-    def write_heartbeat(self, host: str, pid: int, time: float, pid_namespace: str = "") -> Steps[None]:
+    def write_heartbeat(
+        self, host: str, pid: int, time: float, pid_namespace: str = "", pause_s: float = 0.0
+    ) -> Steps[None]:
         """Write a heartbeat, and check that this cluster still owns the actor.
 
         A leader that only serves reads writes nothing else, so this check is how it learns that its state is stale.
@@ -160,7 +162,7 @@ class JournalWriter:
         Raises:
             Moved: another cluster owns the actor.
         """
-        yield Put(self._heartbeat_name, ENCODE(SignOfLife(host, pid, time, self.stored, pid_namespace)))
+        yield Put(self._heartbeat_name, ENCODE(SignOfLife(host, pid, time, self.stored, pid_namespace, pause_s)))
         yield from self.check_ownership()
 
     def collect_garbage(self, now: float = 0.0, keep: float = 0.0) -> Steps[None]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 import json
+import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
@@ -16,6 +17,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import pytest
 
+from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.storage import bucket as storage_bucket
 from rayrdma.storage.epochs import claim_epoch, delete_epochs_before, end_journal, withdraw_claim
 from rayrdma.storage.files import Folder, open_storage_files, run_storage_steps
@@ -225,3 +227,15 @@ def test_an_actor_that_was_copied_from_a_bucket_to_a_folder_is_intact(bucket: Sl
     assert run_storage_steps(files, claim_epoch("next"))[1].batches == (b"0", b"1", b"2")
     run_storage_steps(files, delete_epochs_before(2))
     assert files.execute(Epochs()) == [2]
+
+
+def test_a_bucket_without_pyarrow_names_the_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "pyarrow", None)
+    with pytest.raises(EnvironmentProblem, match=r"needs pyarrow on every node: pip install pyarrow$"):
+        open_storage_files(PLACE)
+
+
+@pytest.mark.parametrize(("options", "seconds"), [("", 15), ("?scheme=http", 15), ("?retry_limit_seconds=2", 2)])
+def test_googles_client_gives_up_soon(options: str, seconds: int) -> None:
+    files, _ = storage_bucket.open_file_system(f"gs://anonymous@bucket/folder{options}")
+    assert files.__reduce__()[1][0]["retry_time_limit"].total_seconds() == seconds

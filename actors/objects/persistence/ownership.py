@@ -105,7 +105,7 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> Actor
 def write_first_heartbeat(spec: ActorSpec) -> None:
     """Write the epoch's first heartbeat, so that other clusters see at once that the actor has an owner.
 
-    The leader writes the later heartbeats, one per second. A takeover first continues them for
+    The leader writes the later heartbeats. A takeover first continues them for
     `OWNER_HEARTBEAT_TIMEOUT_S`, because the previous owner may serve reads until its own next heartbeat is overdue.
 
     Raises:
@@ -120,18 +120,26 @@ def write_first_heartbeat(spec: ActorSpec) -> None:
         run_storage_steps(files, heartbeat_steps(journal))
 
 
+def is_storage_visible(storage: Storage) -> bool:
+    """Return whether this node sees the epoch that the manager claimed. Storage errors are raised."""
+    try:
+        run_storage_steps(open_storage_files(storage.place), JournalWriter(storage.epoch, "").check_ownership())
+    except JournalIncomplete:
+        return False
+    return True
+
+
 def check_storage_is_shared(storage: Storage) -> None:
     """Check that this node sees the epoch that the manager claimed, which shows that the storage path is shared.
 
     Raises:
         CodeUnavailable: the epoch's files are not visible on this node, so this process cannot run a replica.
     """
-    try:
-        run_storage_steps(open_storage_files(storage.place), JournalWriter(storage.epoch, "").check_ownership())
-    except JournalIncomplete as error:
-        raise CodeUnavailable(f"process {os.getpid()} cannot run a replica: {_not_shared_message(storage)}") from error
-    except EnvironmentProblem:
-        pass  # any other storage error may be transient, so let the replica start
+    is_visible = True
+    with suppress(EnvironmentProblem):  # the error may be transient, so let the replica start
+        is_visible = is_storage_visible(storage)
+    if not is_visible:
+        raise CodeUnavailable(f"process {os.getpid()} cannot run a replica: {_not_shared_message(storage)}")
 
 
 def _not_shared_message(storage: Storage) -> str:

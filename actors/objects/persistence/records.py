@@ -118,9 +118,9 @@ def similar_stored_names(path: str) -> list[str]:
 def check_no_live_owner(name: str, files: StorageFiles, advice: str = "") -> None:
     """Raise OwnedElsewhere if another running cluster owns the actor.
 
-    The owner is alive if it writes a new heartbeat within `OWNER_HEARTBEAT_TIMEOUT_S` seconds, so this call may block
-    that long. It returns sooner if the last heartbeat's process was on this host and has exited. The clocks of
-    different hosts are never compared.
+    The owner is alive if it writes a new heartbeat within `OWNER_HEARTBEAT_TIMEOUT_S` seconds plus the pause that it
+    has announced, so this call may block that long. It returns sooner if the last heartbeat's process was on this host
+    and has exited. The clocks of different hosts are never compared.
 
     Args:
         advice: the fix with which the error message ends; empty for the default, which suggests ``take_over=True``.
@@ -128,7 +128,7 @@ def check_no_live_owner(name: str, files: StorageFiles, advice: str = "") -> Non
     seen = read_last_heartbeat(files)
     if seen is None:
         return
-    deadline = time.monotonic() + OWNER_HEARTBEAT_TIMEOUT_S
+    deadline = time.monotonic() + OWNER_HEARTBEAT_TIMEOUT_S + seen.pause_s
     while not (seen.pid_namespace == pid_namespace() and is_process_dead(seen.pid)):
         if time.monotonic() > deadline:
             return
@@ -142,9 +142,9 @@ def check_no_live_owner(name: str, files: StorageFiles, advice: str = "") -> Non
             )
 
 
-def heartbeat_steps(journal: JournalWriter) -> Steps[None]:
+def heartbeat_steps(journal: JournalWriter, pause_s: float = 0.0) -> Steps[None]:
     """Return the storage operations that write this process's heartbeat. They raise `Moved` after a takeover."""
-    return journal.write_heartbeat(socket.gethostname(), os.getpid(), time.time(), pid_namespace())
+    return journal.write_heartbeat(socket.gethostname(), os.getpid(), time.time(), pid_namespace(), pause_s)
 
 
 def read_last_heartbeat(files: StorageFiles) -> SignOfLife | None:

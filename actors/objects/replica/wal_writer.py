@@ -39,7 +39,7 @@ from rayrdma.replication.consensus.serving import Redirect, Response
 from rayrdma.replication.lifecycle.replay import StoredBatch
 from rayrdma.replication.pools.pool_machine import START_MOVE
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
-from rayrdma.storage.files import open_storage_files, run_storage_steps
+from rayrdma.storage.files import local_path, open_storage_files, run_storage_steps
 from rayrdma.storage.journal import Moved
 from rayrdma.storage.journal_writer import JournalWriter
 from rayrdma.transports.local_socket import LocalSocket
@@ -54,6 +54,10 @@ LEADER_POLL_S = 0.05
 """The interval at which a thread that waits for the storage checks that this replica is still the leader."""
 HEARTBEAT_INTERVAL_S = 1.0
 """The interval at which the leader writes a heartbeat to storage, to show other clusters that the actor is running."""
+IDLE_AFTER_S, IDLE_PAUSE_S = 5.0, 15.0
+"""A bucket bills each request. So after this long without a batch or a response, heartbeats to a bucket announce this
+additional pause. The next response waits for a new heartbeat, as it does whenever one is overdue.
+"""
 MAX_INLINE_WRITE_S = 0.002
 """The replica's thread writes to storage itself only if the previous write was faster than this. Otherwise it leaves
 the write to the storage thread, because a slow storage might block it forever.
@@ -136,6 +140,9 @@ class WalWriter:
         self._journal = JournalWriter(self._epoch, uuid.uuid4().hex)
         self._term: Leader | None = None  # the leadership term that the journal belongs to
         self._heartbeat_at = -math.inf  # when the last heartbeat began, which found no claim of another cluster
+        self._is_bucket, self._responded_at = local_path(storage.place) is None, -math.inf
+        # The pause that the last heartbeat announced, and how late the next one may be before responses wait for it.
+        self._pause_s = self._heartbeat_grace_s = 0.0
         self.last_error = ""
 
     # Methods that the replica's thread calls
@@ -178,7 +185,7 @@ class WalWriter:
                 message = Redirect(message.number, self._replica.process.leader())
             else:
                 with self._lock:
-                    self._applied_slot = self._replica.state.applied
+                    self._applied_slot, self._responded_at = self._replica.state.applied, time.monotonic()
                     must_wait = self._is_overdue(self._flush_s)
                 if must_wait and not self._try_store_inline():
                     with self._lock:
@@ -225,9 +232,11 @@ class WalWriter:
         """
         if not seconds or self._stored_slot < self._urgent_slot:
             return True
-        if (now := time.monotonic()) > self._heartbeat_at + HEARTBEAT_INTERVAL_S + 2 * self._flush_s:
-            return True
-        return bool(self._batches) and now > self._batches[0].since + seconds
+        now = time.monotonic()
+        return self._is_heartbeat_overdue(now) or (bool(self._batches) and now > self._batches[0].since + seconds)
+
+    def _is_heartbeat_overdue(self, now: float) -> bool:
+        return now > self._heartbeat_at + HEARTBEAT_INTERVAL_S + self._heartbeat_grace_s
 
     # Methods that any thread may call
 
@@ -242,15 +251,18 @@ class WalWriter:
         """Wait until an applied slot may be acknowledged. Return False if this replica is no longer the leader."""
         with self._lock:
             self._applied_slot = max(self._applied_slot, slot)
+            self._responded_at = now = time.monotonic()
             must_wait = self._is_overdue(self._flush_s)
         if not must_wait or self._try_store_inline():
             return self._replica.leader is not None
         with self._lock:
             self._has_waiter = True
             self._work_available.notify_all()
-            while self._stored_slot < slot and self._replica.leader is not None and not self._closed:
+            while self._stored_slot < slot or self._is_heartbeat_overdue(now):
+                if self._replica.leader is None or self._closed:
+                    return False
                 self._slot_stored.wait(LEADER_POLL_S)
-            return self._stored_slot >= slot
+            return True
 
     def checkpoint(self) -> None:
         """Store a snapshot now, if this replica is the leader and has applied a batch since its last snapshot."""
@@ -289,7 +301,8 @@ class WalWriter:
         """Store the batches, heartbeat and snapshot that are due, then send the responses that waited for them."""
         with self._lock:
             held, self._held = self._held, []
-            due = bool(held) or self._has_waiter or self._is_overdue(self._flush_s / 2)
+            is_awaited = bool(held) or self._has_waiter
+            due = is_awaited or self._is_overdue(self._flush_s / 2)
             self._has_waiter = False
         leader = self._replica.leader
         # A new leader does not know the end of the log until it has finished its prepare phase, so it must not write
@@ -302,12 +315,13 @@ class WalWriter:
                     self._start_journal(leader)
                 if due:
                     self._store_pending()
-                if (now := time.monotonic()) > self._heartbeat_at + HEARTBEAT_INTERVAL_S:
+                now = time.monotonic()
+                is_idle = not is_awaited and now > max(self._previous_batch_at, self._responded_at) + IDLE_AFTER_S
+                if now > self._heartbeat_at + HEARTBEAT_INTERVAL_S + self._pause_s * is_idle:
                     # A joined replica outlives the removal of its log. Its heartbeat would make the restore fail.
                     if not self._has_log():
                         return self._stop_responding()
-                    run_storage_steps(self._files, heartbeat_steps(self._journal))
-                    self._heartbeat_at = now
+                    self._write_heartbeat(now, IDLE_PAUSE_S if is_idle and self._is_bucket else 0.0)
             self._checkpoints.poll(None if leader is None else self._journal, self._replica.state.sessions.size)
             if self.last_error:
                 self.last_error = ""
@@ -320,6 +334,16 @@ class WalWriter:
             self._report_storage_error(error)
             with self._lock:
                 self._held = held + self._held
+
+    def _write_heartbeat(self, now: float, pause_s: float) -> None:
+        self._pause_s = 0.0  # if the write fails, it may still have withdrawn the previous announcement
+        if pause_s:  # or it may still have made this one
+            self._heartbeat_grace_s = 0.0
+        run_storage_steps(self._files, heartbeat_steps(self._journal, pause_s))
+        with self._lock:
+            self._heartbeat_at, self._pause_s = now, pause_s
+            self._heartbeat_grace_s = 0.0 if pause_s else 2 * self._flush_s
+            self._slot_stored.notify_all()
 
     def _stop_responding(self, notify: Callable[[], None] = lambda: None) -> None:
         self._flush_s = 0.0  # every later response is now held back, and never sent
@@ -336,7 +360,7 @@ class WalWriter:
     def _start_journal(self, leader: Leader) -> None:
         """Start a new journal, at the beginning of a leadership term or after an error."""
         known = max(self._stored_slot, self._journal.stored)
-        self._journal, self._term = JournalWriter(self._epoch, uuid.uuid4().hex), leader
+        self._journal, self._term, self._pause_s = JournalWriter(self._epoch, uuid.uuid4().hex), leader, 0.0
         run_storage_steps(self._files, self._journal.recover(max(leader.tail, self._applied_slot), known))
         # If the storage lacks slots for which this replica has no batches, only a snapshot can fill the gap.
         if leader.tail > self._journal.stored and not self._batches:
