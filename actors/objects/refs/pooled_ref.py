@@ -47,7 +47,7 @@ from rayrdma.replication.state_machine.context import forbid_call_in_method
 
 POOLED_ACTOR_ID_DIGITS = 16
 """The number of hexadecimal digits in the id of an actor that was created in a pool."""
-MOVE_POLL_INTERVAL_S = 0.05
+MOVE_POLL_INTERVAL_S = 0.02
 """The interval between requests for the new location of a member that is being moved."""
 MOVE_CHECK_TIMEOUT_S = 0.05
 """How long a ``.remote()`` call waits for the pool to report whether its member has moved out."""

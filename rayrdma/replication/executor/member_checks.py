@@ -23,12 +23,17 @@ from rayrdma.replication.executor.commands import (
 from rayrdma.replication.executor.executor import Savepoint
 from rayrdma.replication.executor.trial import copy_for_trial, reproduces
 from rayrdma.replication.pools.member_record import MemberRecord, read_class, read_record
-from rayrdma.replication.pools.member_table import LOAD_MEMBER_TIMEOUT_S, MAX_MEMBER_BYTES, MISSING_IN_POOL_MARKER
+from rayrdma.replication.pools.member_table import (
+    LOAD_MEMBER_TIMEOUT_S,
+    MAX_MEMBER_BYTES,
+    MAX_OUTGROWN_BYTES,
+    MISSING_IN_POOL_MARKER,
+)
 from rayrdma.replication.pools.members import Member
 from rayrdma.replication.pools.pool_machine import START_MOVE, TRANSACTION, Pool
 from rayrdma.replication.serde.calls import largest_number, may_import, pack, raised_in
 from rayrdma.replication.serde.instance import load_state
-from rayrdma.replication.serde.values import load
+from rayrdma.replication.serde.values import check_copyable, load
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 
@@ -44,6 +49,10 @@ LARGE_GROWTH_BYTES = 1 << 14
 A call is checked if an integer argument, which might be a size to allocate, exceeds this. If the state has grown by
 this much more than the arguments explain, the next call is checked too.
 """
+MAX_CHECKED_PRIMITIVE_BYTES = 1 << 18
+"""The size above which a primitive, such as a Dict, has only its arguments checked routinely."""
+UNCHECKED_NS_PER_BYTE = 25
+"""A member is checked once its slow calls have taken this long per byte of its state, which a check pickles twice."""
 CHECK_TIME_DIVISOR = 50
 """A leader spends about 1 / `CHECK_TIME_DIVISOR` of its time on routine checks."""
 
@@ -57,9 +66,12 @@ class MemberChecks:
         # The records of the members that the running command has reached, from before it; None if it is not checked.
         self._saved: dict[str, MemberRecord] | None = None
 
-    def may_move(self, limit: int) -> bool:
-        """Return whether a pool with this size limit moves large members out."""
-        return limit > MIN_POOL_LIMIT_FOR_MOVES_BYTES
+    def must_stop_growing(self, origin: str, size: int, limit: int) -> bool:
+        """Request a member's move if it is too large. Return whether it is too large even to take calls until then."""
+        if size <= MAX_MEMBER_BYTES or limit <= MIN_POOL_LIMIT_FOR_MOVES_BYTES:
+            return False
+        self._pool.outgrown.add(origin)
+        return size > MAX_OUTGROWN_BYTES
 
     def check_create(self, full: StateTooLarge | None, data: bytes, given: bytes) -> None:
         """Raise `Replaced` if a new member does not fit into the pool, and `CodeUnavailable` if it cannot be loaded."""
@@ -117,16 +129,25 @@ class MemberChecks:
         assert member is not None
         info.calls += 1
         is_counted = is_power_of_two(info.calls)
-        if not (
-            is_counted
-            or by_state
-            or moment.time_ns > self._next_check_ns
-            or member.may_have_grown
+        is_needed = (
+            by_state
             or full
             or record.since
             or 2 * (record.size + member.unsaved_bytes + len(arguments)) > record.state_bytes
+        )
+        is_routine = (
+            is_counted
+            or moment.time_ns > self._next_check_ns
+            or member.may_have_grown
+            or member.unchecked_ns > UNCHECKED_NS_PER_BYTE * record.size
             or largest_number(arguments) > LARGE_GROWTH_BYTES
-        ):
+        )
+        # A check pickles and loads the state twice while all members wait. A primitive grows only by its arguments.
+        if not is_needed and not info.is_user_code and record.size > MAX_CHECKED_PRIMITIVE_BYTES:
+            if is_routine and may_import(arguments):
+                self._check_arguments(member, info.method, arguments, moment.time_ns)
+            return None
+        if not (is_needed or is_routine):
             return None
         began, saved = pool.clock(), dict[str, MemberRecord]()
         self._saved = saved
@@ -148,6 +169,7 @@ class MemberChecks:
                 for each in saved.values():
                     pool.replace_record(each)
                 raise
+            member.unchecked_ns = 0
             member.may_have_grown = record.size > saved[origin].size + len(arguments) + LARGE_GROWTH_BYTES
             self._next_check_ns = moment.time_ns + CHECK_TIME_DIVISOR * (spent_ns + pool.clock() - began)
 
@@ -165,6 +187,20 @@ class MemberChecks:
 
         member.has_called_others = False
         return Savepoint(check, trial)
+
+    def _check_arguments(self, member: Member, method: str, arguments: bytes, time_ns: int) -> None:
+        """Raise `Replaced` if the state could not be copied once it holds a call's arguments."""
+        pool, began = self._pool, self._pool.clock()
+        pool.markers.start_call(member.record.origin, method, pool.deadline(member.record, method), arguments)
+        try:
+            args, kwargs = load(arguments)
+            for value in (*args, *kwargs.values()):
+                check_copyable(value)
+        except UsageError as error:
+            raise refusal(not_executed(type(member.value), method, error)) from None
+        finally:
+            pool.markers.end_call(has_completed=False)
+        self._next_check_ns = time_ns + CHECK_TIME_DIVISOR * (pool.clock() - began)
 
     def save_participant(self, member: Member) -> None:
         """Keep a member's state from before the running command, if that command is checked."""
@@ -197,7 +233,7 @@ class MemberChecks:
         if full is not None and record.size > before.size:
             raise refusal(full)
         # A call with an outside effect is kept, rather than repeated after the move. The next call starts the move.
-        if record.size > MAX_MEMBER_BYTES and self.may_move(limit) and not pool.execution.effect:
+        if self.must_stop_growing(record.origin, record.size, limit) and not pool.execution.effect:
             raise Replaced(START_MOVE, pack((record.origin, TOO_LARGE_REASON)))
 
 

@@ -48,6 +48,7 @@ from rayrdma.replication.pools.pool_machine import (
     LOCATE_MEMBER,
     POOL_READS,
     START_MOVE,
+    STOP_MEMBER,
     TRANSACTION,
     Pool,
 )
@@ -237,13 +238,19 @@ class PoolExecutor(Executor):
                     for record in self._records(load(arguments)[0][:1]):
                         if not record.leaves and record.origin not in self.verifier.differences:
                             self._check_may_stay(record, moment)
+                # The starting processes of an outgrown member hold its name, so it must be stopped together with them.
+                elif method == STOP_MEMBER and (origin := load(arguments)[0][0]) in pool.outgrown:
+                    if not pool.records[origin].leaves:
+                        raise Replaced(START_MOVE, pack((origin, TOO_LARGE_REASON)))
                 elif method == CREATE_MEMBER:
                     self._checks.check_create(self._full_error(arguments), *load(arguments)[0])
                 return False
             if method == TRANSACTION:
                 return any([self._admit_call(*each, moment) for each in self._transaction_calls(arguments)])  # noqa: C419
             record = pool.records[call[1][0]]
-            if record.size + len(arguments) > MAX_MEMBER_BYTES and self._checks.may_move(self._limit):
+            if (size := record.size + len(arguments)) > MAX_MEMBER_BYTES and self._checks.must_stop_growing(
+                record.origin, size, self._limit
+            ):
                 raise Replaced(START_MOVE, pack((record.origin, TOO_LARGE_REASON)))
             return self._admit_call(record, call[0].method, arguments, moment)
         # A replay would differ in a stand-alone actor too, so this error must not cause a move.
@@ -328,7 +335,7 @@ class PoolExecutor(Executor):
         if error is not None and size > record.size + member.unsaved_bytes:
             self._needs_state = True
             raise error
-        if size > MAX_MEMBER_BYTES and self._checks.may_move(self._limit):
+        if self._checks.must_stop_growing(record.origin, size, self._limit):
             self._pool.markers.mark_suspect(record.origin, TOO_LARGE_REASON)
 
     # Reads

@@ -44,10 +44,14 @@ UNLOAD_AFTER_IDLE_NS = 60_000_000_000
 """The time after its last command at which a member is unloaded, so that only its record remains."""
 MAX_LOADED_MEMBERS = 25_000
 """The limit on loaded members. Beyond it they are unloaded in turn, or Python's garbage collector would stall calls."""
+BUSY_MEMBER_NS = 5_000_000
+"""Maintenance does not pickle a member that was called this recently. `REPICKLE_AFTER_BYTES` bounds its calls."""
 COMMANDS_PER_MAINTENANCE = 16
 """The number of commands between two maintenance checks, each of which may pickle or unload one member."""
 MAX_MEMBER_BYTES = 4 << 20
 """The size above which a member is moved out of its pool, because pickling it would stall the other members."""
+MAX_OUTGROWN_BYTES = 2 * MAX_MEMBER_BYTES
+"""The size up to which such a member keeps taking calls in the pool while its own processes start."""
 SLOW_CALL_NS = 100_000_000
 """The duration above which a call counts towards `MAX_CONSECUTIVE_SLOW_CALLS`."""
 MAX_CONSECUTIVE_SLOW_CALLS = 3
@@ -88,6 +92,7 @@ class MemberTable(MemberGroup):
         may_pickle: whether user code may run to pickle a state. It is False during a restore, which such code could
             crash.
         refused_reads: the number of reads that were refused because they changed the state in a dry run.
+        outgrown: the members that this replica, as the leader, has found to exceed `MAX_MEMBER_BYTES`.
         touched: the ids of the members that changed since this set was last reset; None if any member may have changed.
     """
 
@@ -109,6 +114,7 @@ class MemberTable(MemberGroup):
         self._class_refcounts = Counter(record.key for record in records)
         self.loaded, self.size = {}, sum(record.size for record in records)
         self.touched: set[str] | None = None
+        self.outgrown: set[str] = set()
         self.outboxes: dict[str, Outbox] = {}
         self._changed_outboxes: dict[str, None] | None = None  # see `take_changed_outboxes`
         self._seen_outbox_changes: dict[str, int] = {}  # the last seen change counter of each member's outbox
@@ -151,6 +157,7 @@ class MemberTable(MemberGroup):
         del self._ids_by_name[record.name]
         self._release_class(record.key)
         self.size -= record.size
+        self.outgrown.discard(origin)
         self._unload(origin)
         self.on_removed(origin)
 
@@ -274,8 +281,8 @@ class MemberTable(MemberGroup):
             took = self.clock() - started
             self._count_duration(member, method, took - self._nested_ns)
             # If the call took over 1 ms, have the state pickled early, so that a rollback need not replay the call.
-            if took > 1_000_000:
-                member.may_have_grown = True
+            if took > 1_000_000 and not member.pooled.ready_made:
+                member.unchecked_ns += took
                 member.unsaved_bytes += REPICKLE_AFTER_BYTES
             self._account_for_command(member, arguments, moment)
         except CodeUnavailable as error:
@@ -463,7 +470,9 @@ class MemberTable(MemberGroup):
         if (member := self.loaded.get(origin := self._maintenance_queue.popitem(last=False)[0])) is None:
             return
         idle = time > member.record.used + UNLOAD_AFTER_IDLE_NS or len(self.loaded) > MAX_LOADED_MEMBERS
-        if member.unsaved_bytes > (0 if idle else member.record.size):
+        rolls_back = member.record.atomic or member.record.social  # which replays the calls since the last pickle
+        is_busy = not (idle or rolls_back) and 0 <= time - member.record.used < BUSY_MEMBER_NS
+        if member.unsaved_bytes > (0 if idle else member.record.size) and not is_busy:
             self.pack(member)
         if idle:
             del self.loaded[origin]
@@ -477,7 +486,7 @@ class MemberTable(MemberGroup):
             record.used
         ):
             return False
-        if record.leaves or record.deferred or record.origin in self.recently_read:
+        if record.leaves or record.deferred or record.origin in self.recently_read or record.origin in self.outgrown:
             return False
         if record.origin in self.outboxes and self.outboxes[record.origin].pending_count:
             return False

@@ -73,13 +73,14 @@ class Member(ActorMachine):
         unsaved_bytes: the total size in bytes of the commands since the record was last updated.
         running: whether one of the member's methods is executing.
         slow_calls: the number of consecutive slow calls that this replica has executed as the leader.
-        may_have_grown: whether the last call may have made the state much larger, so that the next one needs a check.
+        unchecked_ns: the total duration of the calls over 1 ms since the last check. They may have allocated much.
+        may_have_grown: whether the last checked call made the state much larger, so that the next one needs a check.
         has_called_others: whether a method has called another member since this flag was last cleared.
     Raises:
         CodeUnavailable: this process cannot load the member's class or state.
     """
 
-    slow_calls, may_have_grown, has_called_others = 0, False, False
+    slow_calls, unchecked_ns, may_have_grown, has_called_others = 0, 0, False, False
 
     def __init__(self, group: MemberGroup, record: MemberRecord, pooled: PooledClass, outbox: Outbox) -> None:
         super().__init__(None, group.is_interruptible)

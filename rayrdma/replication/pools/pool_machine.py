@@ -111,6 +111,7 @@ class Chores(Record, frozen=True):
         leaving: the ids of the members that are waiting to become stand-alone actors.
         moved: the names of the former members that are stand-alone actors now, by actor id.
         seconds: a lower bound on the time until the next ttl expires.
+        outgrown: the ids of the members that are too large, but take calls until the controller starts their move.
     """
 
     members: int
@@ -119,6 +120,7 @@ class Chores(Record, frozen=True):
     leaving: list[str]
     moved: dict[str, str]
     seconds: float
+    outgrown: tuple[str, ...] = ()
 
 
 class Pool(MemberTable):
@@ -316,11 +318,13 @@ class Pool(MemberTable):
         """Return the encoded `MemberFacts` of up to ``limit`` members."""
         return ENCODE([*map(self.facts, islice(self.records.values(), limit))])
 
-    def _export(self, origin: str) -> bytes | None:
+    def _export(self, origin: str, with_state: bool = True) -> bytes | None:
         """Return a member's up-to-date record and its class, encoded for a move; None if there is no such member."""
         if (record := self.records.get(origin)) is None:
             return None
-        if (member := self.loaded.get(origin)) is not None:
+        if not with_state:
+            record = msgspec.structs.replace(record, state=b"", mail=b"", since=b"", deferred=(), outcomes=b"")
+        elif (member := self.loaded.get(origin)) is not None:
             self.pack(member)
         return ENCODE((record, self.classes[record.key]))
 
@@ -342,7 +346,8 @@ class Pool(MemberTable):
         leaving = [origin for origin in self._tickets if origin in self.records]
         moved = {origin: departure.name for origin, departure in self.moved.items()}
         needs_command, seconds = sorted({*needs_command} - {*leaving}), (self._no_expiry_before_ns - time) / 1e9
-        return ENCODE(Chores(len(self.records), expired, needs_command, leaving, moved, seconds))
+        outgrown = tuple(sorted(self.outgrown - {*leaving}))
+        return ENCODE(Chores(len(self.records), expired, needs_command, leaving, moved, seconds, outgrown))
 
     def _next_expiry_ns(self, moment: Moment) -> float:
         """Return the log time at which the next ttl expires, barring further outages; infinity if none will."""

@@ -294,10 +294,10 @@ def test_a_member_that_grows_is_moved_with_what_was_answered(led):
     own, entries = led.make(Account()), led.make(Entries(), ready_made=True)
     for origin, method, argument in (own, "keep", MAX_MEMBER_BYTES // 3), (entries, "update", None):
         with pytest.raises(NotHere):  # noqa: PT012
-            for answered in range(9):
+            for answered in range(16):
                 led.call(origin, method, argument or {answered: bytes(MAX_MEMBER_BYTES // 3)})
         value = pickle.loads(led.pool.records[origin].state)
-        assert len(value.things if origin == own else value.entries) == answered < 5
+        assert len(value.things if origin == own else value.entries) == answered > 3
 
 
 def test_limits_refuse_what_grows_and_nothing_else(led):

@@ -1,0 +1,182 @@
+"""Moves a member out of its pool, into a stand-alone actor (rule N2 in ``pool_machine.py``).
+
+1. `START_MOVE` is committed. From then on, the member's callers poll the pool for its new location.
+2. Once that command is stored, the member's record is converted into an initial state, in another process.
+3. A stand-alone actor is created with the member's name and actor id, and `FINISH_MOVE` deletes the record.
+
+The leader commits `START_MOVE` in place of a call if a member harms the pool. A member that has only outgrown the pool
+keeps taking calls until its new processes are running, so its callers wait only while its state is copied.
+
+Every step is idempotent, so a restarted pool controller or the next cluster can repeat it. There are no locks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from dataclasses import replace
+from functools import partial
+
+import cloudpickle
+import msgspec
+from ray.exceptions import ActorDiedError
+
+from rayrdma.actors.objects.code.bundle import read_code
+from rayrdma.actors.objects.common.forked_call import fork_call
+from rayrdma.actors.objects.common.subprocess_call import call_in_subprocess
+from rayrdma.actors.objects.node.errors import ActorStopped
+from rayrdma.actors.objects.persistence.pool_replay import (
+    export_as_stand_alone,
+    is_stored,
+    read_export,
+    stand_alone_settings,
+)
+from rayrdma.actors.objects.persistence.records import Description, Snapshot
+from rayrdma.actors.objects.refs.actor_ref import create_actor
+from rayrdma.actors.objects.refs.gateway_selector import find_gateways
+from rayrdma.actors.objects.refs.pooled_ref import PoolRef
+from rayrdma.actors.objects.replica.directory_protocol import Directory
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, OwnedElsewhere
+from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.pools.member_table import NotHere
+from rayrdma.replication.pools.pool_machine import (
+    EXPORT_MEMBER,
+    FINISH_MOVE,
+    LOCATE_MEMBER,
+    START_MOVE,
+)
+from rayrdma.replication.state_machine.snapshot_format import join_snapshot
+
+MOVE_RETRIES, RETRY_DELAY_S = 2, 1.0
+"""How often, and after what delay, a move that a crash has interrupted is repeated before callers get an error."""
+MEMBER_LOAD_TIMEOUT_S, FORKED_LOAD_TIMEOUT_S = 30.0, 3.0
+"""How long a subprocess has to load an exported member, and how long a fork has before a subprocess takes over."""
+
+logger = logging.getLogger(__name__)
+
+
+def convert_to_stand_alone(pool: PoolRef, export: bytes) -> tuple[Description, Snapshot]:
+    """Convert an exported member into the description and initial snapshot of a stand-alone actor, in a subprocess.
+
+    Raises:
+        EnvironmentProblem: a subprocess of this process cannot load the member's state, or takes too long.
+    """
+    storage, hash_seed = pool.ref.spec.storage, pool.ref.spec.hash_seed
+    convert = partial(export_as_stand_alone, export, None if storage is None else storage.settings)
+    try:
+        if not isinstance(outcome := call_in_subprocess(convert, MEMBER_LOAD_TIMEOUT_S, hash_seed), tuple):
+            outcome = call_in_subprocess(convert, MEMBER_LOAD_TIMEOUT_S, hash_seed)  # the first may have been killed
+    except TimeoutError:
+        outcome = f"loading it timed out after {MEMBER_LOAD_TIMEOUT_S:g} s"
+    if not isinstance(outcome, tuple):
+        raise EnvironmentProblem(f"its state cannot be copied: {outcome}")
+    return outcome
+
+
+def _initial_state(pool: PoolRef, export: bytes, is_in_pool: bool) -> bytes:
+    """Return an exported member's initial state as a stand-alone actor.
+
+    Args:
+        is_in_pool: whether this is one of the pool's processes, which have already loaded the member.
+    """
+    record, pooled = read_export(export)
+    if is_in_pool and pooled.ready_made and not (record.since or record.deferred):
+        return join_snapshot(b"", record.state, record.mail)  # the pickle of a primitive names its class
+
+    def convert() -> list[bytes]:
+        converted = export_as_stand_alone(export, None)
+        return [] if converted is None else [converted[1].first]
+
+    # A fork has nothing left to import, so it is faster than a subprocess.
+    if is_in_pool and (call := fork_call(convert, FORKED_LOAD_TIMEOUT_S)) is not None and (size := call.wait()):
+        return call.read(0, size)
+    return convert_to_stand_alone(pool, export)[1].first
+
+
+def _build_spec(directory: Directory, pool: PoolRef, export: bytes, first: bytes) -> ActorSpec:
+    (record, pooled), storage = read_export(export), pool.ref.spec.storage
+    settings = stand_alone_settings(record, None if storage is None else storage.settings)
+    settings = msgspec.structs.replace(settings, transport=pool.ref.spec.transport)
+    if storage is not None:  # a takeover of the pool includes a member that the previous owner was moving out
+        storage = replace(storage.for_sibling(record.name, settings), take_over=storage.take_over)
+    spec = directory.build_spec(record.kind, first, read_code(pooled.code), settings, storage, record.namespace)
+    return replace(
+        spec, origin=record.origin, moved=record.leaves, first_time_ns=record.used, hash_seed=pool.ref.spec.hash_seed
+    )
+
+
+def _freeze(directory: Directory, pool: PoolRef, actor_id: str, reason: str, is_in_pool: bool) -> ActorSpec:
+    """Stop a member from taking calls, and return the spec of its stand-alone actor.
+
+    Raises:
+        NotHere: the member has been stopped, or another process has finished the move.
+    """
+    with contextlib.suppress(NotHere):
+        # This call returns only once the move is stored, regardless of flush_seconds.
+        pool.call(START_MOVE, actor_id, reason)
+    if (export := pool.call(EXPORT_MEMBER, actor_id)) is None:
+        raise NotHere
+    first = _initial_state(pool, export, is_in_pool)
+    if not isinstance(pool.call(LOCATE_MEMBER, actor_id), str):
+        raise NotHere
+    return _build_spec(directory, pool, export, first)
+
+
+def move_out(
+    directory: Directory,
+    pool: PoolRef,
+    actor_id: str,
+    reason: str,
+    is_outgrown: bool = False,
+    retries: int = MOVE_RETRIES,
+) -> None:
+    """Move a member out of its pool into a stand-alone actor, whose processes belong to the current Ray job.
+
+    Args:
+        actor_id: the member's actor id.
+        reason: why the member is moved. It is ignored if the pool has already recorded a reason.
+        is_outgrown: whether the member may take calls while the processes start. Only the pool controller may pass it.
+        retries: how often to start again if the new actor's processes die before they respond, or lose a takeover.
+    """
+    if (outline := pool.call(EXPORT_MEMBER, actor_id, False)) is None:
+        return
+    record, _ = read_export(outline)
+    name = record.name.removeprefix(f"{record.namespace}{NAMESPACE_SEPARATOR}") if record.namespace else record.name
+    is_outgrown = is_outgrown and not record.leaves
+    freeze = partial(_freeze, directory, pool, actor_id, reason, is_outgrown)
+    try:
+        spec = _build_spec(directory, pool, outline, b"") if is_outgrown else freeze()
+    except NotHere:
+        return
+    storage = spec.storage
+    moved_before = storage is not None and is_stored(storage.place)
+    try:
+        ref = create_actor(name, spec, directory, True, meant_to_end=True, final_spec=freeze if is_outgrown else None)
+    except NotHere:
+        return
+    except (ActorDiedError, EnvironmentProblem) as error:
+        died = error if isinstance(error, ActorDiedError) else error.__cause__  # the error may name a lost node
+        overrides = isinstance(error, OwnedElsewhere) and storage is not None and storage.take_over
+        if not (retries and (overrides or (isinstance(died, ActorDiedError) and not died.actor_init_failed))):
+            raise
+        time.sleep(RETRY_DELAY_S)
+        # Start again from the pool's record, because another process may have finished the move meanwhile.
+        move_out(directory, pool, actor_id, reason, is_outgrown, retries - 1)
+        return
+    if ref.spec.origin != actor_id:
+        raise EnvironmentProblem("another actor has the same name; stop one of the two")
+    pool.call(FINISH_MOVE, actor_id, cloudpickle.dumps(ref))
+    home = pool.call(LOCATE_MEMBER, actor_id)
+    if isinstance(home, bytes) and cloudpickle.loads(home).spec.birth == ref.spec.birth:
+        logger.warning(
+            "%r has left its pool and is now a stand-alone actor: %s", record.name, ref.spec.moved or record.leaves
+        )
+    elif not moved_before and ref.spec.birth == spec.birth:
+        # The member was stopped during this move, or after another process had moved it. So stop the actor that this
+        # call has created. The pool also forgets an actor that has moved out and was then lost. That actor must remain
+        # restorable, so stop only a running one.
+        with contextlib.suppress(ActorStopped):
+            find_gateways(ref.name, spec.birth)
+            ref.stop()

@@ -1,0 +1,154 @@
+"""A member that outgrows its pool takes calls while its own processes start, whatever happens meanwhile."""
+
+import time
+
+import pytest
+
+import rayrdma
+from rayrdma.actors.objects.code.importer import BundleImporter
+from rayrdma.actors.objects.hosting import spec_store
+from rayrdma.actors.objects.services import member_move, pool_controller
+from rayrdma.actors.ray_support.nodes import actor_names
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.executor import member_checks, pooled
+from tests.actors.objects.directory.test_name_races import before, wait_for
+
+LIMIT = 20_000
+
+
+class Hoard:
+    def __init__(self):
+        self.items = []
+
+    def add(self, size=0):
+        self.items.append(bytes(size))
+        return len(self.items)
+
+
+@pytest.fixture(params=[False, True], ids=["in memory", "stored"])
+def create(request, world):
+    """Return a function that creates a pooled actor, and makes it outgrow its pool."""
+    for module in member_checks, pooled:
+        world.linker.patch(module, "MAX_MEMBER_BYTES", LIMIT)
+    options = {"pool": "pool", "storage_path": world.disk.path if request.param else None}
+    rayrdma.replicated(Hoard).options(name="neighbour", **options).remote()
+
+    def create_hoard(size=LIMIT):
+        hoard = rayrdma.replicated(Hoard).options(name="hoard", **options).remote()
+        assert hoard.add(size) == 1
+        return hoard
+
+    return create_hoard
+
+
+def call_until_moved(hoard):
+    """Call an actor until it has left its pool, and return how long each call took."""
+    seconds = []
+    while hoard.status().pool or not seconds:
+        started = time.monotonic()
+        assert hoard.add() == len(seconds) + 2
+        seconds.append(time.monotonic() - started)
+        assert len(seconds) < 2_000
+        time.sleep(0.05)
+    assert hoard.add() == len(seconds) + 2
+    return seconds
+
+
+def test_calls_do_not_wait_for_the_processes_to_start(world, create):
+    before(world, spec_store, "_wait_until_published", lambda: time.sleep(5))
+    seconds = call_until_moved(hoard := create())
+    assert len(seconds) > 50
+    assert max(seconds) < 0.5
+    assert hoard.status().moved == "it has grown to more than 4 MB"
+
+
+@pytest.mark.parametrize(
+    ("owner", "step"),
+    [(spec_store, "_wait_until_published"), (member_move, "_freeze"), (member_move, "_initial_state")],
+)
+def test_no_call_is_lost_if_a_process_of_the_move_is_killed(world, create, owner, step):
+    before(world, owner, step, lambda: world.kernel.kill(world.kernel.process))
+    assert max(call_until_moved(create())) < 8
+
+
+def test_calls_do_not_wait_for_the_import_of_the_class(world, create):
+    use, warm = BundleImporter.use, set()
+
+    def slow_first_use(importer, code, alone=True):
+        if world.kernel.process.name == "hoard" and importer not in warm:
+            warm.add(importer)
+            time.sleep(5)
+        use(importer, code, alone)
+
+    world.linker.patch(BundleImporter, "use", slow_first_use)
+    assert max(call_until_moved(create())) < 0.5
+    assert warm
+
+
+def test_a_slow_conversion_is_not_repeated(world, create):
+    before(world, member_move, "_initial_state", lambda: time.sleep(20))
+    assert 19 < max(call_until_moved(create())) < 22
+
+
+def test_a_member_keeps_working_if_its_processes_cannot_start(world, create):
+    def fail():
+        raise EnvironmentProblem("no room")
+
+    before(world, member_move, "create_actor", fail)
+    call_until_moved(create())
+
+
+def test_the_name_is_free_after_a_stop_during_the_start(world, create):
+    before(world, spec_store, "_wait_until_published", lambda: time.sleep(2))
+    hoard = create()
+    wait_for(lambda: "hoard" in actor_names())
+    hoard.stop()
+    assert create(0).status().pool
+
+
+def test_a_primitive_keeps_its_entries(world, create):
+    entries = rayrdma.Dict(pool="pool")
+    entries.update({"large": bytes(LIMIT), "small": 1})
+    wait_for(lambda: not entries._actor.status().pool)
+    assert dict(entries.items()) == {"large": bytes(LIMIT), "small": 1}
+
+
+def test_a_stop_does_not_wait_for_the_backoff_of_earlier_attempts(world, create):
+    world.linker.patch(pool_controller, "free_memory_bytes", lambda shared: 0)
+    hoard = create()
+    time.sleep(70)
+    started = time.monotonic()
+    hoard.stop()
+    assert time.monotonic() < started + 3
+
+
+class GrowsAGenerator:
+    def __getstate__(self):
+        return vars(self) or "new"
+
+    def __setstate__(self, state):
+        self.numbers = (number for number in range(3))
+
+
+def test_a_large_primitive_refuses_a_value_that_it_could_not_copy(world):
+    entries = rayrdma.Dict(pool="pool")
+    entries["large"] = bytes(2 * member_checks.MAX_CHECKED_PRIMITIVE_BYTES)
+    with pytest.raises(rayrdma.UsageError, match="numbers cannot be copied"):
+        entries["bad"] = GrowsAGenerator()
+    assert "bad" not in entries
+
+
+class Thinker(Hoard):
+    def think(self):
+        time.sleep(0.002)
+
+
+def test_slow_calls_of_a_large_member_are_not_each_followed_by_a_check(world):
+    thinker, checks, check = rayrdma.replicated(pool="pool")(Thinker).remote(), [], member_checks.MemberChecks._check
+    thinker.add(2 << 20)
+    world.linker.patch(
+        member_checks.MemberChecks, "_check", lambda *args: checks.append(time.sleep(0.02)) or check(*args)
+    )
+    for _ in range(200):
+        thinker.think()
+    assert 10 < len(checks) < 30
