@@ -60,8 +60,8 @@ class FailureDetector(Protocol):
 class WriteAll(Protocol):
     """A writer of one value to the same register of every memory in one call (a "fan"; shm and verbs have one)."""
 
-    def to(self, memories: Sequence[int]) -> WriteAll:
-        """Return a fan that writes only to the given memories."""
+    def to(self, memories: Sequence[int]) -> WriteAll | None:
+        """Return a fan that writes only to the given memories, or None if their transport has none."""
 
     def write(self, register: int, payload: bytes, /) -> int:
         """Write to every memory. Return 0 if all acknowledged, otherwise a code that `answers` decodes."""
@@ -234,8 +234,8 @@ class LiveProcess(Process):
         if fan is None or not memories or (self._pending and any(self._outstanding[memory] for memory in memories)):
             return super().write_all(memories, region, register, value)
         self._changes += 1
-        if len(memories) < len(self._connections):
-            fan = fan.to(tuple(sorted(memories)))
+        if len(memories) < len(self._connections) and (fan := fan.to(tuple(sorted(memories)))) is None:
+            return super().write_all(memories, region, register, value)
         write = fan.write  # binding the method first is faster in CPython
         outcomes = write(register, ENCODE(value))
         if outcomes == 0:
@@ -431,16 +431,19 @@ class LiveProcess(Process):
     @property
     def idle_seconds(self) -> float:
         """Seconds for which the process can sleep if no message arrives; 0 if it must poll for a response."""
-        # Two transports need no polling. Shared memory responds at once, or it has crashed and never will. A TCP
-        # response makes a socket readable, which wakes the sleeping process.
         for memory in self._pending:
-            if self._connections[memory].transport not in ("shm", TCP):
+            if self._must_poll(self._connections[memory]):
                 return 0.0
         first = 0.0 if self._poll_requested and self._pollers else math.inf
         for waiting in self._timers, self._pollers:
             for due, _, _ in waiting:
                 first = min(first, due)
         return max(0.0, first - time.monotonic())
+
+    def _must_poll(self, connection: Connection) -> bool:
+        # Shared memory responds at once, or it has crashed and never will. A TCP response makes a socket readable,
+        # which wakes the sleeping process.
+        return connection.transport not in ("shm", TCP)
 
     def poll_now(self) -> None:
         """Make every task that watches a memory poll it in the next step. Thread-safe, even during a step."""

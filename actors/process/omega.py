@@ -203,7 +203,10 @@ def is_process_dead(pid: int) -> bool:
 def pid_namespace() -> str:
     """Return an id that is equal for two processes exactly if they share a kernel and a PID namespace."""
     boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    return f"{boot}/{os.readlink('/proc/self/ns/pid')}"
+    try:
+        return f"{boot}/{os.readlink('/proc/self/ns/pid')}"
+    except FileNotFoundError:  # the kernel was built without PID namespaces
+        return boot
 
 
 def is_process_running(pid: int) -> bool:

@@ -29,6 +29,10 @@ by a release that took no lock.
 """
 PIDFD_OPEN = 434
 """The number of the ``pidfd_open`` system call. Conda's Python has no `os.pidfd_open`."""
+DETACH = "import posix, sys; sys.argv.pop(0); posix.fork() and posix._exit(0); exec(open(sys.argv[0], 'rb').read())"
+"""Runs a program in a grandchild, because a Ray worker kills its children when it exits. It forks before any slow
+import, so that the caller does not wait for those.
+"""
 
 
 def create_swept_directory(directory: Path, until: int) -> None:
@@ -37,7 +41,7 @@ def create_swept_directory(directory: Path, until: int) -> None:
     lock = claim(directory, until)
     try:
         subprocess.run(  # returns at once; the sweeper keeps running in the background and holds the lock
-            [sys.executable, "-S", "-I", __file__, str(directory), str(until)],
+            [sys.executable, "-S", "-I", "-c", DETACH, __file__, str(directory), str(until)],
             stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
             pass_fds=[lock], start_new_session=True, check=True,
         )  # fmt: skip
@@ -107,6 +111,4 @@ def _sweep(directory: Path, owner: int) -> None:
 
 
 if __name__ == "__main__":
-    if os.fork():  # detach from the parent, because a Ray worker kills its children when it exits
-        os._exit(0)
     _sweep(Path(sys.argv[1]), int(sys.argv[2]))

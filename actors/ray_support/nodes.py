@@ -7,7 +7,7 @@ import os
 import re
 import socket
 import warnings
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any
 
 import ray
@@ -55,6 +55,18 @@ def addresses() -> dict[str, str]:
     """Return the IP address of every live Ray node, by node id."""
     head().wait_until_reachable()
     return {node["NodeID"]: node["NodeManagerAddress"] for node in ray.nodes() if node["Alive"]}
+
+
+def nodes_with_gpus() -> set[str]:
+    """Return the ids of the nodes that have GPUs."""
+    return {node["NodeID"] for node in ray.nodes() if node["Resources"].get("GPU")}
+
+
+def run_on_nodes(nodes: Iterable[str], function: Callable[..., Any], *args: Any) -> list[Any]:
+    """Run a function as a Ray task on each of these nodes, and return the results."""
+    task = ray.remote(num_cpus=0)(function)
+    strategies = (NodeAffinitySchedulingStrategy(node, soft=False) for node in nodes)
+    return list(ray.get([task.options(scheduling_strategy=strategy).remote(*args) for strategy in strategies]))
 
 
 def draining() -> set[str]:

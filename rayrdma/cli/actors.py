@@ -86,7 +86,7 @@ def resume(
         typer.Option(
             min=1,
             help="First wait, without a timeout, until the cluster has this many nodes. "
-            "An actor that starts on a single node stays on it.",
+            "An actor that starts on a single node has to move later.",
         ),
     ] = 1,
     take_over: Annotated[
@@ -153,6 +153,8 @@ def _status_rows(status: Status) -> Iterator[tuple[str, str]]:
         yield "moved", f"{name!r}: {why}"
     silent = f", {status.silent} unreachable" if status.silent else ""
     yield "log", f"{status.applied:,} slots, {status.memories} log copies{silent}"
+    if status.transport:
+        yield "transport", f"{status.transport}: {status.transport_reason}"
     if limits := [replica.limit for replica in status.replicas.values() if replica and replica.limit]:
         yield "state", f"{status.size:,} bytes (limit {min(limits):,})"
     if status.storage:

@@ -33,7 +33,7 @@ class Finding(msgspec.Struct, frozen=True):
 
 def examine() -> list[Finding]:
     """Run all environment checks and return their results. The checks leave no files or processes behind."""
-    return [_python(), _ray(), _shm(), _ray_channel(), _verbs(), _free_space(), _files()]
+    return [_python(), _ray(), _shm(), _ray_channel(), _verbs(), _actors(), _free_space(), _files()]
 
 
 def _python() -> Finding:
@@ -97,6 +97,16 @@ def _verbs() -> Finding:
     except EnvironmentProblem as error:
         return Finding("transport verbs", False, str(error))
     return Finding("transport verbs", True, f"{device}; write permission is revoked by {Revocation.of(device).value}")
+
+
+def _actors() -> Finding:
+    from rayrdma.transports.verbs.here import check_usable_for_actors
+
+    try:
+        why = f"verbs on {check_usable_for_actors()} if all of an actor's nodes pass a connection test, or else tcp"
+    except EnvironmentProblem as error:
+        why = f"tcp, because this node cannot use RDMA: {error}"
+    return Finding("actors between nodes", True, why)
 
 
 def _free_space() -> Finding:

@@ -16,7 +16,7 @@ Ray keeps its logs in, for some of Ray's processes overwrite their environment."
 
 SHARED_MEMORY = Path("/dev/shm")
 RAYS_OWN = ("ray::IDLE", "ray::DashboardAgent", "ray::RuntimeEnvAgent")
-PATIENCE = 60.0
+PATIENCE = 240.0 if "RAYRDMA_GUEST" in os.environ else 60.0
 
 
 def wait_for(condition: Callable[[], Any], what: str, seconds: float = PATIENCE) -> Any:

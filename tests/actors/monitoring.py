@@ -59,7 +59,7 @@ def expect_all_exported(ports: list[int]) -> None:
     wanted = named()
     wait_until_gone(lambda: wanted - exported(ports))
     unused = {metric for metric, _ in exported(ports)} - {metric for metric, _ in wanted}
-    assert unused == {"ray_rayrdma_call_seconds_sum"}
+    assert unused == {"ray_rayrdma_call_seconds_sum", "ray_rayrdma_fail_overs_total"}
 
 
 def make_objects(storage: str) -> None:

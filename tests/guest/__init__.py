@@ -16,7 +16,7 @@ seconds, into ``~/.cache/rayrdma/guest-<key>``. The key covers the packages' ver
 folder takes its name when it is complete, and is held by a lock as long as a guest runs from it.
 
 **What measures** (``uml``). User-Mode Linux runs programs on this machine's own processor, nearly at its speed, but
-on one CPU. Its kernel must be compiled, which takes minutes, so it is made on request only, and no test needs it.
+on one CPU. Its kernel must be compiled, which takes minutes, so it is made on request only: ``actors`` needs it.
 
 **What it need not compile** (``compiled``). Our byte code is there before it boots: an emulated processor takes twenty
 times as long to make it.
@@ -37,6 +37,7 @@ power cut would.
     python -m tests.guest build --uml                            # makes User-Mode Linux too, for `run --uml`
     python -m tests.guest run -- 'rdma link; ibv_devinfo'        # boots, runs, exits with the command's status
     python -m tests.guest test                                   # what `make test-verbs` runs; --all with ALL=1
+    python -m tests.guest actors                                 # replicated actors on Ray, under User-Mode Linux
 """
 
 

@@ -1,4 +1,4 @@
-"""Run commands in guests, and make these: ``python -m tests.guest build | run | test``."""
+"""Run commands in guests, and make these: ``python -m tests.guest build | run | test | actors``."""
 
 from __future__ import annotations
 
@@ -23,13 +23,17 @@ def main() -> int:
     running = commands.add_parser("run", help="run a command in a guest, in this checkout")
     running.add_argument("--uml", action="store_true", help="under User-Mode Linux: to measure; quick, one CPU")
     running.add_argument("--cpus", type=int, default=2)
-    running.add_argument("--unhurried", action="store_true", help="QEMU's clock goes by instructions; one CPU")
+    running.add_argument("--unhurried", action="store_true", help="slow the guest's clock down; one CPU")
     running.add_argument("--memory", type=int, default=4096, metavar="MiB")
     running.add_argument("--timeout", type=float, default=600, metavar="SECONDS")
     running.add_argument("--share", type=Path, metavar="FOLDER", help="the guest writes to it; elsewhere it vanishes")
     running.add_argument("line", nargs="+", metavar="COMMAND", help="one word is a line of shell")
     testing = commands.add_parser("test", help="run the tests over verbs")
     testing.add_argument("--all", action="store_true", help="run all of them in guests, and not only what CI does")
+    actors = commands.add_parser(
+        "actors", help="run the long tests of replicated actors over verbs, in User-Mode Linux"
+    )
+    actors.add_argument("--part", action="append", choices=suite.ACTOR_PARTS, help="run only this part")
     chosen = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(FAILED))
     try:
@@ -41,6 +45,8 @@ def main() -> int:
                 return 0
             case "run":
                 return execute(chosen)
+            case "actors":
+                return suite.actors(chosen.part or [*suite.ACTOR_PARTS])
             case _:
                 return suite.main(chosen.all)
     except run.TimeLimit as late:

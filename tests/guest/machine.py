@@ -14,8 +14,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from tests.guest import GuestError
+from tests.guest import GuestError, cache
 from tests.guest.build import Image
+
+UML_SLOWDOWN = 6
 
 
 @dataclass(frozen=True)
@@ -129,8 +131,8 @@ def qemu(
     return _start("KILL", [program, *arguments], wires, port, Monitor(monitor), LD_LIBRARY_PATH=libraries)
 
 
-def uml(image: Image, kernel: Path, *, memory: int) -> Machine:
-    """Start User-Mode Linux with ``memory`` MiB."""
+def uml(image: Image, kernel: Path, *, memory: int, unhurried: bool = False) -> Machine:
+    """Start User-Mode Linux with ``memory`` MiB. If ``unhurried``, its clock is `UML_SLOWDOWN` times slower."""
     port, guests_port = socket.socketpair()
     init = Path(__file__).with_name("init-uml")
     arguments = [
@@ -140,8 +142,17 @@ def uml(image: Image, kernel: Path, *, memory: int) -> Machine:
     ]
     # It switches between processes at each system call of the guest, which costs five times as much across CPUs.
     on_one_cpu = ["taskset", "--cpu-list", str(max(os.sched_getaffinity(0)))]
+    variables = {"LD_PRELOAD": str(_slow_clock())} if unhurried else {}
     # At TERM it ends the guest's processes first.
-    return _start("TERM", [*on_one_cpu, str(kernel), *arguments], [guests_port], port, None)
+    return _start("TERM", [*on_one_cpu, str(kernel), *arguments], [guests_port], port, None, **variables)
+
+
+def _slow_clock() -> Path:
+    """Return the compiled ``slow_clock.c``."""
+    source, name = Path(__file__).with_name("slow_clock.c"), "slow_clock.so"
+    command = ["gcc", "-O2", "-shared", "-fPIC", f"-DSLOWDOWN={UML_SLOWDOWN}", source, "-o"]
+    key = cache.key({"slowdown": str(UML_SLOWDOWN)}, source)
+    return cache.made("clock", key, lambda folder: subprocess.run([*command, folder / name], check=True)) / name
 
 
 def _start(

@@ -237,7 +237,7 @@ def boot(
         uml: User-Mode Linux instead of QEMU, nearly as quick as this machine; it has one CPU.
         cpus: How many QEMU emulates.
         memory: In MiB.
-        unhurried: QEMU's clock goes by instructions; it has one CPU then.
+        unhurried: Slow the guest's clock down, so that timeouts suit its speed. It then has one CPU.
         share: A folder of this machine that the guest can write to; what it writes elsewhere vanishes.
         echo: Where the output of commands goes as it comes.
 
@@ -245,7 +245,7 @@ def boot(
         GuestError: it cannot be made, or does not come up.
     """
     if uml:
-        machine = start.uml(build.image(), user_mode.kernel(), memory=memory)
+        machine = start.uml(build.image(), user_mode.kernel(), memory=memory, unhurried=unhurried)
         mount = "-t hostfs -o {folder}"
     else:
         machine = start.qemu(build.image(), cpus=cpus, memory=memory, unhurried=unhurried, share=share)

@@ -17,7 +17,7 @@ from contextlib import contextmanager
 
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.transports.verbs.pyverbs_link import DEBIAN, check
-from tests.guest import GuestError, build, cache, compiled, run
+from tests.guest import GuestError, build, cache, compiled, run, uml
 
 
 def _files(folder: str, *names: str) -> list[str]:
@@ -26,7 +26,7 @@ def _files(folder: str, *names: str) -> list[str]:
 
 IN_ONE_PROCESS = _files(
     "verbs",
-    *("agent", "agent_mutants", "connection_mutants", "doubt", "fan"),
+    *("agent", "agent_mutants", "connection_mutants", "doubt", "durable", "fan", "forks", "hardware"),
     *("keys", "moments", "overtaken", "same_answers", "schedules", "strangers"),
 )
 ESSENTIAL = [
@@ -37,12 +37,31 @@ ESSENTIAL = [
     "tests/verbs/test_stopped.py::test_a_write_in_flight_to_a_memory_that_is_killed_becomes_unknown[slots-1-REGISTRATION]",
     "tests/verbs/test_crashes.py::test_leaders_are_killed_right_after_they_posted_an_operation[0]",
     "tests/verbs/test_log.py::test_nothing_that_was_answered_is_lost_with_a_leader[3-1]",
+    *_files("verbs", "replicas"),
 ]
 RAY, RACES = _files("verbs", "ray"), [*_files("verbs", "races"), *_files("parity", "races")]
-REST = ["tests/verbs", "tests/parity", *(f"--ignore={file}" for file in (*RAY, *RACES))]
+REST = ["tests/verbs", "tests/parity", *(f"--ignore={file}" for file in (*RAY, *RACES, "tests/verbs/on_ray"))]
+_ACTORS = "tests/actors/objects"
+ACTOR_PARTS = {
+    "subset": [
+        *("-p", "tests.verbs.on_ray.everywhere", "tests/verbs/on_ray/test_features.py"),
+        *(
+            f"{_ACTORS}/api/test_replicated.py::test_{name}"
+            for name in ("it_is_used_as_a_ray_actor", "cancelled_calls_hold_up_nothing")
+        ),
+        *(f"{_ACTORS}/primitives/test_primitives.py::test_{name}" for name in ("dict", "a_lock_is_handed_to_a_task")),
+        f"{_ACTORS}/primitives/test_group.py::test_they_agree_whoever_is_killed",
+        f"{_ACTORS}/primitives/test_group.py::test_they_run_any_protocol[protected-memory-paxos]",
+        f"{_ACTORS}/client/test_waits.py::test_who_gave_up_waiting_gets_nothing_and_holds_up_nobody",
+        f"{_ACTORS}/services/test_message_delivery.py::test_messages_outlive_their_courier_and_their_receivers_leader",
+    ],
+    "kills": _files("verbs", "replicas", "replica_limits"),
+    "nodes": ["tests/verbs/on_ray/test_nodes.py"],
+}
+"""The tests of replicated actors over verbs. The subset shares one Ray. They need the speed of User-Mode Linux."""
 WHOLE = "rayrdma/model", "rayrdma/replication", "rayrdma/transports", "tests/guest", "tests/parity", "tests/verbs"
-FILES = "actors/[lpr]*/*.py", "rayrdma/transports/shm/*.[ch]", *(f"{room}/**/*.py" for room in WHOLE)
-"""What these tests run. Protocols and the objects of Ray's users have tests of their own."""
+FILES = "actors/**/*.py", "rayrdma/transports/**/*.[ch]", *(f"{room}/**/*.py" for room in WHOLE)
+"""What these tests run. Protocols have tests of their own."""
 INSIDE = "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 python -m pytest -p pytest_timeout -o timeout=900 -m verbs"
 INSIDE_LIMIT = 60 * 60.0
 """Seconds for all tests inside a guest."""
@@ -62,6 +81,19 @@ def main(everything: bool) -> int:
     if not status:
         cache.made("passed", key, lambda _: None)
     return status
+
+
+def actors(parts: list[str]) -> int:
+    """Run parts of `ACTOR_PARTS`, each in a guest of its own, up to the first that fails. Return its exit status."""
+    uml.kernel(make=True)
+    for part in parts:
+        print(f"actors over verbs: {part}", flush=True)
+        with run.boot(uml=True, unhurried=part != "kills", memory=8 * 1024, echo=sys.stdout.buffer) as guest:
+            options = "-m '' -o timeout=1800 -o faulthandler_timeout=1700 --durations 0 -v"
+            line = f"RAYRDMA_KILLS=100 {INSIDE} {options} {shlex.join(ACTOR_PARTS[part])}"
+            if status := guest.run(line, INSIDE_LIMIT):
+                return status
+    return 0
 
 
 def _run(everything: bool) -> int:

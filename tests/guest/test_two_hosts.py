@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import product
 
 import pytest
 
@@ -39,3 +40,18 @@ def test_a_memory_on_the_other_host(hosts: tuple[Wired, Wired], story: str, acts
         here.wait_for(rf"\b{number}: {act}\n", LIMIT)
         getattr(there, act)()
     assert here.wait(LIMIT) == 0, here.output()
+
+
+def test_a_replicated_actor_survives_a_pulled_cable() -> None:
+    """`tests.verbs.two_nodes` checks the history, and that the devices reject a deposed leader."""
+    with two_guests(memory=1536) as (first, second):
+        second.start(f"python -m tests.verbs.two_nodes {ADDRESSES[1]}")
+        first.start("python -c 'import tests.verbs.nodes'")  # fills the page cache while the other guest starts
+        second.wait_for("listening", 2 * LIMIT)
+        assert first.wait(LIMIT) == 0, first.output()
+        first.start(f"python -m tests.verbs.two_nodes {ADDRESSES[0]} {ADDRESSES[1]}")
+        for number, (guest, act) in enumerate(product((first, second), ("unplug", "plug")), start=1):
+            first.wait_for(rf"\b{number}: {act} ", 2 * LIMIT)
+            getattr(guest, act)()
+        assert first.wait(2 * LIMIT) == 0, first.output() + second.output()
+        print(first.output())

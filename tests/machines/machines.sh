@@ -89,7 +89,8 @@ down() {
     for i in $(all); do kill -9 "$(cat "$STATE/$i")" 2>/dev/null || true; done
     for name in $(ip netns list | awk '{print $1}' | grep "^$CLUSTER-" || true); do ip netns del "$name"; done
     rm -rf "$STATE"
-    rmdir /run/machines /tmp/ray 2>/dev/null || true
+    # /tmp/ray stays: removing a mount point would unmount it on the machines of every other cluster.
+    rmdir /run/machines 2>/dev/null || true
 }
 
 command=${1:-}; shift || true

@@ -38,6 +38,8 @@ ENDLESS_LEASE_S = 1e6
 """A lease that never expires during a run, so that a leaked permit stays visible."""
 TTL_S = 3.0
 POOL = "simulated"
+MAX_MEMBER_BYTES = 300_000
+"""Replaces the size at which a member outgrows its pool, so that runs stay quick."""
 WAITING_LEDGER = "a"
 """The stand-alone ledger that may have async methods."""
 
@@ -106,8 +108,21 @@ def _with_nondeterminism(configuration, rng):
 
 
 def _with_async_methods(configuration, rng):
-    has_them = WAITING_LEDGER in dict(configuration.ledgers) and rng.random() < 0.6
-    return replace(configuration, max_tail=rng.choice([12, 40, 50_000])) if has_them else configuration
+    if WAITING_LEDGER not in dict(configuration.ledgers) or rng.random() >= 0.6:
+        return configuration
+    configuration = replace(configuration, max_tail=rng.choice([12, 40, 50_000]))
+    if rng.random() < 0.4:
+        return configuration
+    faults = (*configuration.faults, "kill_waiting_client")
+    return replace(configuration, faults=faults, fault_count=configuration.fault_count + 1)
+
+
+def _with_growth(configuration, rng):
+    """Let some single-node clusters gain nodes, so that their actors spread among the other faults."""
+    if configuration.nodes > 1 or rng.random() >= 0.1:
+        return configuration
+    faults = (*configuration.faults, "add_nodes")
+    return replace(configuration, faults=faults, fault_count=configuration.fault_count + 1)
 
 
 def draw(seed):
@@ -139,7 +154,7 @@ def draw(seed):
         fault_count=len(faults) + rng.randint(0, 2),
         direct_remote=seed % 4 != 0,
     )
-    return _with_async_methods(_with_nondeterminism(configuration, rng), rng)
+    return _with_growth(_with_async_methods(_with_nondeterminism(configuration, rng), rng), rng)
 
 
 def draw_dense(seed):
@@ -170,4 +185,4 @@ def draw_dense(seed):
         dense=True,
         direct_remote=seed % 4 != 0,
     )
-    return _with_async_methods(_with_nondeterminism(configuration, rng), rng)
+    return _with_growth(_with_async_methods(_with_nondeterminism(configuration, rng), rng), rng)

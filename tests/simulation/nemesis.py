@@ -19,6 +19,7 @@ from rayrdma.testing.world.kernel import WaitQueue
 from rayrdma.testing.world.ray_cluster import HEALTH_CHECK_INTERVAL_S
 from tests.simulation.clients import Usurper, Witness
 from tests.simulation.history import Fault
+from tests.simulation.waiting_clients import Deserter
 
 DURATIONS_S = 0.02, 0.3, 1.5, 4.5
 """The durations of faults. The longest outlasts a lease and a ttl, but not a frozen process's 5 s lock on a name."""
@@ -185,6 +186,12 @@ class Nemesis:
         self.kernel.kill(self.random.choice(self.run.working).process)
         self._replace_dead_clients()
 
+    def kill_waiting_client(self):
+        client = self.run.start_client(Deserter)
+        self.run.sleep(self.random.choice([0.05, 0.3]))
+        self.kernel.kill(client.process)
+        self._record("kill_client", client.name, clients=[client.name])
+
     def pause(self):
         self._pause("pause", self._pick_servers(), [])
 
@@ -274,6 +281,11 @@ class Nemesis:
             self.world.lose_node(node)
         self._replace_dead_clients()
         self._for_a_while("missing_nodes", "", lambda: None, self.run.add_missing_nodes)
+
+    def add_nodes(self):
+        if len(self.run.nodes) == 1:
+            self._record("add_nodes", end=self.kernel.now)
+            self.run.nodes += [self.world.add_node(), self.world.add_node()]
 
     def empty_shared_memory(self):
         if self._may_destroy_memory():

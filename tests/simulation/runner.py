@@ -11,13 +11,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from rayrdma.actors.objects.direct.ray_hooks import SWITCH
+from rayrdma.actors.objects.hosting import manager_actor
 from rayrdma.replication.coroutines import planner, tail
+from rayrdma.replication.executor import member_checks, pooled
 from rayrdma.testing.world.kernel import WaitQueue
 from rayrdma.testing.world.world import World
 from tests.simulation.auditor import Auditor
 from tests.simulation.checks import CHECKS, Violation, require
 from tests.simulation.clients import Caller, Founder, Witness
-from tests.simulation.configuration import draw, draw_dense
+from tests.simulation.configuration import MAX_MEMBER_BYTES, draw, draw_dense
 from tests.simulation.history import History
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.primitive_clients import Holder, Tenant, Worker
@@ -73,9 +75,13 @@ class Run:
 
     def execute(self):
         """Run the workload, and raise `Violation` if a guarantee is broken."""
+        for module in member_checks, pooled:
+            self.world.linker.patch(module, "MAX_MEMBER_BYTES", MAX_MEMBER_BYTES)
         if self.configuration.max_tail:
             self.world.linker.patch(tail, "MAX_TAIL_COMMANDS", self.configuration.max_tail)
             self.world.linker.patch(planner, "SILENT_NS", SILENT_NS)
+        if "add_nodes" in self.configuration.faults:
+            self.world.linker.patch(manager_actor, "SPREAD_CHECK_INTERVAL_S", 0.3)
         self.finish([self.start_client(Founder)], "creating the actors")
         roles = [Caller] * self._random.randint(2, 3) + [Tenant] * self._has("ttl")
         roles += [Holder] * (self.configuration.permits + 1) * self._has("leases") + [Worker] * 2 * self._has("queue")

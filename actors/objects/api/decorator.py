@@ -42,6 +42,7 @@ from rayrdma.actors.objects.api.options import (
     validated_verify,
 )
 from rayrdma.actors.objects.api.replicated_class import ReplicatedClass, check_not_function
+from rayrdma.actors.objects.node.transport import Transport, validated_transport
 from rayrdma.actors.objects.persistence.storage_config import check_seconds_options
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
 from rayrdma.actors.objects.spec.settings import Settings
@@ -72,6 +73,7 @@ def replicated(
     pool: str | None = None,
     verify: bool = False,
     call_deadline: float | None = None,
+    transport: Transport = "auto",
     **ray_options: Any,
 ) -> Callable[[type[T_co]], ReplicatedClass[type[T_co]]]: ...
 def replicated(
@@ -91,6 +93,7 @@ def replicated(
     pool: str | None = None,
     verify: bool = False,
     call_deadline: float | None = None,
+    transport: Transport = "auto",
     **ray_options: Any,
 ) -> Callable[[type], ReplicatedClass] | ReplicatedClass:
     """Turn a class into a replicated actor class. Use as ``@replicated`` or ``@replicated(replicas=5)``.
@@ -104,7 +107,8 @@ def replicated(
         memories: the number of copies of the actor's log. The actor stays available while a majority of them survive.
         machines: the number of nodes to spread the replicas and log copies over. None uses as many nodes as the cluster
             has, up to ``memories``, provided that the actor then survives the loss of any one of them. Otherwise it
-            uses only the node on which the actor is created. Calls are fastest on a single node.
+            uses only the node on which the actor is created, asks the autoscaler for more, and spreads when they
+            arrive. Calls are fastest on a single node.
         state_bytes: the maximum size of the pickled state, in bytes. A call that would exceed it raises UsageError. The
             default value is special and sets no fixed limit: the state may then grow to about a sixth of the node's
             free memory.
@@ -131,6 +135,9 @@ def replicated(
         call_deadline: the seconds for which a call may run in a pool, where it delays the pool's other actors. An actor
             that exceeds it is moved out of the pool. If the actor has taken part in a transaction, it stays, and the
             call fails. None means 2 seconds. Requires ``pool``, here or in ``options``.
+        transport: how the replicas reach the copies of the log. "auto" uses RDMA if the actor spans nodes that all have
+            a working device, and otherwise shared memory and TCP. "verbs" requires RDMA, even on one node, and "tcp"
+            never uses it. In a pool, the option applies to the whole pool.
         **ray_options: the options of a Ray actor, such as ``num_cpus``, ``runtime_env`` or ``lifetime``. The guide
             "Migrating from @ray.remote" says what each one does.
     Returns:
@@ -165,6 +172,7 @@ def replicated(
         validated_ttl(ttl),
         validated_verify(verify),
         validated_call_deadline(call_deadline),
+        transport=validated_transport(transport),
     )
     pool = pool_argument(pool, shares)
     check_pool(pool, settings)

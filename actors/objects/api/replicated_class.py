@@ -51,6 +51,7 @@ from rayrdma.actors.objects.directory.namespaces import resolve_namespace
 from rayrdma.actors.objects.directory.ray_client import run_in_cluster
 from rayrdma.actors.objects.directory.ray_proxy import check_ray_name_is_free, publish_proxy
 from rayrdma.actors.objects.node.shared_credentials import hide_credentials
+from rayrdma.actors.objects.node.transport import AUTO, Transport, validated_transport
 from rayrdma.actors.objects.persistence.storage_config import check_seconds_options, check_storage_path, resolve_storage
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS
@@ -150,6 +151,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
         verify: bool | None = None,
         call_deadline: float | None = None,
         resources: Mapping[str, float] | None = None,
+        transport: Transport | None = None,
         **ray_options: Any,
     ) -> ReplicatedClass[T_co]:
         """Return a copy of this class with different options, as in ``Class.options(name="x").remote()``.
@@ -174,6 +176,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
                 to `replicated`.
             call_deadline: the seconds for which a call may run in a pool. None keeps the value given to `replicated`.
             resources: Ray resources that a node must have. None keeps the value given to `replicated`.
+            transport: "auto", "verbs" or "tcp". None keeps the value given to `replicated`.
             **ray_options: the options of a Ray actor, such as ``num_cpus``, ``runtime_env`` or ``lifetime``.
         Raises:
             UsageError: an option is invalid, the name is reserved for rayrdma, or ``pool`` conflicts with an option of
@@ -200,6 +203,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
             "flush_seconds": flush_seconds,
             "keep": keep,
             "resources": None if resources is None else dict(resources),
+            "transport": None if transport is None else validated_transport(transport),
             "ttl": validated_ttl(ttl) or None,
             "verify": None if verify is None else validated_verify(verify),
             "call_deadline": validated_call_deadline(call_deadline) or None,
@@ -329,7 +333,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
             verify=settings.verify,
             call_deadline=settings.call_deadline,
         )
-        new = NewMember(pool, record, pooled, storage)
+        new = NewMember(pool, record, pooled, storage, settings.transport)
         ref = run_in_cluster(create_pooled, name, new, self._get_if_exists, self._storage_path == "")
         return None if ref is None else self._make_handle(ref, version)
 
@@ -337,7 +341,13 @@ class ReplicatedClass(ClassStandIn[T_co]):
         """Return a handle to an actor that was just created or found.
 
         Warn, once per class, if the actor does not run ``version``, which is this process's version of the class.
+        Also warn if it was created with another ``transport``.
         """
+        if (wanted := self._settings.transport) not in (AUTO, actual := info.spec.transport):
+            logger.warning(
+                '%r already runs with transport="%s", so transport="%s" has no effect; recreate it to change that',
+                *(info.name, actual, wanted),
+            )
         # Even with the same class version, a primitive that an earlier release stored may have an outdated table of
         # methods. Use this process's table.
         if info.spec.present.version == version:

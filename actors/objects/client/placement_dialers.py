@@ -22,6 +22,7 @@ from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.port_check import PORT_CONNECT_TIMEOUT_S, probe_port
 from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.ray_support.nodes import actors_of, connection
+from rayrdma.actors.ray_support.spread_record import has_spread
 from rayrdma.transports.tcp import TcpCaller
 
 GATEWAY_SUFFIX = r"(/replica-\d+)?"
@@ -133,7 +134,11 @@ class RelocatingDialer(LocalDialer):
     @property
     def is_remote(self) -> bool:
         """Whether the actor, if it still exists, runs only on other nodes, and Ray can be asked about it."""
-        return not self.single_node and not self.directory.has_share and forks.has_ray()
+        if self.directory.has_share or not forks.has_ray():
+            return False
+        if self.single_node and has_spread(self._instance_id):
+            self._single_node = False  # the actor spread while this dialer was unused
+        return not self.single_node
 
     def check_available(self) -> None:
         """Raise EnvironmentProblem if the actor was stopped, lost, or taken over by another cluster."""

@@ -25,6 +25,7 @@ from rayrdma.actors.objects.directory.pool_registry import (
     prepare_retry,
 )
 from rayrdma.actors.objects.node.errors import MajorityLost
+from rayrdma.actors.objects.node.transport import AUTO
 from rayrdma.actors.objects.persistence.pool_replay import POOL_NAME_PATTERN, POOL_NAME_PREFIX
 from rayrdma.actors.objects.persistence.storage_config import warn_if_storage_differs, warn_not_stored
 from rayrdma.actors.objects.refs.actor_ref import (
@@ -36,7 +37,8 @@ from rayrdma.actors.objects.refs.actor_ref import (
 )
 from rayrdma.actors.objects.refs.exit_snapshots import snapshot_at_exit
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef, PoolRef, pool_of
-from rayrdma.actors.objects.services.pool_controller import MISSING_MODULE_REASON, convert_to_stand_alone, move_out
+from rayrdma.actors.objects.services.member_move import convert_to_stand_alone, move_out
+from rayrdma.actors.objects.services.pool_controller import MISSING_MODULE_REASON
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, NotRestored, Storage
 from rayrdma.actors.objects.spec.names import full_name
 from rayrdma.actors.ray_support.nodes import actor_names, this_job
@@ -61,12 +63,14 @@ class NewMember(NamedTuple):
         record: the actor's entry in the pool's state.
         pooled: the actor's encoded `PooledClass`.
         storage: the storage that the actor would have as a stand-alone actor; None if it is not stored.
+        transport: the option of that name, which applies to the whole pool.
     """
 
     pool: str
     record: MemberRecord
     pooled: bytes
     storage: Storage | None
+    transport: str = AUTO
 
 
 def check_pool_name(pool: str | None) -> None:
@@ -129,7 +133,7 @@ def create_pooled(name: str, request: NewMember, get_if_exists: bool, meant_to_e
                 ref = (
                     _touch_member(found)
                     if found
-                    else _create_in_pool(open_pool(request.pool, request.storage), request, lock)
+                    else _create_in_pool(open_pool(request.pool, request.storage, request.transport), request, lock)
                 )
             # The pool's processes lack a module, but stand-alone processes of this job may have it.
             except MISSING_CODE_ERRORS:
@@ -154,6 +158,12 @@ def create_pooled(name: str, request: NewMember, get_if_exists: bool, meant_to_e
 
 
 def _create_in_pool(pool: PoolRef, request: NewMember, lock: NameLock | None) -> PooledRef:
+    if request.transport not in (AUTO, actual := pool.ref.spec.transport):
+        raise UsageError(
+            f'the pool {request.pool!r} has transport="{actual}", which applies to all its actors; '
+            f'for transport="{request.transport}", pass another name as pool='
+        )
+
     def create(pooled_class: bytes) -> bytes:
         if lock is not None:
             lock.check()

@@ -9,6 +9,7 @@ name to only one manager.
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
@@ -37,6 +38,7 @@ from rayrdma.actors.objects.directory.pool_registry import (
 from rayrdma.actors.objects.directory.ray_client import run_in_cluster
 from rayrdma.actors.objects.hosting.placement import choose_nodes
 from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.node.transport import AUTO
 from rayrdma.actors.objects.persistence.pool_replay import (
     DEFAULT_SETTINGS,
     POOL_NAME_PREFIX,
@@ -58,7 +60,7 @@ from rayrdma.actors.objects.spec.limits import POOL_SHAPE, shape_for
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR, full_name
 from rayrdma.actors.objects.spec.settings import POOL_KIND, Settings
 from rayrdma.actors.ray_support.nodes import actor_names, this_job
-from rayrdma.clusters.needs import Needs
+from rayrdma.clusters.needs import NODE_ID_LABEL, Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.pools.pool_machine import EMPTY_POOL_SNAPSHOT
 from rayrdma.replication.state_machine.context import forbid_call_in_method
@@ -199,21 +201,26 @@ def find_pooled(name: str, short_name: str, storage: Storage | None, pool: str =
     return member, member is None and is_stored(storage.place)  # it may have left its pool during the search
 
 
-def open_pool(pool: str, beside: Storage | None) -> PoolRef:
+def open_pool(pool: str, beside: Storage | None, transport: str = AUTO) -> PoolRef:
     """Return the pool of this name, and create or restore it if it is not running.
 
     Args:
         pool: the pool's name, as the user passed it in ``pool=``.
         beside: the storage of an actor that belongs in the pool. The pool is stored under the same storage path.
+        transport: the option for a pool that is not running. With `AUTO`, a stored pool keeps the one that it had.
     """
     name = pool_ray_name(pool, beside)
     if (known := cached_pool(name)) is not None:
         return known
-    storage, settings = None, DEFAULT_SETTINGS
+    if beside is not None and transport == AUTO and name not in actor_names():
+        with contextlib.suppress(EnvironmentProblem):  # the restore reports it
+            stored = read_description(beside.for_sibling(POOL_NAME_PREFIX + pool, None).place)
+            transport = AUTO if stored is None or stored.settings is None else stored.settings.transport
+    storage, settings = None, msgspec.structs.replace(DEFAULT_SETTINGS, transport=transport)
     if beside is not None:
         member_settings = beside.settings or DEFAULT_SETTINGS
         settings = msgspec.structs.replace(
-            DEFAULT_SETTINGS, flush_seconds=member_settings.flush_seconds, keep=member_settings.keep
+            settings, flush_seconds=member_settings.flush_seconds, keep=member_settings.keep
         )
         storage = replace(beside.for_sibling(POOL_NAME_PREFIX + pool, settings), take_over=beside.take_over)
     spec = build_actor_spec(POOL_KIND, EMPTY_POOL_SNAPSHOT, NO_CODE, settings, storage, None)
@@ -245,6 +252,12 @@ def build_actor_spec(
         returns=code.returns,
         waits=code.waits,
         ray=settings.ray,
+        transport=settings.transport,
+        # Replicas that reserve resources could stay pending on a busy node.
+        may_spread=settings.machines is None
+        and settings.memories >= 3
+        and not settings.ray.resources
+        and NODE_ID_LABEL not in settings.labels,
     )
 
 

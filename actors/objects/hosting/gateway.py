@@ -42,12 +42,14 @@ from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.objects.node.port_check import probe_port
 from rayrdma.actors.objects.node.segments import MachineShares
+from rayrdma.actors.objects.node.transport import VERBS
 from rayrdma.actors.objects.persistence.ownership import check_storage_is_shared
 from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.markers import has_uncommitted_death
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.replica.status import (
     ALL_MEMBERS,
+    MAX_LISTED_LEADERS,
     NOT_PARTICIPATING,
     Failure,
     ReplicaStatus,
@@ -74,6 +76,7 @@ from rayrdma.replication.serde.calls import make_portable
 from rayrdma.replication.state_machine.interruption import expect_exit_from_methods
 from rayrdma.transports.service import FrameHandler
 from rayrdma.transports.tcp import TcpServer
+from rayrdma.transports.verbs.here import RDMA_JOB
 from rayrdma.version import FORMAT, VERSION
 
 CALLS_GROUP, THREADS_PER_GROUP = "calls", 32
@@ -120,14 +123,22 @@ class Gateway:
         spec: the replicated actor's spec.
         log_directory: the shared-memory directory of the actor's log on this node.
         directory: starts the background services that find and create other actors.
+        modules: the importer with which this process has already loaded the actor's class, if any.
     """
 
-    def __init__(self, name: str, spec: ActorSpec, log_directory: LogDirectory, directory: Directory) -> None:
+    def __init__(
+        self,
+        name: str,
+        spec: ActorSpec,
+        log_directory: LogDirectory,
+        directory: Directory,
+        modules: BundleImporter | None = None,
+    ) -> None:
         self._name, self._spec, self._log_directory, self._directory = name, spec, log_directory, directory
         expect_exit_from_methods()  # `call` runs methods on the main thread, where a SystemExit would end the worker
         self._replica: LocalReplica | None = None
         # Successive replicas share the modules, because cloudpickle reuses a class that it has loaded with them.
-        self._modules = BundleImporter()
+        self._modules = modules or BundleImporter()
         self._exclusion_reason = ""  # why this process can never host a replica; empty if it can
         self._lookup_error: EnvironmentProblem | None = None  # the error that lookups get instead of the spec
         self._call_latency = call_latency(name)
@@ -163,13 +174,21 @@ class Gateway:
         node = "" if self._log_directory.vacated else this_node_id()
         return spec.upgraded(current_version), node, os.getpid()
 
+    @ray_method(concurrency_group=STATUS_GROUP)  # type: ignore[untyped-decorator]
+    def spread(self, instance_id: str, nodes: tuple[str, ...]) -> None:
+        """Record that the actor has spread from one node to these."""
+        if instance_id == self._spec.birth:
+            self._spec = replace(self._spec, machines=nodes)
+            if self._watchdog is not None:  # the memory actor's watchdog takes over, and reports to the other nodes
+                self._watchdog.job.cancel()
+
     def _check_lookup(self) -> EnvironmentProblem | None:
         """Return the error that a lookup should get instead of the actor's spec, or None if the actor is usable."""
         return self._lookup_error or (ActorStopped() if self._has_lost_memories() else None)
 
     def _has_lost_memories(self) -> bool:
         """Return whether this is a single-node actor whose shared-memory directory, and so its log, was removed."""
-        return len(self._spec.machines) == 1 and self._log_directory.removed
+        return not self._spec.has_memory_actors and self._log_directory.removed
 
     def _current_directory(self) -> LogDirectory:
         """Return a new view of the log's directory. Raise DirectoryGone unless it follows the log's placement."""
@@ -223,7 +242,7 @@ class Gateway:
         request, _ = _decode_call(call)
         start = time.perf_counter()
         # On several nodes the leader may be remote and may not have received the command, so skip the local replica.
-        replica = self._replica if len(self._spec.machines) == 1 else None
+        replica = None if self._spec.has_memory_actors else self._replica
         response = replica.calls.read(request) if replica is not None else None
         if response is None:
             assert isinstance(request, Command)
@@ -389,6 +408,8 @@ class Gateway:
         )
         has_leader = not self._spec.replicas or bool(joined) or any(replica.leads for replica in replicas)
         failures = self._collect_failures({actor for actor, reported in responses.items() if reported is not None})
+        if log_directory.segments.transport != VERBS:  # after a fallback, a broken device no longer affects the actor
+            failures = tuple(failure for failure in failures if not failure.job.startswith(RDMA_JOB))
         return Status(
             name=self._name,
             kind=self._spec.kind,
@@ -402,7 +423,9 @@ class Gateway:
                 actor: reported[0] if reported else None for actor, reported in responses.items() if reported != []
             },
             joined=joined,
-            leaders=max((replica.leaders for replica in replicas), key=lambda leaders: leaders[-1:], default=()),
+            leaders=max(
+                (replica.leaders[-MAX_LISTED_LEADERS:] for replica in replicas), key=lambda last: last[-1:], default=()
+            ),
             storage="" if self._spec.storage is None else self._spec.storage.display_path,
             moved=self._spec.moved or ("" if self._spec.storage is None else self._spec.storage.moved),
             may_lose=tolerated_node_losses(reachable_memories, self._spec.memories),
@@ -412,14 +435,16 @@ class Gateway:
             and len(reachable_memories) == len(usable_nodes) == len(self._spec.machines)
             and self._has_enough_replicas(replicas, log_directory)
             and not any(replica.has_diverged for replica in replicas)
-            and not any(failure.job == WAL_JOB for failure in failures),
+            and not any(failure.job == WAL_JOB or failure.job.startswith(RDMA_JOB) for failure in failures),
             failures=failures,
+            transport=log_directory.segments.transport,
+            transport_reason=log_directory.segments.shares[0].transport_reason or "the actor runs on one node",
         )
 
     def _collect_failures(self, responsive: Collection[str]) -> tuple[Failure, ...]:
         """Return the background jobs that are failing in the named gateways and in the actor's memory actors."""
         actors = [gateway for name, gateway in gateways_of(self._name).items() if name in responsive]
-        if len(self._spec.machines) > 1:  # on several nodes, memory actors run the TCP servers and a pool's watchdogs
+        if self._spec.has_memory_actors:  # they run the TCP servers and a pool's watchdogs
             actors += actors_of(self._name, r"/memory-\d+").values()
         return collect_failures(actors)
 
@@ -439,7 +464,7 @@ class Gateway:
         nodes_with_replica = sum(any(replica.process in range(*share.ids) for replica in replicas) for share in shares)
         if nodes_with_replica < min(self._spec.replicas, len(shares)):
             return False
-        large = len(self._spec.machines) == 1 and any(replica.size > LARGE_STATE_BYTES // 2 for replica in replicas)
+        large = not self._spec.has_memory_actors and any(replica.size > LARGE_STATE_BYTES // 2 for replica in replicas)
         return len(replicas) >= (min(LARGE_STATE_REPLICAS, self._spec.replicas) if large else self._spec.replicas)
 
     def _query_replicas(self, members: str = "") -> dict[str, list[ReplicaStatus] | None]:
@@ -479,7 +504,7 @@ class Gateway:
         except (MajorityLost, CodeUnavailable, HeadLost):
             raise
         except EnvironmentProblem:
-            if len(self._spec.machines) == 1:  # do not consult the directory, which may be gone
+            if not self._spec.has_memory_actors:  # do not consult the directory, which may be gone
                 raise
             raise AskAgain from None
 

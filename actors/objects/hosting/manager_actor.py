@@ -10,7 +10,7 @@ Creating an actor with `Inventory.remote()` takes these steps:
 
 A pool has a manager like any other actor.
 
-The manager's background jobs check the actor's health, replace nodes (on several nodes), enforce the ttl (if set), and
+The manager's background jobs check the actor's health, replace nodes or spread to more, enforce the ttl (if set), and
 retry a failed restart or shutdown. One lock keeps two jobs from both starting its replica, and another keeps
 them from creating Ray actors during the shutdown.
 """
@@ -22,12 +22,14 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from functools import partial
 from itertools import islice
 
 import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
+from rayrdma.actors.objects.code.importer import BundleImporter
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.scheduler import NEVER, Job
 from rayrdma.actors.objects.hosting.activity import ActivityMonitor
@@ -41,7 +43,8 @@ from rayrdma.actors.objects.hosting.gateway import (
 from rayrdma.actors.objects.hosting.placement import MemoryPlacement, stop_helper_actors
 from rayrdma.actors.objects.hosting.replica_actor import assign_replicas, release_free_heap, start_replica_actors
 from rayrdma.actors.objects.hosting.reservation import replica_resources
-from rayrdma.actors.objects.hosting.spec_store import SpecKey, delete_spec, load_spec
+from rayrdma.actors.objects.hosting.spec_store import PendingSpec, SpecKey, delete_spec, load_spec
+from rayrdma.actors.objects.hosting.spreading import MIN_SPREAD_NODES, SPREAD_CHECK_INTERVAL_S, SpreadPlanner
 from rayrdma.actors.objects.hosting.ttl import CREATION_GRACE_S, TTL_RETRY_DELAY_S, check_ttl
 from rayrdma.actors.objects.node.errors import (
     ActorStopped,
@@ -57,8 +60,15 @@ from rayrdma.actors.objects.persistence.storage_config import publish_takeover
 from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.status import NOT_PARTICIPATING, Status, StatusMetrics
 from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
-from rayrdma.actors.objects.spec.actor_spec import ActorSpec, ManagerUnavailable, NotRestored, OwnedElsewhere
+from rayrdma.actors.objects.spec.actor_spec import (
+    ActorSpec,
+    ManagerUnavailable,
+    NotRestored,
+    OwnedElsewhere,
+    VerbsUnavailable,
+)
 from rayrdma.actors.process.omega import is_process_dead
+from rayrdma.actors.ray_support.autoscaler import NodeRequest
 from rayrdma.actors.ray_support.nodes import (
     NAMESPACE,
     actors_of,
@@ -69,6 +79,7 @@ from rayrdma.actors.ray_support.nodes import (
     was_restarted,
 )
 from rayrdma.actors.ray_support.ray_private import actor_class_by_name
+from rayrdma.actors.ray_support.spread_record import forget_spread, record_spread, spread_nodes
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.quorums import majority
 from rayrdma.replication.consensus.entries import MemorySet
@@ -91,13 +102,16 @@ class ActorManager(Gateway):
 
     Args:
         name: the replicated actor's full name.
-        spec_or_key: the actor's spec as `store_spec` returned it.
+        spec_or_key: the actor's spec as `store_spec` returned it, or a placeholder for it.
         directory: starts the background services that find and create other actors.
     """
 
-    def __init__(self, name: str, spec_or_key: ActorSpec | SpecKey, directory: Directory) -> None:
-        spec = load_spec(spec_or_key)
-        super().__init__(name, spec, LogDirectory(spec.shared_memory_name(name, this_node_id())), directory)
+    def __init__(self, name: str, spec_or_key: ActorSpec | SpecKey | PendingSpec, directory: Directory) -> None:
+        release_free_heap()  # now, because callers wait for the rest of a move out of a pool
+        spec = load_spec(spec_or_key, modules := BundleImporter())
+        if spec.may_spread and was_restarted():
+            spec = replace(spec, machines=spread_nodes(spec.birth) or spec.machines)
+        super().__init__(name, spec, LogDirectory(spec.shared_memory_name(name, this_node_id())), directory, modules)
         self._restarted, self._has_epoch = was_restarted(), False
         self._stopped, self._replica_lock, self._creation_lock = False, threading.Lock(), threading.Lock()
         # The nodes on which installing the actor's runtime_env has been requested.
@@ -133,6 +147,10 @@ class ActorManager(Gateway):
         except MajorityLost:  # clean up here, because the creator may have been on the lost node
             self._release_lost_actor()
             return
+        except VerbsUnavailable as error:
+            self._lookup_error = VerbsUnavailable(str(error))
+            self._log_directory.remove()
+            return
         except SharedMemoryFull as error:
             cause = error.__cause__
             self._lookup_error = NotRestored(
@@ -151,12 +169,16 @@ class ActorManager(Gateway):
             return NEVER
         try:
             # Check this before the storage, which has no epoch to reopen if the creation was interrupted early.
-            if len(self._spec.machines) > 1 and not actors_of(self._name, r"/memory-\d+"):
+            is_spreading = self._spec.may_spread and self._log_directory.has_share
+            if self._spec.has_memory_actors and not (is_spreading or actors_of(self._name, r"/memory-\d+")):
                 raise MajorityLost("no node has the actor's memories")
             with explain_full_shared_memory():
                 self._open_storage()
                 self._create_memories()
             self._start_replica_actors()
+            if self._spec.may_spread and self._spec.has_memory_actors:
+                for gateway in actors_of(self._name, r"/replica-\d+").values():
+                    gateway.spread.remote(self._spec.birth, self._spec.machines)
         except MajorityLost:
             self._release_lost_actor()
             return NEVER
@@ -183,7 +205,7 @@ class ActorManager(Gateway):
         """
         spec = self._spec
         if spec.storage is not None and not self._has_epoch:
-            reopen = self._restarted and (len(spec.machines) > 1 or self._log_directory.segments.has_active_set)
+            reopen = self._restarted and (spec.has_memory_actors or self._log_directory.segments.has_active_set)
             self._spec, self._has_epoch = begin_epoch(spec, spec.storage, reopen), True
             background_failures.forget(spec.origin)  # from here on, a restored actor reports under its stored actor id
             if not self._restarted:
@@ -196,13 +218,16 @@ class ActorManager(Gateway):
         self._activity = self._activity_monitor()
         self._metrics: StatusMetrics | None = None
         self._last_status: Status | None = None
-        self._status_due_at = 0.0
+        self._status_due_at, self._node_request = 0.0, NodeRequest(self._spec.needs)
         self._plan_health_check()
         self._start_job("monitoring", self._monitor, SIZE_CHECK_INTERVAL_S, SIZE_CHECK_INTERVAL_S)
         if self._placement is not None:
             self._start_job(
                 "node replacement", partial(self._repair_placement, self._placement), HEALTH_CHECK_INTERVAL_S
             )
+        elif self._spec.may_spread:
+            spread = partial(self._spread, SpreadPlanner(self._name, self._spec))
+            self._start_job("spreading to more nodes", spread, SPREAD_CHECK_INTERVAL_S, SPREAD_CHECK_INTERVAL_S)
         if self._spec.ttl:
             step = partial(check_ttl, self._spec.ttl, self._client, self._stop_and_exit)
             delay_s = 0 if self._placement is None or self._restarted else CREATION_GRACE_S
@@ -255,8 +280,9 @@ class ActorManager(Gateway):
     def _create_memories(self) -> None:
         """Create the log's memories, on this node or on several. After a restart, find the existing ones."""
         name, spec, log_directory = self._name, self._spec, self._log_directory
-        is_new, is_multi_node = not self._restarted, len(spec.machines) > 1
-        self._placement = MemoryPlacement(name, spec, is_new, self._creating) if is_multi_node else None
+        self._placement = (
+            MemoryPlacement(name, spec, not self._restarted, self._creating) if spec.has_memory_actors else None
+        )
         if self._placement is None and self._restarted:
             # The manager has restarted, so the memories must exist. Raise if they are lost, because recreating them
             # empty would silently lose the state.
@@ -412,6 +438,8 @@ class ActorManager(Gateway):
         elif draining_nodes:
             self._start_replica_actors()  # a replica on a remaining node has to commit the move
         self._prepare_spare_node(placement)
+        with self._attempt("request to the autoscaler"):
+            self._node_request.update(len(self._spec.machines), placement.usable_nodes())
         placement.repair(self._client())
         # Start replicas on the new nodes if the log has moved, or if the previous round failed to start them.
         if self._staffed_memories != placement.memories:
@@ -419,6 +447,15 @@ class ActorManager(Gateway):
             self._start_replica_actors()
             self._staffed_memories = placement.memories
             self._start_own_replica()
+
+    def _spread(self, planner: SpreadPlanner) -> None:
+        """Start to spread a single-node actor if there are enough nodes. Otherwise ask the autoscaler for them."""
+        if nodes := planner.plan():
+            with self._creating():
+                record_spread(self._spec.birth, nodes)
+            self._exit(restart=True)
+        else:
+            self._node_request.update(MIN_SPREAD_NODES * planner.is_possible, [this_node_id()])
 
     def _prepare_spare_node(self, placement: MemoryPlacement) -> None:
         """Have Ray install the actor's runtime_env on a spare node now. During a move, that could take minutes."""
@@ -434,7 +471,8 @@ class ActorManager(Gateway):
 
     def _release_lost_actor(self) -> None:
         """Stop a lost actor's processes and free its name. Its storage stays, so the next caller can restore it."""
-        if not self._stopped and self._has_lost_memories():
+        # If Ray has restarted the manager elsewhere, the node itself was lost.
+        if not self._stopped and self._has_lost_memories() and this_node_id() == self._spec.machines[0]:
             outcome = "its state is lost" if self._spec.storage is None else "its next caller restores it from storage"
             logger.error(
                 "%s of %r was removed, so %s. If systemd removes it at logout, set RemoveIPC=no in logind.conf.",
@@ -452,6 +490,7 @@ class ActorManager(Gateway):
             stop_helper_actors(self._name)
         self._log_directory.remove()
         delete_spec(self._spec)
+        forget_spread(self._spec.birth)
 
     def _stop_and_exit(self) -> None:
         """Stop the actor permanently, including its storage, and then exit this process."""

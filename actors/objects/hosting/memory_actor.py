@@ -1,7 +1,8 @@
 """The Ray actor that hosts the memories (the log's copies) of a multi-node actor on one node.
 
 It creates and removes the shared-memory segments, and serves them to other nodes over TCP. Processes on the same node
-access the segments directly, without this Ray actor.
+access the segments directly, without this Ray actor. With verbs, all processes go through the device instead, and this
+Ray actor only connects them and changes their permissions.
 
 A *memory set* is the group of memories that the log lives on at one time, and its *placement* says which node hosts
 which of them.
@@ -23,9 +24,10 @@ import msgspec
 import ray
 
 from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.hosting.verbs_host import VerbsHost
 from rayrdma.actors.objects.node.errors import DirectoryGone, MajorityLost, SharedMemoryFull, explain_full_shared_memory
 from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.actors.objects.node.segments import MachineShares
+from rayrdma.actors.objects.node.segments import VERBS_LOG, MachineShares
 from rayrdma.actors.objects.replica.markers import add_strike, is_executing
 from rayrdma.actors.objects.replica.reachability import EXECUTING
 from rayrdma.actors.objects.replica.status import Failure, local_failures
@@ -42,6 +44,7 @@ from rayrdma.transports.sealed import new_key
 from rayrdma.transports.service import MemoryService, as_bytes
 from rayrdma.transports.shm import ShmConnection
 from rayrdma.transports.tcp import TcpServer
+from rayrdma.transports.verbs.files import peek
 
 STRIKE_BROADCAST_TIMEOUT_S = 0.1
 """How long a watchdog waits for the other nodes to record a strike, which blames a call for a crash or hang."""
@@ -123,6 +126,7 @@ class LogMemoryHost:
             draft = address_file.with_suffix(".new")
             draft.write_text(f"{self._address.partition('|')[0]}|{key}|{secret}")
             draft.rename(address_file)
+        self._verbs = VerbsHost(log_directory, self._regions, processes)
         log_directory.membership.register_server()
         if pool:
             PoolWatchdog(log_directory.path, partial(_broadcast_strike, pool), name)
@@ -190,6 +194,19 @@ class LogMemoryHost:
             raise self._start_error
         return this_node_id(), self._address
 
+    def start_verbs(self, allow_limit: bool = True) -> tuple[str, str]:
+        """Return the result of `VerbsHost.start`."""
+        with explain_full_shared_memory():
+            return self._verbs.start(allow_limit)
+
+    def test_verbs(self, process: int, servers: Sequence[str]) -> tuple[int, str] | None:
+        """Return the result of `VerbsHost.test`."""
+        return self._verbs.test(process, servers)
+
+    def device_problem(self) -> str:
+        """Return why this node's RDMA device has stopped working; empty if it has not."""
+        return "" if self._start_error is not None else self._verbs.device_problem
+
     def pid(self) -> int:
         """Return the operating-system pid of this Ray actor."""
         return os.getpid()
@@ -220,9 +237,16 @@ class LogMemoryHost:
         """Return how many local memories of this set hold a snapshot recent enough for a replica to start from."""
         count = 0
         with self._intact_directory() as log_directory:
-            for memory in log_directory.segments.local(memories.memories):
-                connection = ShmConnection(log_directory.segments.attach(memory), self._regions, 0, 0)
-                notes: Any = connection.post(Direct(READ_REGION, None, NOTES))
+            for memory in (segments := log_directory.segments).local(memories.memories):
+                notes: Any
+                if segments.uses_verbs(memory):
+                    notes = peek(
+                        segments.verbs_prefix(f"{VERBS_LOG}{memory}"), self._regions, segments.max_processes, NOTES
+                    )
+                else:
+                    notes = ShmConnection(segments.attach(memory), self._regions, 0, 0).post(
+                        Direct(READ_REGION, None, NOTES)
+                    )
                 count += any(type(note) is SnapshotHeader and note.slot >= memories.base for note in notes)
         return count
 

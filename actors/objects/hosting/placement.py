@@ -13,7 +13,7 @@ import contextlib
 import itertools
 import logging
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Any
 
@@ -23,15 +23,20 @@ from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorErr
 from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.hosting.memory_actor import ObjectMemoryActor
+from rayrdma.actors.objects.hosting.transport_choice import choose_transport
 from rayrdma.actors.objects.node.errors import DirectoryGone, MajorityLost, SharedMemoryFull
+from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.node.port_check import check_ports_reachable
 from rayrdma.actors.objects.node.segments import MachineShare, MachineShares
-from rayrdma.actors.objects.spec.actor_spec import ActorSpec
+from rayrdma.actors.objects.node.transport import AUTO, VERBS
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, VerbsUnavailable
 from rayrdma.actors.ray_support.nodes import (
     actors_of,
     addresses,
     draining,
     first_nodes,
     nodes_satisfying,
+    nodes_with_gpus,
     pinned_actor_options,
     this_node_id,
 )
@@ -47,6 +52,7 @@ MOVE_COMMIT_TIMEOUT_S = 10.0
 """
 DRAIN_GRACE_S = 2.0
 """How long the gateways on a draining node get to finish their calls after the log has left that node."""
+REPLICA_RESTART_TIMEOUT_S, REPLICA_RESTART_POLL_S = 3.0, 0.05
 FULL_NODE_BACKOFF_S = 60.0
 """How long a node that had no capacity for the actor is skipped as a replacement."""
 MEMORY_CHECK_TIMEOUT_S = 0.5
@@ -73,12 +79,27 @@ def choose_nodes(memories: int, machines: int | None, needs: Needs = ANY) -> tup
     Raises:
         UsageError: the cluster has too few suitable nodes, or ``machines`` is not between 1 and ``memories``.
     """
-    if machines is None:
-        nodes = first_nodes(None, needs)[:memories]
-        return nodes if memories - -(-memories // len(nodes)) >= majority(memories) else nodes[:1]
-    if not 1 <= machines <= memories:
+    if machines is not None and not 1 <= machines <= memories:
         raise UsageError(f"{memories} memories cannot be spread over {machines} nodes; set machines to 1 to {memories}")
-    return first_nodes(machines, needs)
+    nodes = first_nodes(machines, needs)
+    if machines is None and memories - -(-memories // min(memories, len(nodes))) < majority(memories):
+        return nodes[:1]
+    if len(nodes) == 1:
+        return nodes
+    candidates = nodes if machines is None else nodes_satisfying(needs)
+    chosen = tuple(itertools.islice(_without_gpus_first(candidates), machines or memories))
+    return tuple(sorted(chosen, key=lambda node: node != nodes[0])) if len(chosen) >= (machines or 0) else nodes
+
+
+def _without_gpus_first(nodes: Iterable[str]) -> Iterator[str]:
+    """Yield the nodes, those with GPUs last. The autoscaler cannot remove a node while an actor has a part there."""
+    with_gpus, postponed = nodes_with_gpus(), []
+    for node in nodes:
+        if node in with_gpus:
+            postponed.append(node)
+        else:
+            yield node
+    yield from postponed
 
 
 class MemoryPlacement:
@@ -99,10 +120,31 @@ class MemoryPlacement:
         self._name, self._spec, self._creating = name, spec, creating
         # Whether a move may be unfinished, or may have left old memories or Ray actors behind.
         self._needs_cleanup = True
+        self._has_device_problem = False
         # By node id: the monotonic time at which the node was found to have no capacity.
         self._full_since: dict[str, float] = {}
         self._emptied: set[str] = set()  # the ids of current nodes whose /dev/shm was emptied
+        if not is_new:
+            self._adopt_single_node_log()
         self.memories, self.shares = self._create() if is_new else self._discover()
+
+    def _adopt_single_node_log(self) -> None:
+        """Give this node's log a memory actor if the actor has begun to spread from here. See `spreading`."""
+        directory = LogDirectory(self._spec.shared_memory_name(self._name, here := this_node_id()))
+        if directory.has_share and directory.segments.has_active_set and directory.segments.single_node:
+            memory_actor = self._memory_actor(0, here)
+            try:
+                _, address = self._await_endpoint(here, memory_actor.where.remote())
+            except SharedMemoryFull:
+                ray.kill(memory_actor)  # it never retries its start, so the next attempt needs a new one
+                raise
+            kept = self._spec.processes // len(self._spec.machines)
+            revoked = {*directory.membership.ids[kept:]}  # this view keeps the old range
+            directory.open_to_other_nodes((0, kept), address)
+            # A replica that has not restarted yet would fail when the log moves, and restart only after a delay.
+            deadline = time.monotonic() + REPLICA_RESTART_TIMEOUT_S
+            while revoked.intersection(directory.membership.alive()) and time.monotonic() < deadline:
+                time.sleep(REPLICA_RESTART_POLL_S)
 
     def _discover(self) -> tuple[MemorySet, MachineShares]:
         """Return the log's memory set and placement from the first node that knows them.
@@ -147,13 +189,44 @@ class MemoryPlacement:
         new_hosts = [returning[node] if node in returning else next(unused) for node in new_nodes]
         slots = [*((share.host, share.ids) for share in kept), *zip(new_hosts, free, strict=False)]
         nodes = [*(share.machine for share in kept), *new_nodes]
-        calls = [self._memory_actor(host, node).where.remote() for (host, _), node in zip(slots, nodes, strict=True)]
+        actors = {node: self._memory_actor(host, node) for (host, _), node in zip(slots, nodes, strict=True)}
+        calls = [actor.where.remote() for actor in actors.values()]
         endpoints = [self._await_endpoint(node, call) for node, call in zip(nodes, calls, strict=True)]
+        servers, reason = self._choose_transport(actors)
         memories = range(first, first + spec.memories)
         return tuple(
-            MachineShare(node, host, tuple(memories[position :: len(slots)]), ids, address)
+            MachineShare(
+                node,
+                host,
+                tuple(memories[position :: len(slots)]),
+                ids,
+                address,
+                servers.get(nodes[position], ""),
+                reason,
+            )
             for position, ((host, ids), (node, address)) in enumerate(zip(slots, endpoints, strict=True))
         )
+
+    def _choose_transport(self, actors: dict[str, Any]) -> tuple[Mapping[str, str], str]:
+        """Return the `Choice.servers` and the `Choice.reason` for a memory set with these memory actors."""
+        try:
+            servers, reason, unfit = choose_transport(self._spec.transport, actors, self._spec.memories)
+        except RayTaskError as error:
+            raise error.cause from None
+        if unfit and self._spec.transport == VERBS:
+            self._full_since[unfit] = time.monotonic()
+            raise VerbsUnavailable(f'{self._name!r} has transport="verbs", but {reason}; or use transport="auto"')
+        return servers, reason
+
+    def _must_leave_verbs(self, shares: Sequence[MachineShare]) -> bool:
+        """Return whether the log should fall back to TCP, because a device was down in this round and the last."""
+        had_problem, self._has_device_problem = self._has_device_problem, False
+        if self._spec.transport == AUTO and shares[0].verbs_server:
+            calls = [self._memory_actor(share.host, share.machine).device_problem.remote() for share in shares]
+            with contextlib.suppress(RayActorError, ActorUnschedulableError):
+                ready, _ = ray.wait(calls, num_returns=len(calls), timeout=MEMORY_CHECK_TIMEOUT_S)
+                self._has_device_problem = any(ray.get(ready))
+        return had_problem and self._has_device_problem
 
     def _await_endpoint(self, node: str, call: ray.ObjectRef) -> tuple[str, str]:
         """Return the result of a memory actor's ``where``. If its node is full, skip that node as a replacement."""
@@ -225,6 +298,10 @@ class MemoryPlacement:
         """Return how many of the log's memories are on live nodes."""
         return self._count_alive(self.shares)
 
+    def usable_nodes(self) -> set[str]:
+        """Return the ids of the log's nodes that are alive and not draining."""
+        return {share.machine for share in self._live_shares(self.shares)} - draining()
+
     def mark_majority_lost(self) -> None:
         """Record on every live node that a majority of the log's memories is lost."""
         self._call_memory_actors(self.shares, "lose")
@@ -233,7 +310,7 @@ class MemoryPlacement:
         """Return the ids of the suitable nodes that could replace one of the actor's nodes."""
         used = {share.machine for share in self.shares}
         used |= {node for node, since in self._full_since.items() if time.monotonic() < since + FULL_NODE_BACKOFF_S}
-        return (node for node in nodes_satisfying(self._spec.needs) if node not in used)
+        return _without_gpus_first(node for node in nodes_satisfying(self._spec.needs) if node not in used)
 
     def repair(self, client: LogClient) -> None:
         """Move the log off lost and draining nodes, and onto spare nodes if there are any.
@@ -248,7 +325,7 @@ class MemoryPlacement:
         unfinished = (
             next(filter(None, self._call_memory_actors(alive, "shares", first)), None) if self._needs_cleanup else None
         )
-        if len(kept) == len(self.shares) and not new_nodes and unfinished is None:
+        if len(kept) == len(self.shares) and not new_nodes and unfinished is None and not self._must_leave_verbs(kept):
             if len(kept) == len(spec.machines) and not draining():
                 background_failures.resolve(spec.origin, MOVE_JOB)
             # One repair round has passed since the move, so every process has seen it and the old memories can go.
@@ -261,9 +338,19 @@ class MemoryPlacement:
         self._needs_cleanup = True
         try:
             shares = unfinished or self._assign_shares(first, kept, new_nodes)
-        except (SharedMemoryFull, MajorityLost):  # a memory actor could not start, so free its name for the next round
+        except (
+            SharedMemoryFull,
+            MajorityLost,
+            VerbsUnavailable,
+        ):  # a memory actor is of no use, so free its name for the next round
             self._stop_vacated_actors()
             raise
+        if len(self.shares) == 1 and self._count_alive(shares) < majority(spec.memories):
+            # The proposal cannot be withdrawn, and committing it would abandon an intact log.
+            raise EnvironmentProblem(
+                f"{self._name!r} stays on one node, because the nodes to which it was spreading were lost; "
+                "to spread it, restore or recreate it"
+            )
         if unfinished is None and not self._reserve_new_nodes(shares, new_nodes):
             self._stop_vacated_actors()
             return
@@ -311,6 +398,7 @@ class MemoryPlacement:
         new = [share for share in shares if share.machine in new_nodes]
         for share in new:
             try:
+                check_ports_reachable((share,))
                 # A different result means that the node has kept another placement, from an earlier attempt.
                 if self._call_memory_actors([share], "take", shares) != [shares]:
                     return False

@@ -60,6 +60,7 @@ class ReplicaHost(Gateway):
     """
 
     def __init__(self, name: str, directory: Directory) -> None:
+        release_free_heap()  # while the manager starts, so that the second call has little to scan
         spec = _fetch_spec(name)
         log_directory = LogDirectory(spec.shared_memory_name(name, this_node_id()))
         super().__init__(name, spec, log_directory, directory)

@@ -57,15 +57,21 @@ class LocalDialer:
 
     def __init__(self, directory: LogDirectory) -> None:
         self.directory = directory
-        self._membership, self.single_node = directory.membership, False
+        self._membership, self._single_node = directory.membership, False
         self._shares: MachineShares = ()
         with contextlib.suppress(DirectoryGone):
-            self._shares, self.single_node = directory.segments.shares, directory.segments.single_node
-        self.prefers_local_reads = not self.single_node  # a read through a remote leader costs one more round trip
+            self._shares, self._single_node = directory.segments.shares, directory.segments.single_node
+        self.prefers_local_reads = not self._single_node  # a read through a remote leader costs one more round trip
+
+    @property
+    def single_node(self) -> bool:
+        """Whether the entire log is on this node. That ends if the actor spreads."""
+        self._single_node = self._single_node and not self.directory.moved
+        return self._single_node
 
     @property
     def _is_outdated(self) -> bool:
-        return not self._shares or self.directory.moved
+        return not self._shares or (not self.single_node and self.directory.moved)
 
     def reload(self) -> Dialer:
         """Return a dialer for the log's current placement: this one, unless the log has moved."""
@@ -113,9 +119,9 @@ def connect_over_tcp(shares: MachineShares, process: int) -> TcpCaller:
     """Open a TCP connection to a replica, through the node whose entry in ``shares`` contains its process id.
 
     Raises:
-        ProcessLookupError: no share contains the id, because the replica's node was lost.
+        ProcessLookupError: the replica's node was lost, or ``shares`` is from before the actor spread.
     """
     for share in shares:
-        if process in range(*share.ids):
+        if share.address and process in range(*share.ids):
             return TcpCaller(share.address, process)
     raise ProcessLookupError(f"process {process} was on a node that has been lost")

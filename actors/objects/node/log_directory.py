@@ -20,6 +20,8 @@ import os
 import shutil
 from collections.abc import Iterator, Sequence
 
+import msgspec
+
 from rayrdma.actors.objects.node.errors import DirectoryGone, MajorityLost, explain_full_shared_memory
 from rayrdma.actors.objects.node.membership import Membership
 from rayrdma.actors.objects.node.ray_user import trust_ray_user
@@ -93,12 +95,23 @@ class LogDirectory:
         first = min(memory for share in shares for memory in share.memories)
         if (recorded := self.segments.read_shares(first)) is not None:
             return recorded
-        self.segments.create(() if local_share is None else local_share.memories, extra_regions)
         if local_share is not None:
+            self.segments.create(local_share.memories, extra_regions, bool(local_share.verbs_server))
             self.membership.assign_ids(local_share.ids)
             (self.path / "vacated").unlink(missing_ok=True)
         self.segments.write_shares(first, shares)
         return shares
+
+    def open_to_other_nodes(self, ids: tuple[int, int], address: str) -> None:
+        """Turn a single-node log into a multi-node one that has only this node so far. Local replicas then restart.
+
+        Args:
+            ids: the process ids that this node keeps.
+            address: the address of this node's memory actor.
+        """
+        (share,) = self.segments.shares
+        self.membership.assign_ids(ids)
+        self.segments.write_shares(0, (msgspec.structs.replace(share, ids=ids, address=address),))
 
     def locate_memory(self, memory: int) -> MachineShare:
         """Return the share of the node that hosts a memory.
@@ -114,9 +127,10 @@ class LogDirectory:
 
     @property
     def moved(self) -> bool:
-        """Whether the log has moved to another memory set since this view cached the active one."""
+        """Whether the log has moved to another memory set, or begun to spread, since this view cached its placement."""
         with contextlib.suppress(DirectoryGone):
-            return self.reload().segments.active_set != self.segments.active_set
+            cached, current = self.segments, self.reload().segments
+            return current.active_set != cached.active_set or (cached.single_node and not current.single_node)
         return False
 
     def vacate(self, shares: MachineShares, memories: MemorySet) -> None:

@@ -3,6 +3,9 @@
 Each local memory has two segments: ``memory-N`` for the log and the snapshots, and ``pulse-N`` for heartbeats. A log
 lives on one *memory set* at a time, and moves to a new set when a node is lost or drained. The memories of a set have
 consecutive numbers, and a later set has higher numbers than an earlier one.
+
+If a set uses verbs, the registers are in files that only the device writes, ``verbs-log-N-*`` and ``verbs-pulse-N-*``.
+The segments then remain empty, and show which memories are local.
 """
 
 from __future__ import annotations
@@ -16,12 +19,14 @@ import msgspec
 
 from rayrdma.actors.objects.node.errors import DirectoryGone
 from rayrdma.actors.objects.node.metadata import write_metadata
+from rayrdma.actors.objects.node.transport import SHM, TCP, VERBS
 from rayrdma.actors.process.omega import heartbeat_region
 from rayrdma.model.cached import cached_property
 from rayrdma.model.regions import Record, Region
 from rayrdma.replication.consensus.entries import LOG, LogShape, MemorySet, snapshot_region
 from rayrdma.transports.ownership import check_directory, read_private
 from rayrdma.transports.shm import BadSegment, Segment
+from rayrdma.transports.verbs.files import create_memory
 from rayrdma.version import FORMAT
 
 SHAPE_FILE = "shape"
@@ -29,6 +34,8 @@ SHAPE_FILE = "shape"
 ACTIVE_SET_FILE = f"present-{FORMAT}"
 """The file that names the active memory set. A process with another `FORMAT` version does not find this file, so it
 calls the actor through Ray, where the version mismatch is reported."""
+VERBS_LOG, VERBS_HEARTBEATS = "log-", "pulse-"
+"""What precedes a memory's number in the names under which a `VerbsServer` serves its log and its heartbeats."""
 
 
 class MachineShare(Record, frozen=True):
@@ -40,6 +47,8 @@ class MachineShare(Record, frozen=True):
         memories: the numbers of the memories on that node.
         ids: the process ids reserved for that node, as the start and the exclusive end of a range.
         address: the TCP address at which other nodes reach these memories and processes; empty for a single-node log.
+        verbs_server: the address of the node's `VerbsServer`; empty unless the memory set uses verbs.
+        transport_reason: why the memory set uses verbs or does not; empty for a single-node log.
     """
 
     machine: str
@@ -47,6 +56,8 @@ class MachineShare(Record, frozen=True):
     memories: tuple[int, ...]
     ids: tuple[int, int]
     address: str
+    verbs_server: str = ""
+    transport_reason: str = ""
 
 
 MachineShares: TypeAlias = tuple[MachineShare, ...]
@@ -115,8 +126,13 @@ class Segments:
 
     @cached_property
     def single_node(self) -> bool:
-        """Whether the entire log is on this node and has never moved."""
-        return len(self.shares) == 1 and self.active_set.base == 0
+        """Whether the entire log is in this node's shared memory, and has never moved."""
+        return len(self.shares) == 1 and self.active_set.base == 0 and not self.shares[0].address
+
+    @property
+    def transport(self) -> str:
+        """How replicas reach the memories of the active set that are not in their own node's shared memory."""
+        return VERBS if self.shares[0].verbs_server else SHM if len(self.shares) == 1 else TCP
 
     def read_shares(self, first: int) -> MachineShares | None:
         """Return the placement of the memory set that starts with memory ``first``, or None if none was recorded."""
@@ -135,16 +151,35 @@ class Segments:
             if int(path.name.partition("-")[2]) > first:
                 path.unlink()
 
-    def create(self, memories: Iterable[int], extra_regions: Sequence[Region]) -> None:
-        """Create empty segments for the given memories, with the log's regions and ``extra_regions``."""
+    def create(self, memories: Iterable[int], extra_regions: Sequence[Region], for_verbs: bool = False) -> None:
+        """Create the given memories, empty, with the log's regions and ``extra_regions``."""
         n = self.max_processes
         regions = [*self.shape.regions(n), *extra_regions]
         snapshots = {snapshot_region(process) for process in range(n)}
         for memory in memories:
             for path in (self._memory_path(memory), self._heartbeat_path(memory)):
                 path.unlink(missing_ok=True)  # a process that was killed in this method may have left the file behind
-            Segment.create(self._memory_path(memory), n, regions, later=snapshots).close()
+            self._remove_verbs_files(memory)
+            if for_verbs:
+                create_memory(self.verbs_prefix(f"{VERBS_LOG}{memory}"), regions, n)
+                create_memory(self.verbs_prefix(f"{VERBS_HEARTBEATS}{memory}"), [heartbeat_region(n)], n)
+                Segment.create(self._memory_path(memory), n, [heartbeat_region(n)]).close()
+            else:
+                Segment.create(self._memory_path(memory), n, regions, later=snapshots).close()
             Segment.create(self._heartbeat_path(memory), n, [heartbeat_region(n)]).close()
+
+    def verbs_prefix(self, name: str) -> Path:
+        """Return the prefix of the files of what a `VerbsServer` serves under this name."""
+        return self._path / f"verbs-{name}"
+
+    def uses_verbs(self, memory: int) -> bool:
+        """Return whether a local memory is written only through the RDMA device."""
+        return self.verbs_prefix(f"{VERBS_HEARTBEATS}{memory}-0").exists()
+
+    def _remove_verbs_files(self, memory: int) -> None:
+        for name in VERBS_LOG, VERBS_HEARTBEATS:
+            for path in self._path.glob(f"verbs-{name}{memory}-*"):
+                path.unlink(missing_ok=True)
 
     def local(self, memories: Iterable[int]) -> list[int]:
         """Return those of the given memories that exist on this node."""
@@ -182,6 +217,7 @@ class Segments:
             Segment.attach(paths[memory]).crash(0)
             paths[memory].unlink()
             self._heartbeat_path(memory).unlink()
+            self._remove_verbs_files(memory)
             for value in self._path.glob(f"value-{paths[memory].name}-*"):
                 value.unlink(missing_ok=True)
         return selected

@@ -37,6 +37,7 @@ from rayrdma.actors.objects.api.options import STANDALONE_OPTIONS, check_same_po
 from rayrdma.actors.objects.directory.create import DEFAULT_POOL
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, is_final
 from rayrdma.actors.objects.node.errors import ActorStopped
+from rayrdma.actors.objects.node.transport import Transport
 from rayrdma.actors.objects.primitives.lease_renewer import (
     RENEWALS_PER_LEASE,
     LeaseRenewer,
@@ -88,6 +89,8 @@ class Options(TypedDict, total=False):
     """Ray resources that a node must have to host the primitive."""
     labels: Mapping[str, str] | None
     """Ray node labels that a node must have to host the primitive."""
+    transport: Transport
+    """How the replicas reach the copies of the log. In a pool, the option applies to the whole pool."""
 
 
 class Primitive(ActorWrapper):

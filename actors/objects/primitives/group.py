@@ -23,6 +23,7 @@ from rayrdma.actors.objects.code.bundle import bundle_class
 from rayrdma.actors.objects.directory.create import create_stand_alone
 from rayrdma.actors.objects.directory.namespaces import resolve_namespace
 from rayrdma.actors.objects.hosting.placement import choose_nodes
+from rayrdma.actors.objects.node.transport import Transport, validated_transport
 from rayrdma.actors.objects.persistence.storage_config import check_storage_path, resolve_storage
 from rayrdma.actors.objects.primitives.collections import Agreements
 from rayrdma.actors.objects.primitives.group_registers import StoredGroup, log_backed_registers, memory_backed_registers
@@ -57,6 +58,7 @@ class Group:
             uses the job's default (see `rayrdma.init`), and an empty string turns storage off.
         store_registers: if True, the registers are stored too. Each register operation then takes as long as a call to
             a stored actor.
+        transport: how the participants reach the memories, as for `rayrdma.replicated`.
     Raises:
         UsageError: a region's name is already in use; the group exists with a different number of processes or
             memories; the cluster has too few nodes; or ``store_registers`` is set without a storage path.
@@ -72,7 +74,9 @@ class Group:
         namespace: str | None = None,
         storage_path: str | Path | None = None,
         store_registers: bool = False,
+        transport: Transport = "auto",
     ) -> None:
+        validated_transport(transport)
         check_storage_path(storage_path)
         space, name = resolve_namespace(name, namespace)
         nodes = choose_nodes(memories, machines)
@@ -100,6 +104,7 @@ class Group:
             present=code,
             storage=storage,
             namespace=space,
+            transport=transport,
         )
         self._info = create_stand_alone(name, spec, get_if_exists=True, meant_to_end=storage_path == "")
         self._ranks = Ranks(processes, len(self._info.spec.machines))

@@ -13,7 +13,7 @@ import asyncio
 import contextlib
 import time
 import uuid
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from typing import Any
 
@@ -43,10 +43,18 @@ from rayrdma.actors.objects.hosting.reservation import (
     nodes_with_free_resources,
     replica_resources,
 )
-from rayrdma.actors.objects.hosting.spec_store import delete_spec, store_spec
+from rayrdma.actors.objects.hosting.spec_store import (
+    PENDING_POLL_S,
+    announce_spec,
+    delete_spec,
+    is_requested,
+    publish_spec,
+    store_spec,
+)
 from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.port_check import PORT_CONNECT_TIMEOUT_S, check_ports_reachable
+from rayrdma.actors.objects.node.transport import VERBS
 from rayrdma.actors.objects.persistence.ownership import end_epoch
 from rayrdma.actors.objects.persistence.records import stored_hash_seed
 from rayrdma.actors.objects.persistence.storage_config import warn_if_storage_differs, warn_not_stored
@@ -69,6 +77,7 @@ from rayrdma.actors.ray_support.nodes import (
     pinned_actor_options,
     this_node_id,
 )
+from rayrdma.actors.ray_support.spread_record import has_spread
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
@@ -206,8 +215,11 @@ class ActorRef:
         try:
             LogDirectory(self._home).check_available()
         except DirectoryGone:
-            if len(self.spec.machines) == 1 or not ray.is_initialized():
+            if not (ray.is_initialized() and (self.spec.has_memory_actors or self._has_spread())):
                 raise ActorStopped from None
+
+    def _has_spread(self) -> bool:
+        return self.spec.may_spread and forks.has_ray() and has_spread(self.spec.birth)
 
     def new_remote_calls(self) -> HandleCalls:
         """Return a new sender of ``.remote()`` calls for one handle."""
@@ -340,7 +352,12 @@ def _ref_from_gateways(name: str, gateways: GatewaySelector) -> ActorRef:
 
 
 def create_actor(
-    name: str, spec: ActorSpec, directory: Directory, get_if_exists: bool, meant_to_end: bool = False
+    name: str,
+    spec: ActorSpec,
+    directory: Directory,
+    get_if_exists: bool,
+    meant_to_end: bool = False,
+    final_spec: Callable[[], ActorSpec] | None = None,
 ) -> ActorRef:
     """Create a stand-alone actor or a pool, and return a reference to it. A stored one is restored.
 
@@ -349,6 +366,8 @@ def create_actor(
         directory: lets the actor's processes find and create other actors.
         get_if_exists: whether to return an existing actor of this name instead of raising ValueError.
         meant_to_end: whether to omit the notice that an actor without storage ends with its Ray cluster.
+        final_spec: returns the spec with the initial state. It is called once the manager's process is running, and
+            again in each further attempt. ``spec`` then only places the processes.
     Raises:
         EnvironmentProblem: a node was lost during the creation, or the actor cannot be restored from storage.
         UsageError: an actor of another class has the name.
@@ -366,7 +385,7 @@ def create_actor(
         if is_new and any(each.startswith(f"{name}/") for each in running):
             stop_helper_actors(name, NO_MANAGER)
         try:
-            ref = _start_ray_actors(name, spec, directory, get_if_exists, is_new)
+            ref = _start_ray_actors(name, spec, directory, get_if_exists, is_new, final_spec)
             break
         except Exception as error:
             delete_spec(spec)
@@ -437,7 +456,14 @@ def _check_no_firewall(ref: ActorRef) -> None:
         check_ports_reachable(tuple(share for share in shares if (share.machine, share.address) in listening))
 
 
-def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_exists: bool, is_new: bool) -> ActorRef:
+def _start_ray_actors(
+    name: str,
+    spec: ActorSpec,
+    directory: Directory,
+    get_if_exists: bool,
+    is_new: bool,
+    final_spec: Callable[[], ActorSpec] | None,
+) -> ActorRef:
     """Start an actor's manager and replicas unless they exist, and return a reference once a gateway responds.
 
     Args:
@@ -446,20 +472,23 @@ def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_e
     environment = environment_options(spec)
     options = pinned_actor_options(spec.machines[0]) | {"get_if_exists": get_if_exists} | environment
     # Use soft affinity, so that Ray restarts the manager on another node if this one is lost.
-    if len(spec.machines) > 1:
+    if spec.has_memory_actors or spec.may_spread:
         # Ray ignores the strategy when it first places an actor that requests no resources. So request one byte.
         options |= {"scheduling_strategy": NodeAffinitySchedulingStrategy(spec.machines[0], soft=True), "memory": 1}
     options |= manager_resources(spec)
     try:
-        manager = ObjectManagerActor.options(name=name, **options).remote(name, store_spec(spec), directory)
+        argument = store_spec(spec) if final_spec is None else announce_spec(spec)
+        manager = ObjectManagerActor.options(name=name, **options).remote(name, argument, directory)
     except ValueError as error:
         if spec.ray.runtime_env and name not in actor_names():  # Ray raises this type for both causes
             raise _runtime_env_error(name, error) from error
         raise name_taken_error(name) from error
-    # Start the replicas in parallel with the manager. With storage the manager starts them, as a restore may fail.
-    if is_new and spec.storage is None:
+    # Start the replicas in parallel with the manager. The manager starts them if a restore or a device may fail.
+    if is_new and spec.storage is None and spec.transport != VERBS:
         assignment = assign_replicas(name, spec, dict(enumerate(spec.machines)), spec.machines[0])
         start_replica_actors(name, assignment, directory, **environment, **replica_resources(spec))
+    if final_spec is not None:
+        _supply_spec(name, manager, spec, final_spec)
     try:
         return _ref_from_gateways(name, GatewaySelector(name, manager))
     except (RayActorError, ActorUnschedulableError):
@@ -476,6 +505,20 @@ def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_e
     except RuntimeEnvSetupError as error:
         stop_helper_actors(name, manager)
         raise _runtime_env_error(name, error) from error
+
+
+def _supply_spec(name: str, manager: Any, spec: ActorSpec, final_spec: Callable[[], ActorSpec]) -> None:
+    """Publish the final spec when the manager requests it. Do nothing if the manager dies, or is another creator's."""
+    response = manager.describe.remote(FORMAT)
+    while not is_requested(spec.birth):
+        if ray.wait([response], timeout=PENDING_POLL_S)[0]:
+            return
+    try:
+        publish_spec(replace(final_spec(), birth=spec.birth, machines=spec.machines, hash_seed=spec.hash_seed))
+    except Exception:
+        stop_helper_actors(name, manager)
+        ray.kill(manager)
+        raise
 
 
 def _runtime_env_error(name: str, error: Exception) -> UsageError:

@@ -26,20 +26,21 @@ from rayrdma.actors.objects.code.importer import USER_PROCESS_MODULES, Modules
 from rayrdma.actors.objects.common.forked_call import fork_call
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
-from rayrdma.actors.objects.node.segments import Segments
+from rayrdma.actors.objects.node.segments import VERBS_LOG, Segments
+from rayrdma.actors.objects.node.transport import VERBS
 from rayrdma.actors.objects.replica.clock import log_clock
 from rayrdma.actors.objects.replica.idle_heartbeats import IdleAwareOmega
 from rayrdma.actors.objects.replica.machine_factory import build_machine
 from rayrdma.actors.objects.replica.markers import is_executing
-from rayrdma.actors.objects.replica.memory_connections import connect_heartbeats, connect_memories
-from rayrdma.actors.objects.replica.reachability import MultiNodeBoard, MultiNodeOmega
+from rayrdma.actors.objects.replica.memory_connections import MemoryConnections
+from rayrdma.actors.objects.replica.reachability import MultiNodeBoard, MultiNodeOmega, VerbsBoard
 from rayrdma.actors.objects.replica.wal_writer import WalWriter
 from rayrdma.actors.objects.replica.watchdog import SharedMarkers
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.objects.spec.limits import state_capacity_bytes
 from rayrdma.actors.process.live_process import MAX_MESSAGES_PER_STEP, CrashCountdown, LiveProcess, kill_this_process
 from rayrdma.actors.process.omega import MemoryBoard, is_process_running
-from rayrdma.model.errors import ProtocolError, RayrdmaError
+from rayrdma.model.errors import EnvironmentProblem, ProtocolError, RayrdmaError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS, Record, Region, Value
 from rayrdma.model.signatures import Identity, Signer, Verifier
@@ -56,8 +57,10 @@ from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.interruption import find_interruption
 from rayrdma.replication.state_machine.verifier import Difference
+from rayrdma.transports.connection import Connection
 from rayrdma.transports.local_socket import LocalSocket
 from rayrdma.transports.shm import ShmConnection, ShmFan
+from rayrdma.transports.verbs.files import WriteWatch
 
 MIN_FOLLOWER_POLL_S = 0.01
 """The shortest interval at which a follower polls the log for decided slots.
@@ -110,7 +113,22 @@ class ReplicaProcess(LiveProcess):
     """The runtime of a replica's protocol. It polls the memories only rarely while the actor is idle."""
 
     wal_writer: WalWriter | None = None
+    memory_connections: MemoryConnections
     _omega: IdleAwareOmega
+    _has_device_news = False
+
+    @property
+    def has_local_memories(self) -> bool:
+        return self.memory_connections.verbs is None
+
+    def step(self) -> bool:
+        happened = super().step()
+        if (verbs := self.memory_connections.verbs) is not None:
+            self._has_device_news = not verbs.prepare_to_sleep()
+        return happened
+
+    def _must_poll(self, connection: Connection) -> bool:
+        return self._has_device_news
 
     def _take_message(self, sender: int, payload: msgspec.Raw, depth: int) -> None:
         if self._omega.idle:
@@ -121,7 +139,7 @@ class ReplicaProcess(LiveProcess):
     def _send(self, to: int, message: Record, depth: int) -> None:
         if type(message) is Redirect:
             self._omega.expect_fast_heartbeats(message.leader)
-        super()._send(to, message, depth)
+        self._outgoing.send(to, 0, depth, message)  # a replica sends only to clients, and has no trace
 
     def _await_change(self, watch: Watch, change: Change) -> None:
         if self._omega.idle:
@@ -142,6 +160,8 @@ class ReplicaProtocol(Protocol):
         clock: supplies the timestamps of log entries.
         socket: the Unix socket on which clients send requests.
         notes: where this process records which call it is running.
+        capacity: as in `Incarnation`.
+        loaded_machines: holds the state machine with the initial state until it is used, if one is already loaded.
         on_diverged_leader: called before this replica, as the leader, fails a call because it has diverged.
     """
 
@@ -155,6 +175,8 @@ class ReplicaProtocol(Protocol):
     clock: ClassVar[LogClock]
     socket: ClassVar[LocalSocket]
     notes: ClassVar[SharedMarkers]
+    capacity: ClassVar[Callable[[int], int]]
+    loaded_machines: ClassVar[list[ActorMachine]]
     on_diverged_leader: ClassVar[Callable[[Difference], None]]
 
     @classmethod
@@ -163,7 +185,8 @@ class ReplicaProtocol(Protocol):
 
     async def propose(self, value: Value) -> None:
         process = self.process
-        self.machine = build_machine(self.spec, self.modules, on_main_thread, self.notes)
+        loaded = self.loaded_machines
+        self.machine = loaded.pop() if loaded else build_machine(self.spec, self.modules, on_main_thread, self.notes)
         host = Host(
             os.urandom(KEY_BYTES),
             time.monotonic_ns,
@@ -172,6 +195,7 @@ class ReplicaProtocol(Protocol):
             self._diverged,
             logger.warning,
             None if self.modules is USER_PROCESS_MODULES else fork_call,  # a user's program may not survive a fork
+            self.spec.first,
         )
         self.replica = Replica(
             process,
@@ -182,7 +206,7 @@ class ReplicaProtocol(Protocol):
             self._fail_upgrade,
             lambda memories: None,
             life=self.life,
-            room=state_capacity_bytes,
+            room=type(self).capacity,
             from_snapshot=self.machine.version == NO_STATE,
             new_sessions=partial(create_sessions, host=host),
         )
@@ -220,6 +244,18 @@ class ReplicaProtocol(Protocol):
         raise CodeUnavailable(f"process {os.getpid()} cannot run a replica of the new version: {reason}")
 
 
+def _heartbeat_board(log_dir: LogDirectory, process: int, memories: MemoryConnections) -> MemoryBoard:
+    segments, connections = log_dir.segments, memories.open_heartbeats()
+    if segments.single_node:
+        return MemoryBoard(process, connections)
+    ids = [range(*log_dir.locate_memory(memory).ids) for memory in segments.active_set.memories]
+    if segments.transport == VERBS:
+        return VerbsBoard(
+            process, connections, ids, log_dir.membership.is_server_running, memories.open_verbs_heartbeats()
+        )
+    return MultiNodeBoard(process, connections, ids, log_dir.membership.is_server_running)
+
+
 def on_main_thread() -> bool:
     """Return whether the caller is on the main thread, the only one that Python's signal handlers interrupt."""
     return threading.current_thread() is threading.main_thread()
@@ -239,11 +275,14 @@ class Incarnation:
         create_wal_writer: creates the writer that holds responses back until they are stored; None if the actor is not
             stored.
         on_diverged_leader: called before this replica, as the leader, fails a call because it has diverged.
+        machine: an unused result of `build_machine`, which saves loading the initial state again.
     Attributes:
         running: whether the incarnation may be used. After a failure, its state may contain a partly applied call.
         error: the error that ended the incarnation, or None if it has not failed.
         wal_writer: the writer of the write-ahead log, or None if the actor is not stored.
         omega: the failure detector, which elects the leader.
+        memories: the connections to the memories.
+        capacity: takes the state's size, and returns the largest size that fits on this node.
     """
 
     def __init__(
@@ -255,7 +294,9 @@ class Incarnation:
         on_leader_change: Callable[[int, bool], None],
         create_wal_writer: Callable[[LocalSocket], WalWriter] | None = None,
         on_diverged_leader: Callable[[Difference], None] = lambda difference: None,
+        machine: ActorMachine | None = None,
     ) -> None:
+        self._loaded_machines = [] if machine is None else [machine]
         self.running, self._on_diverged_leader = True, on_diverged_leader
         self.error: Exception | None = None
         with contextlib.ExitStack() as self._resources:
@@ -276,15 +317,26 @@ class Incarnation:
         on_close = self._resources.callback
         segments = log_dir.segments
         id, n, shape = replica_id.process, segments.max_processes, segments.shape
+        if not segments.single_node and id not in log_dir.reload().membership.ids:
+            raise EnvironmentProblem(f"process id {id} no longer belongs to this node, because the actor has spread")
         regions = [*shape.regions(n), *spec.regions]
-        local_segments = [segments.attach(memory, id) for memory in segments.local(segments.active_set.memories)]
+        local, uses_verbs = segments.local(segments.active_set.memories), segments.transport == VERBS
+        local_segments = [] if uses_verbs else [segments.attach(memory, id) for memory in local]
         direct_segments = local_segments if segments.single_node else []
-        fans = {region.name: ShmFan(direct_segments, region, id, 0) for region in regions} if direct_segments else {}
-        self._single_node_log = fans.get(LOG)
-        log = next(region for region in regions if region.name == LOG)
-        # A group's participant may run on a node without a memory, and then only polls.
-        local_log = self._single_node_log or (ShmFan(local_segments, log, id, 0) if local_segments else None)
-        self._count_local_changes: Callable[[], int] = int if local_log is None else local_log.changes
+        fans: dict[str, Any] = (
+            {region.name: ShmFan(direct_segments, region, id, 0) for region in regions} if direct_segments else {}
+        )
+        self._single_node_log: ShmFan | None = fans.get(LOG)
+        self._count_local_changes: Callable[[], int] = (
+            int  # a group's participant on a node without a memory only polls
+        )
+        if local and uses_verbs:
+            self._count_local_changes = WriteWatch(
+                segments.verbs_prefix(f"{VERBS_LOG}{local[0]}"), regions, LOG
+            ).changes
+        elif local:
+            log = next(region for region in regions if region.name == LOG)
+            self._count_local_changes = (self._single_node_log or ShmFan(local_segments, log, id, 0)).changes
         self._on_leader_change, self._closed = on_leader_change, False
         self._changes_at_last_wait = 0  # the log's change counter at the end of the last `wait_for_work`
         # The log's change counter when this replica was last fully caught up.
@@ -297,16 +349,14 @@ class Incarnation:
         if self.wal_writer is not None:
             on_close(self.wal_writer.close)
         outbox: Any = socket if self.wal_writer is None else self.wal_writer
-        self._connections: list[Any] = [ShmConnection(memory, regions, id, 0) for memory in direct_segments]
-        if not direct_segments:
-            self._connections = connect_memories(log_dir, replica_id, regions, socket.watch)
-        self._heartbeat_connections = connect_heartbeats(log_dir, replica_id)
-        for connection in (*self._connections, *self._heartbeat_connections):
+        self.memories = memories = MemoryConnections(log_dir, replica_id, regions, socket.watch)
+        on_close(memories.close)
+        connections: list[Any] = [ShmConnection(memory, regions, id, 0) for memory in direct_segments]
+        for connection in connections:
             on_close(connection.close)
-        board = MemoryBoard(id, self._heartbeat_connections)
-        if not segments.single_node:
-            ids = [range(*log_dir.locate_memory(memory).ids) for memory in segments.active_set.memories]
-            board = MultiNodeBoard(id, self._heartbeat_connections, ids, log_dir.membership.is_server_running)
+        if uses_verbs:
+            fans[LOG] = memories
+        board = _heartbeat_board(log_dir, id, memories)
         self.omega = (IdleAwareOmega if segments.single_node else MultiNodeOmega)(
             id,
             n,
@@ -323,18 +373,19 @@ class Incarnation:
             is_executing=lambda process: is_executing(log_dir.path, log_dir.membership.pid(process)),
             can_idle=bool(spec.replicas),
         )
+        self.capacity = partial(state_capacity_bytes, locked_copies=len(local) * uses_verbs)
         signer, notes = Signer(id), SharedMarkers(log_dir.path)
         self.clock = log_clock(log_dir.path, spec.origin)
         if isinstance(board, MultiNodeBoard):
             self.clock.is_reachable = partial(getattr, board, "was_reachable")
         attributes = {"spec": spec, "modules": modules, "segments": segments, "socket": socket}
-        attributes |= {"life": replica_id.life, "notes": notes, "clock": self.clock}
-        attributes["on_diverged_leader"] = self._on_diverged_leader
+        attributes |= {"life": replica_id.life, "notes": notes, "clock": self.clock, "capacity": self.capacity}
+        attributes |= {"on_diverged_leader": self._on_diverged_leader, "loaded_machines": self._loaded_machines}
         self.process: ReplicaProcess = ReplicaProcess(
             id,
             n,
             {region.name: region for region in regions},
-            self._connections,
+            connections or memories.log,
             str(id),
             instance=0,
             epoch_ns=0,
@@ -348,7 +399,7 @@ class Incarnation:
             trace=False,
             pause=MAX_FOLLOWER_POLL_S if segments.single_node else MULTI_NODE_FOLLOWER_POLL_S,
         )
-        self.process.wal_writer = self.wal_writer
+        self.process.wal_writer, self.process.memory_connections = self.wal_writer, memories
         self.process.begin(None)
         self._protocol = cast(ReplicaProtocol, self.process.protocol)
         if self.wal_writer is not None:

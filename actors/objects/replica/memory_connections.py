@@ -1,4 +1,6 @@
-"""Connects a replica to the memories (the copies of its log): by shared memory on this node, and by TCP on others.
+"""Connects a replica to the memories (the copies of its log).
+
+A memory set uses either verbs for all its memories, or shared memory for those on this node and TCP for the others.
 
 The log connections are used under the replica's lock. The heartbeat thread has separate connections, so that it never
 waits for that lock.
@@ -8,19 +10,30 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
+from rayrdma.actors.objects.node.segments import VERBS_HEARTBEATS, VERBS_LOG
+from rayrdma.actors.objects.node.transport import VERBS
+from rayrdma.actors.process.live_process import WriteAll
 from rayrdma.actors.process.omega import heartbeat_region
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Region
+from rayrdma.replication.consensus.entries import LOG
 from rayrdma.transports.connection import Connection
 from rayrdma.transports.frames import FrameConnection
 from rayrdma.transports.shm import ShmConnection
 from rayrdma.transports.tcp import TcpEnd
+
+if TYPE_CHECKING:
+    from rayrdma.transports.verbs.client import VerbsClient
+
+HEARTBEAT_SPIN_S = 0.0005
+"""How long the heartbeat thread waits for the device. Otherwise each round trip would take a whole heartbeat period."""
 
 
 class LazyConnection:
@@ -39,52 +52,102 @@ class LazyConnection:
     def _connection(self) -> Connection:
         return self._connect()
 
-    def close(self) -> None:
-        """Close the connection if it has been opened."""
-        if "_connection" in vars(self):
-            self._connection.close()
 
-
-def connect_memories(
-    log_dir: LogDirectory, replica_id: ReplicaId, regions: Sequence[Region], watch: Callable[[int], None]
-) -> list[Any]:
-    """Return a replica's lazy connections, indexed by memory number, up to the last memory of the next memory set.
-
-    The next set is included because the log may move there while the replica is running.
+class MemoryConnections:
+    """Opens the connections of one incarnation, and closes them.
 
     Args:
         replica_id: the process id and incarnation under which the replica connects.
-        regions: the regions that each memory holds.
-        watch: called with the file descriptor of each TCP connection, so that a response can wake the replica.
+        watch: called with each file descriptor on which a memory's response must wake the replica.
+    Attributes:
+        log: the connections by memory number, up to the last memory of the next set, to which the log may move while
+            the replica is running. They are opened on first use.
+        verbs: the client for those connections that use verbs; None until the first one is opened.
     """
 
-    def reach(memory: int) -> Connection:
+    def __init__(
+        self, log_dir: LogDirectory, replica_id: ReplicaId, regions: Sequence[Region], watch: Callable[[int], None]
+    ) -> None:
+        self._log_dir, self._id, self._regions, self._watch = log_dir, replica_id, regions, watch
+        self._active = active = log_dir.segments.active_set.memories
+        self._resources, self._clients = ExitStack(), list["VerbsClient"]()
+        self._fans: dict[Sequence[int], WriteAll | None] = {}
+        self.verbs: VerbsClient | None = None
+        self.log: list[Any] = [
+            LazyConnection(partial(self._connect, each)) for each in range(active[-1] + 1 + len(active))
+        ]
+
+    def _open_device(self, watch: Callable[[int], None]) -> VerbsClient:
+        from rayrdma.transports.verbs.client import VerbsClient  # pyverbs is optional
+
+        client = VerbsClient(self._id.process, self._log_dir.segments.max_processes, self._id.life, watch)
+        self._resources.callback(client.close)
+        self._clients.append(client)
+        return client
+
+    def _connect(self, memory: int) -> Connection:
+        log_dir, (process, life, lock) = self._log_dir, self._id
         # If the lock file that reserves this replica's process id was deleted, another process may have claimed that
         # id, so do not connect.
-        if not os.fstat(replica_id.lock).st_nlink:
+        if not os.fstat(lock).st_nlink:
             raise EnvironmentProblem(f"{log_dir.path} was removed, so this replica has lost its process id")
-        if log_dir.segments.local([memory]):
-            return ShmConnection(log_dir.segments.attach(memory, replica_id.process), regions, replica_id.process, 0)
-        endpoint = TcpEnd(log_dir.locate_memory(memory).address, memory, replica_id.process, replica_id.life)
-        watch(endpoint.fileno())
-        return FrameConnection(endpoint, regions)
+        connection: Connection
+        if log_dir.segments.local([memory]) and not log_dir.segments.uses_verbs(memory):
+            connection = ShmConnection(log_dir.segments.attach(memory, process), self._regions, process, 0)
+        elif (share := log_dir.locate_memory(memory)).verbs_server:
+            self.verbs = self.verbs or self._open_device(self._watch)
+            return self.verbs.connect(share.verbs_server, f"{VERBS_LOG}{memory}", self._regions)
+        else:
+            connection = FrameConnection(endpoint := TcpEnd(share.address, memory, process, life), self._regions)
+            self._watch(endpoint.fileno())
+        self._resources.callback(connection.close)
+        return connection
 
-    active = log_dir.segments.active_set.memories
-    return [LazyConnection(partial(reach, memory)) for memory in range(active[-1] + 1 + len(active))]
+    def to(self, memories: Sequence[int]) -> WriteAll | None:
+        """Return a writer that posts to the log of all these memories before it polls; None unless they use verbs."""
+        if memories not in self._fans:
+            self._fans[memories] = None
+            if (connections := [self.log[memory] for memory in memories])[0].transport == VERBS:
+                from rayrdma.transports.verbs.fan import VerbsFan
 
+                self._fans[memories] = VerbsFan(connections, LOG)
+        return self._fans[memories]
 
-def connect_heartbeats(log_dir: LogDirectory, replica_id: ReplicaId) -> list[Connection]:
-    """Return a replica's connections to the segments in which heartbeats are published.
+    def open_heartbeats(self) -> list[Connection]:
+        """Return connections to the segments in which heartbeats are published. With verbs, only reports are.
 
-    A multi-node log uses the heartbeat segment of every memory. A single-node log uses only one, because its memories
-    can only be lost together.
-    """
-    regions = [heartbeat_region(log_dir.segments.max_processes)]
-    return [
-        ShmConnection(log_dir.segments.attach_heartbeats(memory), regions, replica_id.process, 0)
-        if log_dir.segments.local([memory])
-        else FrameConnection(
-            TcpEnd(log_dir.locate_memory(memory).address, -1 - memory, replica_id.process, replica_id.life), regions
+        A multi-node log uses the heartbeat segment of every memory. A single-node log uses only one, because its
+        memories can only be lost together.
+        """
+        segments, (process, life, _) = self._log_dir.segments, self._id
+        regions, connections = [heartbeat_region(segments.max_processes)], list[Connection]()
+        for memory in self._active[: 1 if segments.single_node else None]:
+            connections.append(
+                ShmConnection(segments.attach_heartbeats(memory), regions, process, 0)
+                if segments.local([memory])
+                else FrameConnection(
+                    TcpEnd(self._log_dir.locate_memory(memory).address, -1 - memory, process, life), regions
+                )
+            )
+            self._resources.callback(connections[-1].close)
+        return connections
+
+    def open_verbs_heartbeats(self) -> list[Connection]:
+        """Return connections to the registers in which heartbeats are published if the log uses verbs."""
+        client, regions = (
+            self._open_device(lambda descriptor: None),
+            [heartbeat_region(self._log_dir.segments.max_processes)],
         )
-        for memory in log_dir.segments.active_set.memories[: 1 if log_dir.segments.single_node else None]
-    ]
+        for memory in self._active:
+            server = self._log_dir.locate_memory(memory).verbs_server
+            client.connect(server, f"{VERBS_HEARTBEATS}{memory}", regions).spin_s = HEARTBEAT_SPIN_S
+        return [*client.connections]
+
+    def check(self) -> None:
+        """Raise EnvironmentProblem if the RDMA device is down, or if a connection through it is lost."""
+        for client in self._clients:
+            client.check()
+
+    def close(self) -> None:
+        """Close all connections."""
+        self._resources.close()

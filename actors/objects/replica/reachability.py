@@ -8,6 +8,10 @@ can, it does lead, but counts that time as an outage, because remote callers can
 The memory actor also vouches for a leader whose call holds the GIL, and so stops its heartbeats. A replica that misses
 a remote leader's heartbeat reads the heartbeats on that leader's node. In the response, the memory actor replaces the
 count of each process that is executing a call with `EXECUTING`.
+
+With verbs, the heartbeats go through the device, and only those reports need the memory actor. A replica whose device
+does not reach a majority of the memories defers to another node. It could still take their write permission, over TCP,
+and would so depose every leader.
 """
 
 from __future__ import annotations
@@ -29,6 +33,8 @@ MAX_VOUCH_STEPS = 25
 """For how many steps such a report holds, unless a newer response or a heartbeat supersedes it."""
 MAX_REJOIN_STEPS = 10
 """For how many steps a restarted process waits for the first report of every other node."""
+MAX_DEVICE_SILENCE_STEPS = 10
+"""A memory counts as reachable by verbs if it has responded within this many steps."""
 
 
 class MultiNodeBoard(MemoryBoard):
@@ -40,7 +46,10 @@ class MultiNodeBoard(MemoryBoard):
         was_reachable: whether this node's memory actor was running at the last step.
         substitutes: the process ids of the nodes that respond. Empty unless this node is unreachable, and those nodes
             have a majority without it.
+        delegate: a process id of another node, if this process must not lead even though it trusts nobody; else None.
     """
+
+    delegate: int | None = None
 
     def __init__(
         self, owner: int, connections: Sequence[Connection], ids: Sequence[range], is_reachable: Callable[[], bool]
@@ -102,6 +111,52 @@ class MultiNodeBoard(MemoryBoard):
                     self._vouched.pop(process, None)
 
 
+class _DeviceBoard(MemoryBoard):
+    """A `MemoryBoard` that counts, for each memory, the steps since its last response."""
+
+    def __init__(self, owner: int, connections: Sequence[Connection]) -> None:
+        super().__init__(owner, connections)
+        self.silent_steps = [0] * len(connections)
+
+    def look(self) -> Mapping[int, int]:
+        self.silent_steps = [steps + 1 for steps in self.silent_steps]
+        return super().look()
+
+    def _take(self, memory: int, response: Any) -> None:
+        super()._take(memory, response)
+        if response is not PENDING:
+            self.silent_steps[memory] = 0
+
+
+class VerbsBoard(MultiNodeBoard):
+    """A `MultiNodeBoard` whose heartbeats are one-sided operations on the connections ``through_device``."""
+
+    def __init__(
+        self,
+        owner: int,
+        connections: Sequence[Connection],
+        ids: Sequence[range],
+        is_reachable: Callable[[], bool],
+        through_device: Sequence[Connection],
+    ) -> None:
+        super().__init__(owner, connections, ids, is_reachable)
+        self._device = _DeviceBoard(owner, through_device)
+        self._other_node = next((each.start for each in ids if owner not in each), None)
+
+    def show(self, count: int) -> None:
+        self._device.show(count)
+        for memory, operation in enumerate(self._busy):  # no write follows that would collect a report
+            if operation is not None:
+                self._take(memory, self._connections[memory].poll())
+
+    def look(self) -> Mapping[int, int]:
+        super().look()
+        self._seen |= self._device.look()
+        responsive = sum(steps <= MAX_DEVICE_SILENCE_STEPS for steps in self._device.silent_steps)
+        self.delegate = None if responsive >= majority(len(self._connections)) else self._other_node
+        return self._seen
+
+
 class MultiNodeOmega(IdleAwareOmega):
     """A failure detector that stops sending heartbeats, and defers, while a replica on another node should lead."""
 
@@ -112,7 +167,8 @@ class MultiNodeOmega(IdleAwareOmega):
         return next((q for q in self._trusted_processes() if q in substitutes), None) if substitutes else None
 
     def _first_trusted(self) -> int:
-        return super()._first_trusted() if (substitute := self._find_substitute()) is None else substitute
+        leader = super()._first_trusted() if (substitute := self._find_substitute()) is None else substitute
+        return leader if leader != self._process or self._board.delegate is None else self._board.delegate
 
     def _is_vouched_for(self, process: int) -> bool:
         return self._board.is_vouched_for(process) or super()._is_vouched_for(process)

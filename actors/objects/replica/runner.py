@@ -21,7 +21,6 @@ from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.objects.replica.directory_protocol import Directory, Dispatcher
 from rayrdma.actors.objects.replica.incarnation import Incarnation
 from rayrdma.actors.objects.replica.local_calls import LocalCalls
-from rayrdma.actors.objects.replica.machine_factory import build_machine
 from rayrdma.actors.objects.replica.outbox_view import OutboxView
 from rayrdma.actors.objects.replica.status_reporter import StatusReporter
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
@@ -53,7 +52,6 @@ class LocalReplica:
         modules: Modules = USER_PROCESS_MODULES,
         directory: Directory | None = None,
     ) -> None:
-        build_machine(spec, modules)  # if the class cannot be loaded, raise here and not on the supervisor's thread
         install_ray_guard()
         self._directory = directory
         self._dispatcher: Dispatcher | None = None

@@ -10,6 +10,7 @@ import collections
 import inspect
 import os
 import sys
+import time
 from collections.abc import Callable, Sequence
 from inspect import unwrap
 from itertools import pairwise
@@ -40,6 +41,9 @@ NOT_PARTICIPATING = -1
 """The process id that is reported for a replica that is not participating in the log."""
 MAX_LISTED_RECEIVERS = 10
 """The maximum number of message receivers that a status lists."""
+MAX_LISTED_LEADERS = 5
+"""The maximum number of leader changes that the status of an actor lists."""
+FAILOVER_WINDOW_S = 15 * 60
 ALL_MEMBERS = "all"
 """Passed instead of one member's actor id to request the status of every member of a pool."""
 DeliveryErrorLookup = Callable[[str, Receiver], str]
@@ -212,6 +216,8 @@ class Status(msgspec.Struct, frozen=True):
             accepts calls. A draining node does not count, and neither does a replica that has diverged.
         lacks: a description of the nodes that the actor needs to replace lost or drained ones; empty if it needs none.
         failures: the background jobs that are failing, in the actor's processes and in the calling process.
+        transport: how the replicas reach the copies of the log: "shm", "tcp" or "verbs".
+        transport_reason: why the actor uses that transport.
     """
 
     name: str
@@ -230,6 +236,8 @@ class Status(msgspec.Struct, frozen=True):
     whole: bool = False
     lacks: str = ""
     failures: tuple[Failure, ...] = ()
+    transport: str = ""
+    transport_reason: str = ""
 
     def with_local_failures(self, actor_id: str) -> Status:
         """Return this status with the actor's failures in the calling process added."""
@@ -245,9 +253,11 @@ class Status(msgspec.Struct, frozen=True):
     def size(self) -> int:
         """The size of the actor's state in bytes.
 
-        A replica's estimate only grows between measurements, so the lowest estimate is used.
+        A replica's estimate only grows between measurements, so the lowest estimate is used. A replica that has
+        just restarted still has the initial state, and counts only if all do.
         """
-        return min((replica.size for replica in self.replicas.values() if replica and replica.limit), default=0)
+        running = (replica for replica in self.replicas.values() if replica and replica.limit)
+        return min(((not replica.applied, replica.size) for replica in running), default=(True, 0))[1]
 
     @property
     def unstored(self) -> int:
@@ -402,6 +412,12 @@ def _is_replication_code(frame: FrameType) -> bool:
     return Path(frame.f_code.co_filename).is_relative_to(REPLICATION_SOURCE)
 
 
+def recent_failovers(status: Status, now: float) -> int:
+    """Return the most leader changes that one replica has seen lately. Unlike a counter, this outlives the manager."""
+    histories = (replica.leaders for replica in status.replicas.values() if replica)
+    return max((sum(at > now - FAILOVER_WINDOW_S for at, _ in leaders) for leaders in histories), default=0)
+
+
 class StatusMetrics:
     """The Ray metrics that export an actor's status to Ray's dashboard and to Prometheus."""
 
@@ -411,6 +427,7 @@ class StatusMetrics:
         self._lag = Gauge("rayrdma_lag_slots", "Log slots by which a replica trails the most advanced one.", tags)
         self._ring = Gauge("rayrdma_ring_used", "Fraction of the log's ring buffer in use, from 0 to 1.", tags)
         self._failovers = Counter("rayrdma_fail_overs", "Number of leader changes.", ("object",))
+        self._recent_failovers = Gauge("rayrdma_recent_fail_overs", "Leader changes in 15 minutes.", ("object",))
         self._unstored = Gauge("rayrdma_unstored_calls", "Calls executed but not yet stored.", ("object",))
         self._due = Gauge("rayrdma_due_messages", "Messages that are due but not yet delivered.", ("object",))
         self._may_lose = Gauge("rayrdma_may_lose_machines", "Nodes that an actor can afford to lose.", ("object",))
@@ -446,7 +463,8 @@ class StatusMetrics:
         self._reported_methods = methods
         if status.storage:
             self._unstored.set(status.unstored, {"object": status.name})
-        for time, _ in status.leaders:
-            if time > self._last_leader_change_at:
+        self._recent_failovers.set(recent_failovers(status, time.time()), {"object": status.name})
+        for changed_at, _ in status.leaders:
+            if changed_at > self._last_leader_change_at:
                 self._failovers.inc(1, {"object": status.name})
-                self._last_leader_change_at = time
+                self._last_leader_change_at = changed_at

@@ -40,13 +40,17 @@ from rayrdma.actors.objects.replica.incarnation import (
     Diverged,
     Incarnation,
     Interrupted,
+    on_main_thread,
 )
+from rayrdma.actors.objects.replica.machine_factory import build_machine
 from rayrdma.actors.objects.replica.wal_writer import WalWriter
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import BackgroundCall, CodeUnavailable
 from rayrdma.replication.consensus.state import ExecutionLost, ReplicaState
 from rayrdma.replication.executor.follower import Report
+from rayrdma.replication.pools.pool_machine import Pool
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.verifier import Difference
 from rayrdma.transports.local_socket import LocalSocket
 
@@ -59,8 +63,8 @@ HEALTH_CHECK_INTERVAL_S = 1.0
 """The interval between checks for a stopped actor, a log that has moved to other memories, and dead threads."""
 RESTART_DELAY_S = 1.0
 """The pause after an incarnation has failed or could not start."""
-MAX_LEADER_CHANGES = 5
-"""How many leader changes a replica remembers for its status."""
+MAX_LEADER_CHANGES = 20
+"""How many leader changes a replica remembers. The alert on many failovers needs more than ten."""
 MAX_REMEMBERED_YIELDS = 64
 COMMIT_WAIT_S = 5.0
 """How long a snapshot waits until the batch that the leader has executed is committed."""
@@ -111,7 +115,9 @@ class ReplicaSupervisor:
         self.leader_changes: deque[tuple[float, int]] = deque(maxlen=MAX_LEADER_CHANGES)
         self._yielded_slots: deque[int] = deque(maxlen=MAX_REMEMBERED_YIELDS)
         self.reports = FollowerReports(self.spec.origin, self._current_report, lambda: self.log_dir, self.stopped)
-        self.incarnation = self._create_incarnation()
+        # If the class cannot be loaded, raise here, before a process id is claimed. A pool loads no class yet.
+        machine = build_machine(spec, modules, on_main_thread)
+        self.incarnation = self._create_incarnation(None if isinstance(machine, Pool) else machine)
         self.thread = threading.Thread(target=self._run, name="replica", daemon=True)
 
     def start(self) -> None:
@@ -173,7 +179,7 @@ class ReplicaSupervisor:
             except BaseException as error:
                 incarnation.fail(error)
 
-    def _create_incarnation(self) -> Incarnation:
+    def _create_incarnation(self, machine: ActorMachine | None = None) -> Incarnation:
         self.log_dir = log_dir = self.log_dir.reload()
         with log_dir.explain_errors():
             replica_id, storage = self._claim_id(), self.spec.storage
@@ -182,7 +188,14 @@ class ReplicaSupervisor:
             )
             on_leader_change = self._record_leader_change
             return Incarnation(
-                log_dir, self.spec, self._modules, replica_id, on_leader_change, create_wal_writer, self._yield_once
+                log_dir,
+                self.spec,
+                self._modules,
+                replica_id,
+                on_leader_change,
+                create_wal_writer,
+                self._yield_once,
+                machine,
             )
 
     def _yield_once(self, difference: Difference) -> None:
@@ -306,6 +319,7 @@ class ReplicaSupervisor:
                     return
                 else:
                     self._check_threads(incarnation)
+                    incarnation.memories.check()
                 if now > stable_at:
                     background_failures.resolve(self.spec.origin, RUN_JOB)
                 next_check = time.monotonic() + HEALTH_CHECK_INTERVAL_S

@@ -243,7 +243,7 @@ class StrikeForwarder:
 class PoolWatchdog:
     """A job that kills any other process of the pool on this node whose call exceeds its time limit.
 
-    The job starts at once, and runs until the pool's directory is removed.
+    The job starts at once, and runs until it is cancelled or the pool's directory is removed.
 
     Args:
         directory: the pool's shared-memory directory on this node.
@@ -263,7 +263,8 @@ class PoolWatchdog:
         # The sum of all markers' counters changes with every call, which shows whether the pool is idle.
         self._counter_sum, self._last_activity_at = 0, time.monotonic()
         self._checked_at = time.monotonic()
-        Job(actor_id, "pool watchdog", self._check, self._interval_s).run_in(self._interval_s)
+        self.job = Job(actor_id, "pool watchdog", self._check, self._interval_s)
+        self.job.run_in(self._interval_s)
 
     def _check(self) -> float:
         """Check the markers, and return the seconds until the next check."""

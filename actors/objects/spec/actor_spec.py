@@ -12,6 +12,7 @@ import msgspec
 
 from rayrdma.actors.objects.code.bundle import NO_CODE, ClassCode, read_code
 from rayrdma.actors.objects.code.class_inspection import GENERATOR, PROPERTY, Returns
+from rayrdma.actors.objects.node.transport import AUTO, VERBS
 from rayrdma.actors.objects.spec.arguments import pack_checked_arguments
 from rayrdma.actors.objects.spec.settings import NO_RAY_SETTINGS, POOL_KIND, RaySettings, Settings
 from rayrdma.clusters.needs import ANY, Needs
@@ -30,6 +31,10 @@ BUILT_IN_METHODS = UPGRADE, ACCEPT_STATE, TICK, CLASS_VERSION, *RAY_METHODS
 
 class NotRestored(EnvironmentProblem):
     """The actor was not created: its stored state cannot be restored, or there is not enough shared memory for it."""
+
+
+class VerbsUnavailable(NotRestored):
+    """An actor requires RDMA, but one of its nodes cannot use it."""
 
 
 class OwnedElsewhere(NotRestored):
@@ -90,7 +95,8 @@ class ActorSpec:
         replicas: the number of replicas that run in their own Ray actors.
         memories: the number of copies of the log.
         shape: the log's dimensions, including the maximum size of the state.
-        machines: the ids of the Ray nodes that host the actor initially. The first is the node on which it is created.
+        machines: the ids of the Ray nodes that host the actor initially, or to which it has spread. The first is
+            the node on which it is created.
         processes: the maximum number of processes that can run a replica at the same time.
         regions: additional regions of registers in each memory (log copy), besides those of the log.
         needs: the resources and labels that a node must have to replace a lost node.
@@ -112,6 +118,8 @@ class ActorSpec:
         returns: the members of the class that handles treat specially.
         ray: the options of the actor's Ray processes.
         waits: the names of the async methods.
+        transport: the option of that name.
+        may_spread: whether the actor moves from one node to several when the cluster grows.
     """
 
     kind: str
@@ -141,6 +149,13 @@ class ActorSpec:
     returns: Returns = ()
     ray: RaySettings = NO_RAY_SETTINGS
     waits: tuple[str, ...] = ()
+    transport: str = AUTO
+    may_spread: bool = False
+
+    @property
+    def has_memory_actors(self) -> bool:
+        """Whether Ray actors host the memories. Otherwise the manager creates them, in its node's shared memory."""
+        return len(self.machines) > 1 or self.transport == VERBS
 
     @property
     def is_pool(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 
 from msgspec.structs import replace
@@ -10,11 +11,16 @@ from rayrdma.clusters.capacity import bytes_available
 from rayrdma.model.regions import UNLIMITED_BYTES
 from rayrdma.replication.consensus.entries import LogShape
 from rayrdma.transports import SHARED_MEMORY
+from rayrdma.transports.verbs.here import lockable_bytes
 
 NO_LIMIT = 1 << 19
 """The default ``state_bytes``, which means that only the node's free memory limits the state.
 
 Earlier releases enforced this number as a limit. It is now only a sentinel.
+"""
+LOCKED_BYTES_PER_STATE_BYTE = 64
+"""How much locked memory a copy of the log may need over verbs, relative to the state. Each of three replicas may hold
+two snapshots with their batches, in a heap with free space, which is registered for reading and for writing.
 """
 
 
@@ -41,7 +47,7 @@ def free_memory_bytes(shared: bool = True) -> int:
     return free
 
 
-def state_capacity_bytes(size: int = 0) -> int:
+def state_capacity_bytes(size: int = 0, locked_copies: int = 0) -> int:
     """Return the largest state, in bytes, that fits in this node's memory, regardless of the configured limit.
 
     A state needs four times its size: the state and its snapshot, and as much again while a new snapshot is written.
@@ -49,5 +55,9 @@ def state_capacity_bytes(size: int = 0) -> int:
     Args:
         size: the state's current size in bytes. The state and its snapshot already occupy twice this much, which is
             added to the free memory.
+        locked_copies: how many copies of the log this node registers with an RDMA device.
     """
-    return (free_memory_bytes() + 2 * size) // 4
+    capacity = (free_memory_bytes() + 2 * size) // 4
+    if locked_copies and (lockable := lockable_bytes()) < math.inf:
+        return min(capacity, int(lockable) // locked_copies // LOCKED_BYTES_PER_STATE_BYTE)
+    return capacity

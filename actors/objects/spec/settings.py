@@ -60,6 +60,7 @@ class Settings(Record, frozen=True):
         verify: whether a call is acknowledged only after a follower has reproduced it.
         call_deadline: the seconds for which a call may run while the actor is in a pool; 0 means the default.
         ray: the options that come from Ray.
+        transport: how replicas reach the copies of the log: "auto", "verbs" or "tcp".
     """
 
     replicas: int
@@ -75,3 +76,4 @@ class Settings(Record, frozen=True):
     verify: bool = False
     call_deadline: float = 0.0
     ray: RaySettings = NO_RAY_SETTINGS
+    transport: str = "auto"

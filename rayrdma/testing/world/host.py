@@ -20,11 +20,14 @@ from rayrdma.actors.objects.replica import watchdog
 from rayrdma.actors.process import omega
 from rayrdma.actors.process.robust_mutex import RobustMutex
 from rayrdma.clusters.capacity import bytes_available
+from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.testing.world.kernel import Fiber, Kernel, Node, Process
 from rayrdma.testing.world.linker import Linker, NotSimulated
+from rayrdma.testing.world.modules import forked_child
 from rayrdma.testing.world.shared_memory import SharedMemory
 from rayrdma.testing.world.subprocesses import Subprocesses
 from rayrdma.testing.world.volatile_disk import os_error
+from rayrdma.transports.verbs.here import check_usable_for_actors
 
 MEMORY_BYTES = 8 << 30
 CPU_COUNT = 2
@@ -57,6 +60,7 @@ class Host:
         linker.allow(os, "geteuid", "getuid", "strerror", "fsencode", "fsdecode", "fspath")
         linker.substitute(bytes_available, lambda: MEMORY_BYTES)
         linker.substitute(trust_ray_user, lambda: None)
+        linker.substitute(check_usable_for_actors, _no_device)
 
         linker.substitute(omega.is_process_dead, lambda pid: self._local_process(pid) is None)
         linker.substitute(omega.is_process_running, self._is_running)
@@ -136,13 +140,18 @@ class _Environment(MutableMapping[str, str]):
         return len(self._kernel.process.environ)
 
 
+def _no_device(allow_limit: bool = False) -> str:
+    raise EnvironmentProblem("a simulated node has no RDMA device")
+
+
 class _ForkedCall:
     """A `ForkedCall`. Its function runs at once, but the result becomes available only after `FORKED_CALL_NS`."""
 
     def __init__(self, kernel: Kernel, function: Callable[[], Sequence[bytes]]) -> None:
         self._kernel, self._ready_ns = kernel, kernel.now_ns + FORKED_CALL_NS
         try:
-            self._result = b"".join(function())
+            with forked_child(kernel.process):
+                self._result = b"".join(function())
         except Exception:
             self._result = b""
 

@@ -25,6 +25,7 @@ from rayrdma.actors.objects.directory.ray_proxy import check_ray_name_is_free, p
 from rayrdma.actors.objects.refs import early_cancel
 from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.ray_support.hash_seed import read_worker_seed
+from rayrdma.actors.ray_support.nodes import run_on_nodes
 from rayrdma.clusters.needs import NODE_ID_LABEL
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.state_machine.context import forbid_call_in_method
@@ -162,6 +163,7 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
     linker.substitute(ray_private.nested_serialization, nullcontext)
     linker.substitute(ray_private.holds_cpu_while_blocked, lambda: False)
     linker.substitute(ray_private.never_start_ray, lambda: None)
+    linker.substitute(run_on_nodes, lambda nodes, function, *args: [function(*args) for _ in nodes])
     linker.patch(ray_objects, "pickled", {})
 
 
@@ -176,7 +178,7 @@ def _install_key_value_store(kernel: Kernel, linker: Linker) -> None:
             values[full_key] = _as_bytes(value)
         return existed
 
-    def get(key: str | bytes, *, namespace: str | bytes) -> bytes | None:
+    def get(key: str | bytes, *, namespace: str | bytes = "") -> bytes | None:
         values, full_key = locate(key, namespace)
         return values.get(full_key)
 

@@ -50,7 +50,7 @@ def sweepers(folder: Path) -> list[int]:
     found = []
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
-            if f"-I\0{sweeper.__file__}\0{folder}\0".encode() in (process / "cmdline").read_bytes():
+            if f"{sweeper.DETACH}\0{sweeper.__file__}\0{folder}\0".encode() in (process / "cmdline").read_bytes():
                 found.append(int(process.name))
     return found
 

@@ -14,7 +14,7 @@ import rayrdma
 from rayrdma.actors.objects.directory.create import leave_pool
 from rayrdma.actors.objects.hosting.placement import stop_helper_actors
 from rayrdma.actors.objects.refs.actor_ref import find_running_actor
-from rayrdma.actors.objects.services import pool_controller
+from rayrdma.actors.objects.services import member_move
 from rayrdma.replication.pools.pool_machine import LOCATE_MEMBER
 from rayrdma.testing.world.world import World
 from tests.actors import handle_features
@@ -64,7 +64,7 @@ def test_a_late_mover_does_not_stop_an_actor_that_was_lost_after_its_move(monkey
     """The caller and the pool's controller both move a member. The pool forgets it while the slower one is at work."""
     pooled = rayrdma.replicated(shares="pool")(Tally)
     tally, neighbour = (pooled.options(name=name).remote() for name in ("tally", "neighbour"))
-    member, is_stored, caller = tally._info, pool_controller.is_stored, os.getpid()
+    member, is_stored, caller = tally._info, member_move.is_stored, os.getpid()
 
     def overtaken(*args: object) -> object:
         if os.getpid() != caller:  # simulated processes share the patch
@@ -74,7 +74,7 @@ def test_a_late_mover_does_not_stop_an_actor_that_was_lost_after_its_move(monkey
         wait_for(lambda: member.pool.call(LOCATE_MEMBER, member.facts.origin) is False, "the pool to forget the member")
         return is_stored(*args)
 
-    monkeypatch.setattr(pool_controller, "is_stored", overtaken)
+    monkeypatch.setattr(member_move, "is_stored", overtaken)
     leave_pool(member, "a test")
     try:
         assert tally.add("key") == 2

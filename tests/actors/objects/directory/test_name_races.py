@@ -13,7 +13,7 @@ from rayrdma.actors.objects.hosting import manager_actor
 from rayrdma.actors.objects.node.errors import MajorityLost
 from rayrdma.actors.objects.refs import actor_ref
 from rayrdma.actors.objects.refs.pooled_ref import PoolRef
-from rayrdma.actors.objects.services import pool_controller
+from rayrdma.actors.objects.services import member_move, pool_controller
 from rayrdma.actors.ray_support.nodes import NAMESPACE, actor_names
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import FINISH_MOVE, START_MOVE
@@ -55,11 +55,11 @@ def start_move(tally):
         tally._info.pool.call(START_MOVE, tally._info.spec.origin, "a test")
 
 
-def wait_for(condition):
+def wait_for(condition, interval_s=0.05):
     for _ in range(1200):
         if condition():
             return
-        time.sleep(0.05)
+        time.sleep(interval_s)
     pytest.fail("the condition never held")
 
 
@@ -132,7 +132,7 @@ def test_every_caller_gets_the_reason_for_a_refused_restore(world, stored):
 
     def start_first_caller():
         first.append(in_client(world, get, world.disk.path))
-        wait_for(lambda: "tally" in actor_names())
+        wait_for(lambda: "tally" in actor_names(), 0.002)  # a refused actor has its name only briefly
         before(world, actor_ref, "GatewaySelector", clean_up_as_the_first_caller, lambda *_: is_driver())
 
     def is_driver():
@@ -202,7 +202,7 @@ def test_a_slow_move_does_not_delete_an_actor_that_was_lost_after_moving(world, 
     tally, _ = stored(pool="pool"), stored("other", pool="pool")
     before(world, pool_controller.PoolController, "_move_next", lambda: wait_for(lambda: "tally" in actor_names()))
     before(world, PoolRef, "call", finish_the_move_and_lose_the_actor, is_joiner_finishing)
-    pool_controller.move_out(lookup.DIRECTORY, tally._info.pool, tally._info.spec.origin, "a test")
+    member_move.move_out(lookup.DIRECTORY, tally._info.pool, tally._info.spec.origin, "a test")
     assert get(world.disk.path).add() == 3
 
 
@@ -212,8 +212,8 @@ def test_a_slow_move_does_not_revive_an_actor_that_was_stopped_after_moving(worl
         return world.kernel.process is world.kernel.main.process
 
     tally, _ = stored(pool="pool"), stored("other", pool="pool")
-    before(world, pool_controller, step, lambda: tally._info.follow().stop(), is_joiner)
-    pool_controller.move_out(lookup.DIRECTORY, tally._info.pool, tally._info.spec.origin, "a test")
+    before(world, member_move, step, lambda: tally._info.follow().stop(), is_joiner)
+    member_move.move_out(lookup.DIRECTORY, tally._info.pool, tally._info.spec.origin, "a test")
     assert "tally" not in actor_names()
     with pytest.raises(ValueError, match="tally"):
         get(world.disk.path)

@@ -1,0 +1,145 @@
+"""The choice of a transport on several Ray nodes, as devices and nodes come and go.
+
+The nodes share the guest. Each uses the device that `VARIABLE` names in its environment.
+"""
+
+import os
+import signal
+import subprocess
+import time
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+import ray
+from ray.cluster_utils import Cluster
+
+import rayrdma
+from rayrdma.benchmarks.verbs import compare_transports
+from rayrdma.transports.verbs.here import VARIABLE
+from tests.actors.leftovers import wait_for
+
+pytestmark = pytest.mark.verbs
+
+SECONDS, FALLBACK_TIMEOUT_S = 240.0, 40.0
+ADDRESS = "10.0.3.1"
+
+
+def shell(line):
+    subprocess.run(line, shell=True, check=True)
+
+
+def box_class():
+    class Box:
+        def __init__(self):
+            self.items = []
+
+        def add(self, item=b""):
+            self.items.append(item)
+            return len(self.items)
+
+    return Box
+
+
+class Nodes:
+    """A Ray cluster. A node has the resource ``name`` of each group that it is in."""
+
+    def __init__(self):
+        self.cluster = Cluster()
+
+    def add(self, device, *groups):
+        with patch.dict(os.environ, {VARIABLE: device}):
+            resources, memory = dict.fromkeys(groups, 1), 100 << 20
+            options = {} if self.cluster.head_node else {"include_dashboard": False}
+            return self.cluster.add_node(
+                num_cpus=1, resources=resources, object_store_memory=memory, node_ip_address=ADDRESS, **options
+            )
+
+
+@pytest.fixture(scope="module")
+def nodes():
+    made = Nodes()
+    made.add("rxe0", "rdma", "mixed", "fragile", "replaced")
+    ray.init(address=made.cluster.address, _node_ip_address=ADDRESS)
+    made.add("rxe0", "rdma", "mixed", "fragile", "replaced")
+    made.without_device = made.add("none", "mixed")
+    yield made
+    ray.shutdown()
+    made.cluster.shutdown()
+
+
+def create(group, **options):
+    return rayrdma.replicated(resources={group: 1}, **options)(box_class()).remote()
+
+
+def wait_until_whole(box, transport, first_memory=0, timeout_s=SECONDS):
+    """Wait until the actor is healthy, uses this transport, and has moved to the memories from ``first_memory`` on."""
+    deadline = time.monotonic() + timeout_s
+    while True:
+        has_moved = box._info.log_directory().segments.active_set.memories[0] >= first_memory
+        if (status := box.status()).whole and status.transport == transport and has_moved:
+            return status
+        assert time.monotonic() < deadline, str(status)
+        time.sleep(1)
+
+
+def test_one_node_without_a_device_makes_auto_fall_back_and_verbs_refuse(nodes):
+    box = create("mixed")
+    status = box.status()
+    assert (box.add(), status.transport) == (1, "tcp")
+    assert status.transport_reason == f"node {ADDRESS} cannot use RDMA: {VARIABLE}=none disables verbs on this host"
+    box.stop()
+    with pytest.raises(
+        rayrdma.EnvironmentProblem, match=r'has transport="verbs", but node .* cannot use RDMA: [^\n]*$'
+    ):
+        create("mixed", transport="verbs")
+
+
+def test_the_benchmark_compares_verbs_with_tcp(nodes):
+    third = nodes.add("rxe0", "rdma")
+    nodes.cluster.remove_node(nodes.without_device, allow_graceful=True)
+    figures = compare_transports()
+    print(*figures, sep="\n")
+    names = [f"actor {what}, {transport}, 3 nodes" for what in ("call", "failover") for transport in ("tcp", "verbs")]
+    assert [figure.name for figure in figures] == names
+    assert all(figure.ratio > 0 for figure in figures[1::2])
+    nodes.cluster.remove_node(third, allow_graceful=True)
+
+
+def test_a_replaced_node_keeps_verbs_if_it_has_a_device(nodes):
+    third = nodes.add("rxe0", "replaced")
+    box = create("replaced")
+    assert box.add(bytes(1 << 20)) == 1
+    assert wait_until_whole(box, "verbs").transport_reason == "all its nodes passed the RDMA connection test"
+    for count, (device, transport) in enumerate([("rxe0", "verbs"), ("none", "tcp")], start=1):
+        spare = nodes.add(device, "replaced")
+        nodes.cluster.remove_node(third, allow_graceful=True)
+        assert box.add() == 2 * count
+        third = spare
+        wait_until_whole(box, transport, 3 * count)
+        assert box.add() == 2 * count + 1
+    os.kill(box.status().leader.pid, signal.SIGKILL)
+    assert box.add() == 6
+    box.stop()
+    nodes.cluster.remove_node(third, allow_graceful=True)
+
+
+def test_a_device_that_fails_under_load_makes_auto_fall_back(nodes):
+    """Two software devices of one host cannot reach each other, so the node has an address of its own, and loses it."""
+    shell("ip addr add 10.0.3.2/32 dev eth0")
+    gids = Path("/sys/class/infiniband/rxe0/ports/1/gids")
+    (index,) = wait_for(lambda: [n for n in range(8) if "0a00:0302" in (gids / str(n)).read_text()], "the new GID")
+    nodes.add(f"rxe0:1:{index}", "fragile")
+    box = create("fragile")
+    assert (status := box.status()).transport == "verbs", status.transport_reason
+    wait_until_whole(box, "verbs")
+    count, causes, deadline = box.add(), set(), time.monotonic() + FALLBACK_TIMEOUT_S
+    shell("ip addr del 10.0.3.2/32 dev eth0")
+    while (status := box.status()).transport != "tcp":
+        causes |= {failure.cause for failure in status.failures}
+        assert box.add.options(timeout=FALLBACK_TIMEOUT_S)() == (count := count + 1)
+        assert time.monotonic() < deadline, str(status)
+    assert any(f"GID {index}" in cause for cause in causes), causes
+    assert f"has no GID {index}" in wait_until_whole(box, "tcp", timeout_s=FALLBACK_TIMEOUT_S).transport_reason
+    assert box.add() == count + 1
+    box.stop()
