@@ -84,7 +84,8 @@ groups:
           description: "`rayrdma status` names the job and its cause."
       - alert: RayrdmaManyFailOvers
         # A rolling restart changes the leader several times per node, and may trigger this alert.
-        expr: max by (ray_io_cluster, object) (increase(ray_rayrdma_fail_overs_total[15m])) > 10
+        # The reporting process may be the leader that keeps dying, so each series may be short, with gaps in between.
+        expr: max by (ray_io_cluster, object) (max_over_time(ray_rayrdma_recent_fail_overs[5m])) > 10
         labels: {severity: warning}
         annotations:
           summary: "The leader of {{ $labels.object }} keeps changing"

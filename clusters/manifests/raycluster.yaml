@@ -13,16 +13,18 @@ spec:
     redisAddress: rayrdma-redis:6379  # To use your own Redis, add redisPassword and delete the Redis resources below.
   headGroupSpec:
     rayStartParams: {}
-    template: &machine
+    template:
       spec:
-        affinity:  # Require one pod per host. Otherwise a single host failure could destroy two log copies.
+        affinity:  # Only preferred: after the loss of one host of three, a new head has to share a host with a worker.
           podAntiAffinity:
-            requiredDuringSchedulingIgnoredDuringExecution:
-              - topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {ray.io/cluster: rayrdma}
+            preferredDuringSchedulingIgnoredDuringExecution: &own-host
+              - weight: 100
+                podAffinityTerm:
+                  topologyKey: kubernetes.io/hostname
+                  labelSelector:
+                    matchLabels: {ray.io/cluster: rayrdma}
         #storage securityContext: {fsGroup: 100}  # the group of the image's user
-        containers:
+        containers: &containers
           - name: ray
             image: rayproject/ray:2.60.0-py311
             env:
@@ -37,15 +39,37 @@ spec:
             volumeMounts:
               - {name: shared-memory, mountPath: /dev/shm}
               #storage - {name: storage, mountPath: /storage}
-        volumes:
+        volumes: &volumes
           - name: shared-memory  # Ray's object store takes 30 % of the pod's memory; replicated actors use the rest.
             emptyDir: {medium: Memory, sizeLimit: 4Gi}
           #storage - {name: storage, persistentVolumeClaim: {claimName: rayrdma-storage}}
   workerGroupSpecs:
     - groupName: workers
       replicas: 2
+      minReplicas: 2
+      maxReplicas: 10
       rayStartParams: {}
-      template: *machine
+      template:
+        spec:
+          affinity:  # Require one worker per host. Otherwise a single host failure could destroy two log copies.
+            podAntiAffinity:
+              requiredDuringSchedulingIgnoredDuringExecution:
+                - topologyKey: kubernetes.io/hostname
+                  labelSelector:
+                    matchLabels: {ray.io/cluster: rayrdma, ray.io/node-type: worker}
+              preferredDuringSchedulingIgnoredDuringExecution: *own-host
+          #storage securityContext: {fsGroup: 100}
+          containers: *containers
+          volumes: *volumes
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget  # A drain evicts one pod at a time. With more workers, raise this to their number.
+metadata:
+  name: rayrdma
+spec:
+  minAvailable: 2
+  selector:
+    matchLabels: {ray.io/cluster: rayrdma}
 ---
 apiVersion: apps/v1
 kind: Deployment

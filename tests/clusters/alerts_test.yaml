@@ -59,8 +59,11 @@ tests:
       - {series: 'ray_rayrdma_due_messages{object="stuck"}', values: 1x12}
       - {series: 'ray_rayrdma_failing_jobs{object="busy"}', values: 0 1 1 0 0 2 0 0 1 0 0 1 1}
       - {series: 'ray_rayrdma_failing_jobs{object="stuck"}', values: 0 1x12}
-      - {series: 'ray_rayrdma_fail_overs_total{object="busy"}', values: 40x5 46x6}
-      - {series: 'ray_rayrdma_fail_overs_total{object="stuck"}', values: 1+2x12}
+      - {series: 'ray_rayrdma_recent_fail_overs{object="busy"}', values: 0x5 6x6}
+      # The leader dies again and again, and each of its successors starts a new series.
+      - {series: 'ray_rayrdma_recent_fail_overs{object="stuck", WorkerId="1"}', values: 2 4 stale}
+      - {series: 'ray_rayrdma_recent_fail_overs{object="stuck", WorkerId="2"}', values: _x5 8 stale}
+      - {series: 'ray_rayrdma_recent_fail_overs{object="stuck", WorkerId="3"}', values: _x10 12 stale}
     promql_expr_test:
       - eval_time: 12m
         expr: *firing

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import tomllib
 from pathlib import Path
@@ -44,9 +45,41 @@ def test_kuberay_makes_three_machines_with_shared_memory_that_are_apart() -> Non
         (mounted,) = (mount["name"] for mount in ray["volumeMounts"] if mount["mountPath"] == "/dev/shm")
         (volume,) = (volume for volume in pod["volumes"] if volume["name"] == mounted)
         assert volume["emptyDir"]["medium"] == "Memory"
-        ((apart,),) = pod["affinity"]["podAntiAffinity"].values()
-        assert apart["topologyKey"] == "kubernetes.io/hostname"
-        assert apart["labelSelector"]["matchLabels"] == {"ray.io/cluster": cluster["metadata"]["name"]}
+        (preferred,) = pod["affinity"]["podAntiAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"]
+        assert preferred["podAffinityTerm"]["topologyKey"] == "kubernetes.io/hostname"
+        assert preferred["podAffinityTerm"]["labelSelector"]["matchLabels"] == {"ray.io/cluster": "rayrdma"}
+
+
+def test_a_new_head_fits_on_a_host_of_a_worker_but_a_second_worker_does_not() -> None:
+    spec = read("raycluster.yaml")["spec"]
+    head, worker = (
+        group["template"]["spec"]["affinity"]["podAntiAffinity"].get("requiredDuringSchedulingIgnoredDuringExecution")
+        for group in (spec["headGroupSpec"], *spec["workerGroupSpecs"])
+    )
+    assert head is None
+    assert worker[0]["labelSelector"]["matchLabels"] == {"ray.io/cluster": "rayrdma", "ray.io/node-type": "worker"}
+
+
+def test_a_drain_evicts_one_pod_at_a_time() -> None:
+    parts = {part["kind"]: part["spec"] for part in yaml.safe_load_all((MANIFESTS / "raycluster.yaml").read_text())}
+    replicas = parts["RayCluster"]["workerGroupSpecs"][0]["replicas"]
+    selector = {"matchLabels": {"ray.io/cluster": "rayrdma"}}
+    assert parts["PodDisruptionBudget"] == {"minAvailable": replicas, "selector": selector}
+
+
+def test_every_pod_of_the_rdma_cluster_has_a_device_and_may_lock_memory() -> None:
+    spec = read("raycluster-rdma.yaml")["spec"]
+    assert spec["rayVersion"] == RAY
+    for group in (spec["headGroupSpec"], *spec["workerGroupSpecs"]):
+        (ray,) = group["template"]["spec"]["containers"]
+        assert ray["securityContext"] == {"runAsUser": 0, "capabilities": {"add": ["IPC_LOCK"]}}
+        assert any(resource.startswith("rdma/") for resource in ray["resources"]["limits"])
+
+
+@pytest.mark.skipif(not shutil.which("promtool"), reason="needs Prometheus's promtool")
+def test_the_alert_rules_fire_when_they_should() -> None:
+    done = subprocess.run(["promtool", "test", "rules", ROOT / "tests/clusters/alerts_test.yaml"], capture_output=True)
+    assert done.returncode == 0, (done.stdout + done.stderr).decode()
 
 
 def test_a_job_of_kuberay_finds_these_machines() -> None:
