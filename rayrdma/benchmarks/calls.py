@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import math
-import statistics
+import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from inspect import iscoroutinefunction
 from itertools import chain
-from typing import Any
+from typing import Any, NamedTuple
 
 from rayrdma.actors.laboratory.call_benchmark import CONCURRENT_CALLS, Contender
 
@@ -33,6 +33,8 @@ GUARANTEES = {
     "etcd of three": "writes three copies of each call, here all to the same disk",
 }
 """What each contender promises, as the rest of a sentence that begins with its name."""
+DURABLE_DIRECTORY = "/var/tmp"
+"""The directory for durable data. /tmp is not used because it may be in RAM."""
 CALLER_COUNTS = 1, 8, 100
 BURST_S = 0.3
 """The length of one burst of calls to one contender, in seconds."""
@@ -44,6 +46,13 @@ AFTER_KILL_S = 1.0
 """The minimum number of seconds for which `measure_kill` keeps incrementing the counter after the kill."""
 CONTENDER_CALL_TIMEOUT_S = 30.0
 """The timeout for a call to a contender, in seconds."""
+
+
+class Burst(NamedTuple):
+    """The latencies of a burst's calls, and the time from its start to its last result."""
+
+    latencies_ns: list[int]
+    elapsed_ns: int
 
 
 def time_calls(
@@ -85,45 +94,54 @@ def measure_alternately(
         calls: the number of calls that one invocation of a function makes.
     """
     times: dict[str, list[int]] = {name: [] for name in functions}
+    elapsed_ns = dict.fromkeys(functions, 0)
     for _ in range(BURSTS_PER_CONTENDER):
         for name, function in functions.items():
-            times[name] += burst(function, callers, seconds, runner)
+            measured = burst(function, callers, seconds, runner)
+            times[name] += measured.latencies_ns
+            elapsed_ns[name] += measured.elapsed_ns
     unit, scale = ("us", 1e-3) if calls == 1 else ("ms", 1e-6)
-    # By Little's law, throughput is the number of calls in flight (callers * calls) divided by the mean latency.
     first, *others = (
-        figure(f"{what}: {name}", taken, unit, scale, callers * calls * 1e9 / statistics.fmean(taken))
+        figure(f"{what}: {name}", taken, unit, scale, len(taken) * calls * 1e9 / elapsed_ns[name])
         for name, taken in times.items()
     )
     return [first, *(against(each, next(iter(functions)), first) for each in others)]
 
 
-def burst(function: Callable[[], Any], callers: int, seconds: float, runner: asyncio.Runner) -> list[int]:
-    """Call ``function`` back to back from concurrent callers for one burst. Return the latencies in nanoseconds."""
-    clock = time.perf_counter_ns
-    deadline = clock() + seconds * 1e9
+def burst(function: Callable[[], Any], callers: int, seconds: float, runner: asyncio.Runner) -> Burst:
+    """Call ``function`` back to back from concurrent callers for one burst."""
+    clock, starts, ends = time.perf_counter_ns, list[int](), list[int]()
+    # Starting a thread next to busy ones is so slow that most callers would otherwise miss the burst.
+    all_started = threading.Barrier(callers, lambda: starts.append(clock()), CONTENDER_CALL_TIMEOUT_S)
 
     def call(_: int) -> list[int]:
-        times: list[int] = []
+        all_started.wait()
+        times, deadline = list[int](), starts[0] + seconds * 1e9
         # Make at least one call, because on a busy host a caller may start after the deadline.
         while (start := clock()) < deadline or not times:
             function()
             times.append(clock() - start)
+        ends.append(start)
         return times
 
     async def call_in_loop() -> list[int]:
-        times: list[int] = []
+        times, deadline = list[int](), starts[0] + seconds * 1e9
         while (start := clock()) < deadline or not times:
             await function()
             times.append(clock() - start)
+        ends.append(start)
         return times
 
     async def call_together() -> list[list[int]]:
+        starts.append(clock())
         return await asyncio.gather(*(call_in_loop() for _ in range(callers)))
 
     if iscoroutinefunction(function):
-        return list(chain(*runner.run(call_together())))
-    with ThreadPoolExecutor(callers) as pool:
-        return list(chain(*pool.map(call, range(callers))))
+        by_caller = runner.run(call_together())
+    else:
+        with ThreadPoolExecutor(callers) as pool:
+            by_caller = list(pool.map(call, range(callers)))
+    return Burst(list(chain(*by_caller)), max(ends) - starts[0])
 
 
 def measure_kill(contender: Contender, runner: asyncio.Runner) -> list[Figure]:

@@ -21,7 +21,7 @@ from rayrdma.actors.laboratory.call_benchmark import (
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.results.result import versions
 
-from .calls import GUARANTEES, measure_kill, time_calls
+from .calls import DURABLE_DIRECTORY, GUARANTEES, measure_kill, time_calls
 from .figures import Bench, Figure, against, figure
 from .raft import raft
 from .servers import SERVERS, servers
@@ -31,8 +31,6 @@ from .waits import waits
 
 IDLE_ROW_NAMES = f"of a processor, idle: {REPLICA_COUNT} plain Ray actors", "of a processor, idle: a replicated actor"
 PARTS = 5
-DURABLE_DIRECTORY = "/var/tmp"
-"""The directory for durable data. /tmp is not used because it may be in RAM."""
 
 
 def compare(progress: Callable[[str, int, int], None]) -> Bench:

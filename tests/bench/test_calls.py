@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import io
 import sqlite3
+import threading
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -51,6 +53,19 @@ class Fragile:
 
     def kill(self) -> None:
         self._killed = True
+
+
+def test_throughput_counts_the_calls_that_were_made(runner: asyncio.Runner) -> None:
+    server, callers = threading.Lock(), set[int]()
+
+    def serve() -> None:
+        with server:
+            callers.add(threading.get_ident())
+            time.sleep(0.001)
+
+    (measured,) = calls.measure_alternately("a call", {"serial": serve}, runner, 50, 0.001)
+    assert len(callers) == 50
+    assert 0 < measured.a_second <= 1000
 
 
 @pytest.mark.parametrize(("forgets", "lost"), [(0, 0), (1, 0), (2, 1), (1_000, 999)])
