@@ -11,6 +11,8 @@ from __future__ import annotations
 
 import contextlib
 import multiprocessing
+import platform
+import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
 from multiprocessing.connection import Connection as Pipe
@@ -41,7 +43,7 @@ MEMORY_SETS = 8
 CALLS_PER_BURST = 20
 BURSTS = 60
 HOST = "127.0.0.1"
-PARTS = 4
+PARTS = 5
 TEXT = "x" * 46
 """The value to write. Together with the register's header and encoding it takes 64 bytes."""
 PAYLOAD_BYTES = 64
@@ -54,7 +56,7 @@ def run_verbs_bench(progress: BenchProgress = lambda what, done, parts: None) ->
     """Run all verbs benchmarks, and call ``progress`` before each part.
 
     Raises:
-        EnvironmentProblem: this host has no usable RDMA device.
+        EnvironmentProblem: this host, or a node of the Ray cluster, has no usable RDMA device.
     """
     progress("set-up", 0, PARTS)
     with _verbs_fixture() as arena:
@@ -64,7 +66,24 @@ def run_verbs_bench(progress: BenchProgress = lambda what, done, parts: None) ->
         figures += decisions(arena)
         progress("permissions", 3, PARTS)
         figures += permission_changes(arena, figures[0])
-    return Bench(figures, versions())
+        device = str(arena.device)
+    progress("replicated actors", 4, PARTS)
+    return Bench(figures + compare_transports(), versions() | {"kernel": platform.release(), "device": device})
+
+
+def compare_transports() -> list[Figure]:
+    """Measure a replicated actor's call and failover over verbs, each against TCP or shared memory."""
+    from rayrdma.actors.laboratory.transport_benchmark import time_transports  # imported late: the fixture forks
+
+    pair, figures = time_transports(), []
+    labels = [f"{each.transport}, {each.nodes} node{'s' * (each.nodes > 1)}" for each in pair]
+    calls = [figure(f"actor call, {label}", each.calls) for label, each in zip(labels, pair, strict=True)]
+    failovers = [
+        figure(f"actor failover, {label}", each.failovers, "ms", 1e-6) for label, each in zip(labels, pair, strict=True)
+    ]
+    for verbs, baseline in calls, failovers:
+        figures += [baseline, against(verbs, pair[1].transport, baseline)]
+    return figures
 
 
 class VerbsFixture:
@@ -248,6 +267,7 @@ def _host(pipe: Pipe) -> None:
 
     Send the memories' addresses first, then reset the memories for each instance number that arrives.
     """
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # the command's handler would print a traceback
     try:
         device = open_device()
         from rayrdma.transports.verbs.agent import VerbsMemory

@@ -2,22 +2,35 @@
 
 from __future__ import annotations
 
+import sys
+from pathlib import Path
 from typing import Annotated
 
+import msgspec
 import typer
 
 from rayrdma.benchmarks.terminal import show_bench
 from rayrdma.cli.options import AsJson
 from rayrdma.cli.output import print_command_result, progress_reporter
 from rayrdma.inputs.scenario import check_choice
+from rayrdma.model.errors import NotWritten
 from rayrdma.studies.doctor import examine, show_findings
+
+VERBS_REPORT = "rayrdma-verbs.json"
 
 
 def bench(
     transport: Annotated[
-        str, typer.Option(help="verbs benchmarks this host's RDMA device; any benchmarks everything else.")
+        str,
+        typer.Option(
+            help="verbs benchmarks this host's RDMA device, and replicated actors over it on the cluster at "
+            "RAY_ADDRESS if that is set; any benchmarks everything else."
+        ),
     ] = "any",
     as_json: AsJson = False,
+    report: Annotated[
+        Path | None, typer.Option(help=f"Write the results to this JSON file. The default for verbs is {VERBS_REPORT}.")
+    ] = None,
 ) -> int:
     """Benchmark this host, and show each cost next to a baseline measured in the same run."""
     check_choice("transport", transport, ("any", "verbs"))
@@ -26,9 +39,17 @@ def bench(
         from rayrdma.benchmarks.verbs import run_verbs_bench as run_bench
     else:
         from rayrdma.benchmarks.bench import run_bench  # imported late: loads compiled kernels
-    with progress_reporter(lines=not as_json) as report:
-        measured = run_bench(report)
+    with progress_reporter(lines=not as_json) as progress:
+        measured = run_bench(progress)
     print_command_result(measured, as_json, show_bench)
+    if report is None and transport == "verbs" and not as_json:
+        report = Path(VERBS_REPORT)
+    if report is not None:
+        try:
+            report.write_bytes(msgspec.json.format(msgspec.json.encode(measured)) + b"\n")
+        except OSError as error:
+            raise NotWritten(f"cannot write {report}: {error.strerror}; choose another file with --report") from error
+        print(f"wrote {report}", file=sys.stderr)
     return 0
 
 
