@@ -84,8 +84,8 @@ def main(arguments: list[str] | None = None) -> int:
         return _fail(EnvironmentProblem.exit_code, f"out of memory{_format_notes(error)}")
     except (Exception, SystemExit) as error:
         if isinstance(error, ModuleNotFoundError) and error.name in _EXTRAS:
-            extra = f"rayrdma[{_EXTRAS[error.name]}]"
-            return _fail(EnvironmentProblem.exit_code, f"this command needs {error.name}: pip install '{extra}'")
+            remedy = f"run pip install '.[{_EXTRAS[error.name]}]' in rayrdma's source directory"
+            return _fail(EnvironmentProblem.exit_code, f"this command needs {error.name}: {remedy}")
         if isinstance(error, OSError) and error.errno in _UNWRITABLE_ERRNOS:
             return _fail(NotWritten.exit_code, f"cannot write {error.filename or 'a file'}: {error.strerror}")
         # Typer turns every broken pipe into SystemExit(1), even a pipe between actors. Report the original error.

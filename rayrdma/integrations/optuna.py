@@ -17,7 +17,7 @@ except ImportError as error:
     if (error.name or "").partition(".")[0] != "optuna":  # Optuna is installed, but one of its dependencies is broken
         raise
     raise ModuleNotFoundError(
-        "rayrdma.integrations.optuna needs Optuna 4.0 or later: pip install 'rayrdma[optuna]'", name="optuna"
+        "rayrdma.integrations.optuna needs Optuna 4.0 or later: pip install --upgrade optuna", name="optuna"
     ) from None
 
 __all__ = ["JournalBackend"]

@@ -113,4 +113,5 @@ def test_what_compare_needs_is_named(rayrdma: Command, monkeypatch: pytest.Monke
         monkeypatch.delitem(sys.modules, f"rayrdma.benchmarks.{module}", raising=False)
     monkeypatch.setitem(sys.modules, "pysyncobj", None)
     finished = rayrdma("compare")
-    assert (finished.code, finished.said()) == (69, "this command needs pysyncobj: pip install 'rayrdma[compare]'\n")
+    remedy = "run pip install '.[compare]' in rayrdma's source directory"
+    assert (finished.code, finished.said()) == (69, f"this command needs pysyncobj: {remedy}\n")

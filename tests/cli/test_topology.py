@@ -135,7 +135,8 @@ def test_what_the_extra_brings_is_named(rayrdma: Command, monkeypatch: pytest.Mo
     monkeypatch.setitem(sys.modules, "networkx", None)
     Path("friends.gml").write_text("graph []")
     finished = rayrdma("topology", "file", "--file", "friends.gml")
-    assert (finished.code, finished.said()) == (69, "this command needs networkx: pip install 'rayrdma[lab]'\n")
+    remedy = "run pip install '.[lab]' in rayrdma's source directory"
+    assert (finished.code, finished.said()) == (69, f"this command needs networkx: {remedy}\n")
 
 
 def test_one_crash_is_singular(rayrdma: Command) -> None:

@@ -142,4 +142,4 @@ def test_only_the_backend_needs_optuna():
         except ImportError as error:
             print(error)"""
     printed = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True, text=True).stdout
-    assert printed == "rayrdma.integrations.optuna needs Optuna 4.0 or later: pip install 'rayrdma[optuna]'\n"
+    assert printed == "rayrdma.integrations.optuna needs Optuna 4.0 or later: pip install --upgrade optuna\n"
