@@ -14,7 +14,8 @@ from rayrdma.actors.laboratory.call_benchmark import Contender
 
 from .calls import CONTENDER_CALL_TIMEOUT_S
 from .followers import REPLICAS, all_exited, followers
-from .servers import HOST, free_ports
+from .ports import free_port
+from .servers import HOST
 
 
 class RaftCounter(SyncObj):  # type: ignore[misc]
@@ -63,7 +64,7 @@ class RaftCounter(SyncObj):  # type: ignore[misc]
 @contextmanager
 def raft(led_here: bool) -> Iterator[Contender]:
     """Start the three replicas, and yield a contender that calls replica 0, which runs in this process."""
-    addresses = [f"{HOST}:{port}" for port in free_ports(REPLICAS)]
+    addresses = [f"{HOST}:{free_port()}" for _ in range(REPLICAS)]
     with followers(follow, addresses, led_here) as processes:
         replica = RaftCounter(0, addresses, led_here)
         try:

@@ -20,15 +20,9 @@ from rayrdma.actors.laboratory.call_benchmark import Contender
 from rayrdma.model.errors import EnvironmentProblem
 
 from .calls import CONTENDER_CALL_TIMEOUT_S, retry_until_timeout
+from .ports import free_port
 
 HOST = "127.0.0.1"
-
-
-def free_ports(number: int) -> list[int]:
-    """Return ``number`` TCP ports that are currently free on this host."""
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server((HOST, 0))) for _ in range(number)]
-        return [each.getsockname()[1] for each in sockets]
 
 
 class Servers(ABC):
@@ -153,7 +147,7 @@ class DurableRedis(Redis):
     """One Redis server that fsyncs every write before it responds. It is restarted if it dies."""
 
     def __init__(self, folder: Path) -> None:
-        (port,) = free_ports(1)
+        port = free_port()
         super().__init__([self.command(folder, port, "--appendonly", "yes", "--appendfsync", "always")], [port])
 
     def replace_leader(self) -> None:
@@ -170,7 +164,7 @@ class ReplicatedRedis(Redis):
     after_change = "WAIT 1 0"
 
     def __init__(self, folder: Path) -> None:
-        ports = free_ports(3)
+        ports = [free_port() for _ in range(3)]
         follow = ("--replicaof", f"{HOST} {ports[0]}", "--repl-diskless-sync-delay", "0")
         commands = [self.command(folder, port, *(follow if port != ports[0] else follow[2:])) for port in ports]
         super().__init__(commands, ports)
@@ -193,7 +187,7 @@ class Etcd(Servers):
     """
 
     def __init__(self, folder: Path, number: int) -> None:
-        ports, peers = free_ports(number), free_ports(number)
+        ports, peers = ([free_port() for _ in range(number)] for _ in range(2))
         cluster = ",".join(f"{peer}=http://{HOST}:{peer}" for peer in peers)
         urls = [(f"http://{HOST}:{port}", f"http://{HOST}:{peer}") for port, peer in zip(ports, peers, strict=True)]
         super().__init__(

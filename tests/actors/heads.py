@@ -6,21 +6,15 @@ import contextlib
 import os
 import secrets
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+from rayrdma.benchmarks.ports import free_port
 from tests.actors.leftovers import wait_for
 
 RAY = str(Path(sys.executable).parent / "ray")
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("", 0))
-        return int(probe.getsockname()[1])
 
 
 def authenticate(folder: Path) -> dict[str, str]:

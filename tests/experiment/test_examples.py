@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -12,6 +11,7 @@ import pytest
 
 import rayrdma
 from rayrdma import Experiment, RunConfig, ScalingConfig
+from rayrdma.benchmarks.ports import free_port
 from rayrdma.studies.exploration.exploration import explore
 from tests.cli.command import ROOT, environment
 
@@ -139,9 +139,7 @@ def test_orders_are_charged_shipped_and_reminded_of(on_ray: str, tmp_path: Path)
 
 @pytest.mark.live
 def test_a_web_service_loses_no_count(on_ray: str, tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
-    said = run("quota.py", tmp_path, "300", str(port))
+    said = run("quota.py", tmp_path, "300", str(free_port()))
     assert re.search(r"(?m)^300 of 300 requests were granted, 300 are counted; [1-9]\d* kills$", said), said
 
 

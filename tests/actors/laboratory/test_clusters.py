@@ -14,8 +14,9 @@ from typing import Any
 import pytest
 import yaml
 
+from rayrdma.benchmarks.ports import free_port
 from tests.actors import monitoring
-from tests.actors.heads import RAY, authenticate, free_port, head, node
+from tests.actors.heads import RAY, authenticate, head, node
 from tests.actors.leftovers import processes, wait_for
 from tests.cli.command import ROOT, run_alone
 

@@ -10,7 +10,7 @@ import pytest
 import ray
 
 import rayrdma
-from tests.actors.heads import free_port
+from rayrdma.benchmarks.ports import free_port
 from tests.actors.leftovers import wait_for
 
 PROGRAM = """

@@ -4,7 +4,6 @@ import contextlib
 import json
 import os
 import signal
-import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -13,6 +12,7 @@ import pytest
 from ray.autoscaler._private.fake_multi_node.node_provider import FAKE_HEAD_NODE_ID, FakeMultiNodeProvider
 from ray.util import get_node_ip_address
 
+from rayrdma.benchmarks.ports import free_port
 from tests.actors.leftovers import processes, wait_for
 
 PROGRAM = """
@@ -77,8 +77,7 @@ def configuration(address):
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("version", [1, 2])
 def test_an_actor_gets_the_nodes_that_it_lacks(private, authenticated, monkeypatch, version):
-    with socket.create_server(("", 0)) as server:
-        port = server.getsockname()[1]
+    port = free_port()
     address = f"{get_node_ip_address()}:{port}"
     (config := authenticated / "cluster.json").write_text(json.dumps(configuration(address)))
     monkeypatch.setenv("RAY_TMPDIR", str(authenticated))

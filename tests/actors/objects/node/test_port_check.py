@@ -6,8 +6,8 @@ import pytest
 
 from rayrdma.actors.objects.node import port_check
 from rayrdma.actors.objects.node.segments import MachineShare
+from rayrdma.benchmarks.ports import free_port
 from rayrdma.model.errors import EnvironmentProblem
-from tests.actors.heads import free_port
 
 
 def test_a_port_that_is_closed_is_named(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import urllib.request
 from collections.abc import Iterator
@@ -18,6 +17,7 @@ from ray.exceptions import GetTimeoutError
 import rayrdma
 from rayrdma.actors.objects.directory.namespaces import running_actor_names
 from rayrdma.actors.objects.refs.actor_ref import find_running_actor
+from rayrdma.benchmarks.ports import free_port
 from tests.actors.leftovers import wait_for
 from tests.actors.objects.persistence.test_storing import Shop, lose
 
@@ -29,8 +29,7 @@ class Server:
     """An S3 server that keeps its files in a folder. Each folder in that is a bucket."""
 
     def __init__(self, folder: Path) -> None:
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self._address = f"127.0.0.1:{free.getsockname()[1]}"
+        self._address = f"127.0.0.1:{free_port()}"
         self._folder = folder
         (folder / "objects").mkdir()
         user = ":".join(USER.values())
