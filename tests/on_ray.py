@@ -80,8 +80,12 @@ def on_ray(shared_ray: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     try:
         wait_until_gone(lambda: actors(shared_ray))
     except AssertionError:  # else each later test would wait for them, and fail
+        for named in ray.util.list_named_actors(all_namespaces=True):  # Ray would restart these after a signal
+            with contextlib.suppress(ValueError):
+                ray.kill(ray.get_actor(**named))
         for pid in actors(shared_ray):
-            os.kill(pid, signal.SIGKILL)
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
         raise
     wait_until_gone(lambda: shared_files(shared_ray) - files)
 
