@@ -415,7 +415,7 @@ def _is_explained_by_faults(history, operation):
         return (
             history.configuration.verified
             and {"trial", "undeclared"} & {*history.configuration.sources}
-            and after(*LEADER_LOSSES)
+            and after(*LEADER_LOSSES, "add_nodes")  # spreading restarts the leader
         )
     if isinstance(error, OwnedElsewhere):  # accepting a replay claims the actor, and so fences a concurrent restore
         accepts = history.of_kind("accept replay")

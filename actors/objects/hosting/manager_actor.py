@@ -450,12 +450,12 @@ class ActorManager(Gateway):
 
     def _spread(self, planner: SpreadPlanner) -> None:
         """Start to spread a single-node actor if there are enough nodes. Otherwise ask the autoscaler for them."""
-        if nodes := planner.plan():
+        if not (nodes := planner.plan()):
+            self._node_request.update(MIN_SPREAD_NODES * planner.is_possible, [this_node_id()])
+        elif self.status().whole:  # spreading restarts the leader, whose state may otherwise be the only correct one
             with self._creating():
                 record_spread(self._spec.birth, nodes)
             self._exit(restart=True)
-        else:
-            self._node_request.update(MIN_SPREAD_NODES * planner.is_possible, [this_node_id()])
 
     def _prepare_spare_node(self, placement: MemoryPlacement) -> None:
         """Have Ray install the actor's runtime_env on a spare node now. During a move, that could take minutes."""

@@ -12,6 +12,7 @@ from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.ray_support import autoscaler
 from rayrdma.clusters.needs import ANY, Needs
 from tests.simulated import in_client, restart_cluster
+from tests.simulation.actors import SOURCES
 
 SPREAD_S = 40
 
@@ -239,3 +240,29 @@ def test_a_request_names_the_resources_and_labels_of_the_actor(groups):
     autoscaler.NodeRequest(Needs({"disk": 1}, {"zone": "a"})).update(2, ["worker"])
     bundle = {"CPU": 0.001, "disk": 0.001}
     assert groups == [([bundle] * 2, "STRICT_SPREAD", {"bundle_label_selector": [{"zone": "a"}] * 2})]
+
+
+class Unrepeatable(Tally):
+    async def slow_difference(self):
+        """Block snapshots, and so delay the repair of the followers."""
+        before = self.count
+        await asyncio.sleep(60)
+        return self.count - before
+
+    def note_pid(self):
+        self.count += SOURCES["undeclared"]()
+        return self.count
+
+
+def test_an_actor_does_not_spread_while_only_its_leader_has_the_right_state(world):
+    world.linker.patch(manager_actor, "SPREAD_CHECK_INTERVAL_S", 0.5)
+    tally = rayrdma.replicated(Unrepeatable).remote()
+    blocker = tally.slow_difference.remote()
+    count = tally.note_pid()
+    time.sleep(0.3)
+    assert not tally.status().whole
+    add_two_nodes(world)
+    time.sleep(SPREAD_S)
+    assert (len(tally.status().machines), tally.value()) == (3, count)
+    with pytest.raises(rayrdma.CallCancelled):
+        ray.get(blocker)
