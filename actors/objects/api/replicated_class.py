@@ -259,7 +259,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
         if self._settings.ray.is_detached and name and not self._shares:
             check_ray_name_is_free(full_name(space or "", name))
         args, kwargs = tuple(map(_resolved, args)), {key: _resolved(each) for key, each in kwargs.items()}
-        with construction_loop(self._kind) as loop:
+        with construction_loop(self._kind, self._settings.atomic) as loop:
             value = construct(self._kind, args, kwargs, self._settings.ray.env_vars, loop)
             if self._shares and (handle := self._create_in_pool(self._shares, value, space, name, storage)) is not None:
                 return handle

@@ -18,6 +18,7 @@ from rayrdma.replication.state_machine.methods import (
     is_callable_name,
     is_command,
     is_marked_read_only,
+    offers_async_methods,
     uses_event_loop,
 )
 
@@ -62,7 +63,7 @@ def methods_of(cls: type) -> dict[str, bool]:
 
 def async_methods_of(cls: type) -> tuple[str, ...]:
     """Return the names of the async methods that a class's handles offer."""
-    return tuple(name for name, _ in _members(cls) if async_method(cls, name)) if uses_event_loop(cls) else ()
+    return tuple(name for name, _ in _members(cls) if async_method(cls, name)) if offers_async_methods(cls) else ()
 
 
 def check_supports_event_loop(cls: type, is_pooled: bool, is_atomic: bool) -> None:

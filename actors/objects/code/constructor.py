@@ -20,7 +20,7 @@ from rayrdma.actors.objects.determinism.install import constructing
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.construction import ConstructionLoop
 from rayrdma.replication.serde.values import MSGPACK_TYPES
-from rayrdma.replication.state_machine.methods import uses_event_loop
+from rayrdma.replication.state_machine.methods import offers_async_methods, uses_event_loop
 
 MAX_DEPTH = 8
 """How many references are followed from a thread in search of the instance."""
@@ -43,9 +43,9 @@ def _environment(variables: Mapping[str, str]) -> Iterator[None]:
 
 
 @contextmanager
-def construction_loop(cls: type) -> Iterator[ConstructionLoop | None]:
+def construction_loop(cls: type, is_atomic: bool) -> Iterator[ConstructionLoop | None]:
     """Yield the event loop for a class's constructor, or None if the class needs none."""
-    loop = ConstructionLoop(time.time_ns) if uses_event_loop(cls) else None
+    loop = ConstructionLoop(time.time_ns) if offers_async_methods(cls) and not is_atomic else None
     try:
         yield loop
     finally:
@@ -67,7 +67,7 @@ def construct(
         loop: collects the tasks that the constructor creates.
     """
     before = running_threads()
-    running = nullcontext() if loop is None else loop.running(loop)
+    running = nullcontext() if loop is None or not uses_event_loop(cls) else loop.running(loop)
     with _environment(env_vars or {}), constructing() as instances, running:
         instances.append(value := cls(*args, **kwargs))
     for thread in running_threads():

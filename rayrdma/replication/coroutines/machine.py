@@ -51,7 +51,7 @@ from rayrdma.replication.serde.state import portable_pieces
 from rayrdma.replication.serde.values import check_copyable, dump, load_snapshot
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.dry_run import dry_run_read, pack_refusal
-from rayrdma.replication.state_machine.methods import async_method, uses_event_loop
+from rayrdma.replication.state_machine.methods import async_method, offers_async_methods, uses_event_loop
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import Message, Receipt
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot
@@ -90,7 +90,7 @@ class CoroutineMachine(ActorMachine):
         self.tail, self._base, self._blockers = Tail(), None, None
         self.scheduler = self._run_on_loop = None
         cls: type = type(value)
-        if uses_event_loop(cls) or (record is not None and (record.table.last_ticket or record.roots)):
+        if offers_async_methods(cls) or (record is not None and (record.table.last_ticket or record.roots)):
             loop, record = loop or new_loop(self), record or LoopRecord(CallTable())
             self.scheduler, self._run_on_loop = Scheduler(self, loop, record.table.copy()), self._execute_on_loop
             self._close_loop = weakref.finalize(self, _discard, loop)

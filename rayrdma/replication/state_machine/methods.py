@@ -53,12 +53,28 @@ def uses_event_loop(cls: type) -> bool:
 
     Released versions accepted private async methods, which the others could only run on a loop of their own.
     """
-    names = [name for base in cls.__mro__ for name, _ in _routines(base) if async_method(cls, name) is not None]
+    names = _async_names(cls)
     if any(not name.startswith("_") or name == "__call__" for name in names):
         return True
+    return bool(names and (used := _names_in_commands(cls)) & _STARTS_TASKS and not used & _RUNS_OWN_LOOP)
+
+
+@lru_cache(maxsize=4096)
+def offers_async_methods(cls: type) -> bool:
+    """Return whether handles can call a class's async methods, so that its actor needs an event loop.
+
+    Private ones that no ordinary method names exist for callers. The ordinary methods then still run outside the loop.
+    """
+    return uses_event_loop(cls) or bool((names := _async_names(cls)) and not names & _names_in_commands(cls))
+
+
+def _async_names(cls: type) -> set[str]:
+    return {name for base in cls.__mro__ for name, _ in _routines(base) if async_method(cls, name) is not None}
+
+
+def _names_in_commands(cls: type) -> set[str]:
     functions = [inspect.unwrap(each) for base in cls.__mro__ for _, each in _routines(base) if is_command(each)]
-    used = set().union(*(_names_in(each.__code__) for each in functions if inspect.isfunction(each)))
-    return bool(names and used & _STARTS_TASKS and not used & _RUNS_OWN_LOOP)
+    return set().union(*(_names_in(each.__code__) for each in functions if inspect.isfunction(each)))
 
 
 @lru_cache(maxsize=4096)

@@ -393,3 +393,51 @@ def test_a_cancelled_call_cleans_up_at_the_size_limit(cluster, caller):
     assert store.add(0) == 5000
     with pytest.raises(rayrdma.UsageError, match="the limit is 4000"):
         store.add(1)
+
+
+class PrivateMailbox:
+    def __init__(self):
+        self.queue = asyncio.Queue()
+
+    async def _get(self):
+        return await self.queue.get()
+
+    async def _put(self, item):
+        await self.queue.put(item)
+
+    def size(self):
+        return self.queue.qsize()
+
+    def put_on_own_loop(self, item):
+        put_from_outside(self, item)
+
+
+def put_from_outside(box, item):
+    with pytest.raises(StopIteration):
+        box._put(item).send(None)
+    with pytest.raises(RuntimeError, match="no running event loop"):
+        asyncio.get_running_loop()
+
+
+def test_a_class_may_have_only_private_async_methods(cluster):
+    box = rayrdma.replicated(PrivateMailbox).remote()
+    waiting = box._get.remote()
+    assert box.size() == 0
+    cluster.kill_leader(box)
+    box._put("item")
+    assert (ray.get(waiting), box.size()) == ("item", 0)
+
+
+def test_private_async_methods_have_their_limit_of_concurrent_calls(cluster):
+    box = rayrdma.replicated(max_concurrency=2)(PrivateMailbox).remote()
+    box._get.remote(), box._get.remote()
+    with pytest.raises(GetTimeoutError):
+        ray.get(box._put.remote("item"), timeout=3)
+
+
+@pytest.mark.parametrize("options", [{}, {"atomic": True}, {"pool": "pool"}], ids=["alone", "atomic", "pooled"])
+def test_private_async_methods_leave_the_ordinary_ones_outside_the_loop(cluster, options):
+    box = rayrdma.replicated(**options)(PrivateMailbox).remote()
+    box.put_on_own_loop("item")
+    cluster.kill_leader(box)
+    assert box.size() == 1
