@@ -16,6 +16,7 @@ from traceback import walk_stack
 from types import FrameType, FunctionType, ModuleType
 from typing import Any
 
+from rayrdma.actors.objects.code.logging_check import warn_if_logging_is_configured
 from rayrdma.actors.objects.determinism.install import constructing
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.construction import ConstructionLoop
@@ -68,7 +69,7 @@ def construct(
     """
     before = running_threads()
     running = nullcontext() if loop is None or not uses_event_loop(cls) else loop.running(loop)
-    with _environment(env_vars or {}), constructing() as instances, running:
+    with warn_if_logging_is_configured(cls), _environment(env_vars or {}), constructing() as instances, running:
         instances.append(value := cls(*args, **kwargs))
     for thread in running_threads():
         if thread not in before and _refers_to(thread, _mutable_parts(value)):
