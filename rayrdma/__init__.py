@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from rayrdma.actors.objects.api.context import now, random
     from rayrdma.actors.objects.api.decorator import by_state, read, replicated
     from rayrdma.actors.objects.api.divergence import accept_state
-    from rayrdma.actors.objects.api.errors import CallCancelled, HeadLost, StateDiverged
+    from rayrdma.actors.objects.api.errors import CallCancelled, HeadLost, StateDiverged, StateNotCopyable
     from rayrdma.actors.objects.api.handle import Handle, get_actor
     from rayrdma.actors.objects.api.joined import Joined
     from rayrdma.actors.objects.api.messages import cancel, send
@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from rayrdma.results.result import Result, Round
 
 _MODULES = {
-    "actors.objects.api.errors": "CallCancelled HeadLost StateDiverged",
+    "actors.objects.api.errors": "CallCancelled HeadLost StateDiverged StateNotCopyable",
     "actors.objects.api.divergence": "accept_state",
     "actors.objects.primitives.group": "Group Membership",
     "actors.objects.api.joined": "Joined",
@@ -110,6 +110,7 @@ __all__ = [
     "Handle",
     "HeadLost",
     "StateDiverged",
+    "StateNotCopyable",
     "CallCancelled",
     "accept_state",
     "Joined",

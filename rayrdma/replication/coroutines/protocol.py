@@ -36,7 +36,7 @@ class CallCancelled(RayrdmaError, RuntimeError):
 
 
 class StateNotCopyable(UsageError):
-    """A call that is replicated by state was refused, because another call or task blocks a base. It may be retried."""
+    """A call that is replicated by state was refused, because a waiting coroutine blocks snapshots. Retry it later."""
 
 
 class CallSuspended(RayrdmaError):

@@ -164,7 +164,7 @@ class CoroutineExecutor(StandAloneExecutor):
             (StateNotCopyable if is_temporary else UsageError)(
                 f"{info.names[0]} {what}, because it is replicated by state, and the state cannot be copied "
                 f"while {self.machine.scheduler.name(blocker)} waits; {'try again later, or ' * is_temporary}let that "
-                "method wait before it changes anything"
+                "method wait before it does anything else"
             )
         )
 

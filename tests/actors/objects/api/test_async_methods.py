@@ -251,7 +251,9 @@ def test_replication_by_state_works_beside_waiting_calls_and_is_refused_beside_a
     waiting, blocker = box.get.remote(), box.progress.remote(1.0)
     box.note_pid()
     box.bump()
-    with pytest.raises(rayrdma.UsageError, match=r"note_pid was not executed, .* while a call of Mailbox.progress"):
+    with pytest.raises(
+        rayrdma.StateNotCopyable, match=r"note_pid was not executed, .* while a call of Mailbox.progress"
+    ):
         box.note_pid()
     assert ray.get(blocker) == 1
     entries = box.entries()
@@ -261,7 +263,7 @@ def test_replication_by_state_works_beside_waiting_calls_and_is_refused_beside_a
 
 
 def test_a_call_that_waits_after_an_effect_is_rolled_back(box):
-    with pytest.raises(rayrdma.UsageError, match="let that method wait before it changes anything"):
+    with pytest.raises(rayrdma.UsageError, match="let that method wait before it does anything else"):
         box.read_file_then_wait()
     assert (box.entries(), box.status().tasks.calls) == ([], {})
 
