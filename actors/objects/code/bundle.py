@@ -22,6 +22,7 @@ from hashlib import blake2b
 from importlib.machinery import ExtensionFileLoader, ModuleSpec, PathFinder
 from importlib.util import resolve_name
 from inspect import getattr_static, getclosurevars, unwrap
+from pkgutil import get_importer
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
@@ -247,7 +248,20 @@ def _find_spec(name: str) -> ModuleSpec | None:
         return PathFinder.find_spec(name)
     parent_spec = _find_spec(parent)
     folders = parent_spec.submodule_search_locations if parent_spec else None
-    return None if folders is None else PathFinder.find_spec(name, list(folders))
+    return None if folders is None else _find_in_folders(name, folders)
+
+
+def _find_in_folders(name: str, folders: Iterable[str]) -> ModuleSpec | None:
+    """Return a submodule's spec. `PathFinder` fails for a namespace package whose parent has not been imported."""
+    portions: list[str] = []
+    for finder in filter(None, map(get_importer, folders)):
+        if (spec := finder.find_spec(name)) is not None:
+            if spec.loader is not None:
+                return spec
+            portions += spec.submodule_search_locations or ()
+    namespace = ModuleSpec(name, None)
+    namespace.submodule_search_locations = portions
+    return namespace if portions else None
 
 
 def _read_source(name: str) -> ModuleSource | None:
