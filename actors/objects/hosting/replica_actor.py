@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from typing import Any
 
 import ray
+from ray.exceptions import ActorDiedError
 
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.scheduler import Job
@@ -25,6 +26,7 @@ from rayrdma.actors.objects.hosting.gateway import (
     Gateway,
     ray_method,
 )
+from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
@@ -33,6 +35,8 @@ from rayrdma.actors.ray_support.nodes import NAMESPACE, pinned_actor_options, th
 from rayrdma.actors.ray_support.ray_private import actor_class_by_name
 from rayrdma.version import FORMAT
 
+KILL_WAIT_S = 10.0
+"""How long a Ray actor that has asked Ray to kill it waits for that."""
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
 MMAP_THRESHOLD_BYTES, TRIM_THRESHOLD_BYTES = 8 << 20, 32 << 20
 """The size from which glibc returns an allocation to the OS as soon as it is freed, and the free space that it keeps.
@@ -61,7 +65,12 @@ class ReplicaHost(Gateway):
 
     def __init__(self, name: str, directory: Directory) -> None:
         release_free_heap()  # while the manager starts, so that the second call has little to scan
-        spec = _fetch_spec(name)
+        try:
+            spec = _fetch_spec(name)
+        except ActorDiedError:  # the actor has ended. A worker whose constructor raises aborts with a stack dump.
+            ray.kill(ray.get_runtime_context().current_actor)
+            time.sleep(KILL_WAIT_S)
+            raise
         log_directory = LogDirectory(spec.shared_memory_name(name, this_node_id()))
         super().__init__(name, spec, log_directory, directory)
         release_free_heap()
@@ -107,7 +116,10 @@ class ReplicaHost(Gateway):
 
 def _fetch_spec(name: str) -> ActorSpec:
     """Return an actor's spec, with its initial state, from its manager, which responds once the memories exist."""
-    manager = ray.get_actor(name, namespace=NAMESPACE)
+    try:
+        manager = ray.get_actor(name, namespace=NAMESPACE)
+    except ValueError:
+        raise ActorStopped from None
     while True:
         description, *_ = ray.get(manager.describe.remote(FORMAT, True))
         # If the manager cannot restart yet, it reports that itself; keep retrying.
