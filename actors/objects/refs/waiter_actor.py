@@ -22,7 +22,7 @@ from rayrdma.actors.objects.common.threads import in_new_thread
 from rayrdma.actors.objects.hosting.gateway import portable_result
 from rayrdma.actors.objects.hosting.placement import WAITER_SUFFIX
 from rayrdma.actors.objects.hosting.reservation import environment_options
-from rayrdma.actors.objects.node.errors import MajorityLost
+from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.early_cancel import cancel_callbacks
 from rayrdma.actors.objects.refs.ray_calls import Results
@@ -151,6 +151,11 @@ async def collect_result(ref: ActorRef, ticket: int) -> bytes:
         collector = _collectors[key] = ResultCollector(ref.wait_async, partial(submit_tick, ref))
     try:
         return await collector.collect(ticket)
+    except ActorStopped:
+        if ref.spec.storage is None:
+            raise
+        why = f"{ref.name!r} was stopped or lost while the call was waiting"
+        raise ActorStopped(why, "call it again, which restores a lost actor from its storage") from None
     finally:
         if collector.is_idle:
             _collectors.pop(key, None)

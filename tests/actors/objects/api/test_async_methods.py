@@ -443,3 +443,14 @@ def test_private_async_methods_leave_the_ordinary_ones_outside_the_loop(cluster,
     box.put_on_own_loop("item")
     cluster.kill_leader(box)
     assert box.size() == 1
+
+
+def test_a_call_that_waits_when_its_stored_actor_is_lost_says_to_call_again(world):
+    box = rayrdma.replicated(storage_path=world.disk.path)(Mailbox).options(name="box").remote()
+    waiting = box.get.remote()
+    time.sleep(5)
+    world.host.wipe(world.kernel.nodes[0])
+    with pytest.raises(ray.exceptions.ActorDiedError, match="lost while the call was waiting; call it again"):
+        ray.get(waiting)
+    box.put("item")
+    assert box.get() == "item"
