@@ -1,5 +1,6 @@
 """What people keep in an actor survives a failover and a restore, and what cannot is reported at its first use."""
 
+import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import PurePath
@@ -115,6 +116,22 @@ def test_a_method_that_changes_a_default_argument_causes_a_warning_and_gets_no_t
     slot = rayrdma.replicated(pool=pool)(Slot).remote()
     with pytest.warns(UserWarning, match="^a method of Slot changes the default of seen in Slot.count, .* in self"):
         assert [slot.count() for _ in range(4)] == [1, 2, 3, 4]
+
+
+class Launcher:
+    def configure(self, value):
+        os.environ["SETTING_OF_A_TEST"] = value
+
+    def setting(self):
+        return os.environ.get("SETTING_OF_A_TEST")
+
+
+def test_a_method_that_changes_the_environment_causes_a_warning(simulated_cluster, monkeypatch):
+    monkeypatch.setenv("SETTING_OF_A_TEST", "old")
+    launcher = rayrdma.replicated(Launcher).remote()
+    assert launcher.setting() == "old"
+    with pytest.warns(UserWarning, match="^a method of Launcher changes os.environ, which is not replicated"):
+        launcher.configure("new")
 
 
 class Bucket:

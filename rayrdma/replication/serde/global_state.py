@@ -8,6 +8,7 @@ from functools import lru_cache
 from inspect import unwrap
 from itertools import chain, count, islice
 from operator import is_not
+from os import environ
 from random import Random
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
@@ -61,6 +62,8 @@ def _globals_of(kind: type) -> list[tuple[Mapping[str, Any], str, str]]:
         namespace = function.__globals__
         for name, default in _mutable_defaults(function).items():
             found[id(function), name] = {name: default}, name, f"the default of {name} in {function.__qualname__}"
+        if "environ" in function.__code__.co_names:
+            found[id(environ), ""] = {"": environ}, "", "os.environ"
         for name in _names_in(function.__code__):
             value = namespace.get(name)
             found[id(namespace), name] = namespace, name, f"the global {name}"
@@ -94,7 +97,9 @@ def _generator_state(value: Any) -> object:
 
 
 def _read(namespace: Mapping[str, Any], name: str, label: str) -> GlobalValue:
-    if not isinstance(value := namespace.get(name), _CONTAINERS):
+    if (value := namespace.get(name)) is environ and not name:
+        return GlobalValue(namespace, name, label, dict(environ), [])
+    if not isinstance(value, _CONTAINERS):
         parts = [value if type(value) in MSGPACK_TYPES else None]
         return GlobalValue(namespace, name, label, _generator_state(value), parts)
     items = chain.from_iterable(value.items()) if isinstance(value, dict) else value
