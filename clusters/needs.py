@@ -75,7 +75,10 @@ class Needs:
             for node in alive
             for word in _format_requirements(self.resources and node["Resources"], self.labels and node["Labels"])
         }
-        raise UsageError(f"no reachable node has {wanted}; available: {', '.join(sorted(known)) or 'none'}")
+        raise UsageError(
+            f"no reachable node has {wanted}; add such a node, or request only what is available: "
+            f"{', '.join(sorted(known)) or 'none'}"
+        )
 
 
 def _format_requirements(resources: Mapping[str, float], labels: Mapping[str, str]) -> list[str]:

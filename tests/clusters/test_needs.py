@@ -43,8 +43,16 @@ def test_this_machine_comes_first_and_a_lost_one_is_not_chosen() -> None:
     [
         (4, {}, "4 nodes are required, but Ray can reach only 3; start more nodes, or request fewer"),
         (3, {"labels": {"rack": "b"}}, "3 nodes with rack=b are required, but Ray can reach only 2"),
-        (None, {"labels": {"rack": "c"}}, "no reachable node has rack=c; available: rack=a, rack=b"),
-        (1, {"resources": {"rdma": 3}}, "no reachable node has rdma=3; available: CPU=4, rdma=1, rdma=2"),
+        (
+            None,
+            {"labels": {"rack": "c"}},
+            "no reachable node has rack=c; add such a node, or request only what is available: rack=a, rack=b",
+        ),
+        (
+            1,
+            {"resources": {"rdma": 3}},
+            "no reachable node has rdma=3; add such a node, or request only what is available: CPU=4, rdma=1, rdma=2",
+        ),
     ],
 )
 def test_machines_that_are_not_there(count: int | None, needs: Any, message: str) -> None:

@@ -254,7 +254,10 @@ def test_ray_finds_a_detached_actor_until_it_stops(on_ray):
 @pytest.mark.live
 def test_what_the_cluster_cannot_provide_is_refused_in_one_line(on_ray):
     cpus = ray.cluster_resources()["CPU"]
-    with pytest.raises(UsageError, match=r"^no reachable node has GPU=1; available: CPU=[^\n]*$"):
+    with pytest.raises(
+        UsageError,
+        match=r"^no reachable node has GPU=1; add such a node, or request only what is available: CPU=[^\n]*$",
+    ):
         rayrdma.replicated(num_gpus=1)(Hits).remote()
     with pytest.raises(UsageError, match=r"^Ray cannot set up the runtime_env of 'Hits-\w+': [^\n]*; correct it$"):
         rayrdma.replicated(runtime_env={"working_dir": "file:///nonexistent/code.zip"})(Hits).remote()
