@@ -253,8 +253,10 @@ def build_actor_spec(
         waits=code.waits,
         ray=settings.ray,
         transport=settings.transport,
-        # Replicas that reserve resources could stay pending on a busy node.
+        # Replicas that reserve resources could stay pending on a busy node. A single replica has no follower that has
+        # verified its state, which the restart could therefore lose.
         may_spread=settings.machines is None
+        and settings.replicas > 1
         and settings.memories >= 3
         and not settings.ray.resources
         and NODE_ID_LABEL not in settings.labels,

@@ -450,12 +450,13 @@ class ActorManager(Gateway):
 
     def _spread(self, planner: SpreadPlanner) -> None:
         """Start to spread a single-node actor if there are enough nodes. Otherwise ask the autoscaler for them."""
-        if not (nodes := planner.plan()):
-            self._node_request.update(MIN_SPREAD_NODES * planner.is_possible, [this_node_id()])
-        elif self.status().whole:  # spreading restarts the leader, whose state may otherwise be the only correct one
+        # Spreading restarts the leader, whose state may be the only correct one while the actor is not healthy.
+        if (nodes := planner.plan()) and self.status().whole:
             with self._creating():
                 record_spread(self._spec.birth, nodes)
             self._exit(restart=True)
+        else:
+            self._node_request.update(MIN_SPREAD_NODES * planner.is_possible, nodes or [this_node_id()])
 
     def _prepare_spare_node(self, placement: MemoryPlacement) -> None:
         """Have Ray install the actor's runtime_env on a spare node now. During a move, that could take minutes."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from unittest.mock import Mock
 
 import pytest
 import ray
@@ -175,7 +176,7 @@ def test_a_waiting_caller_and_a_watch_continue(world):
     assert seen[-1] == 2
 
 
-@pytest.mark.parametrize("options", [{"machines": 1}, {"memories": 1}])
+@pytest.mark.parametrize("options", [{"machines": 1}, {"replicas": 1}, {"memories": 1}])
 def test_an_actor_stays_if_its_options_say_so(world, options):
     tally = create(**options)
     add_two_nodes(world)
@@ -266,3 +267,14 @@ def test_an_actor_does_not_spread_while_only_its_leader_has_the_right_state(worl
     assert (len(tally.status().machines), tally.value()) == (3, count)
     with pytest.raises(rayrdma.CallCancelled):
         ray.get(blocker)
+
+
+def test_an_unhealthy_actor_withdraws_its_request_once_the_nodes_are_there(world):
+    requests = []
+    world.linker.patch(autoscaler.NodeRequest, "update", lambda _, *request: requests.append(request))
+    tally = create()
+    world.linker.patch(manager_actor.ActorManager, "status", lambda _: Mock(whole=False))
+    add_two_nodes(world)
+    time.sleep(SPREAD_S / 2)
+    wanted, present = requests[-1]
+    assert (wanted, len(present), tally.add()) == (3, 3, 2)
