@@ -63,9 +63,16 @@ def uses_event_loop(cls: type) -> bool:
 def offers_async_methods(cls: type) -> bool:
     """Return whether handles can call a class's async methods, so that its actor needs an event loop.
 
-    Private ones that no ordinary method names exist for callers. The ordinary methods then still run outside the loop.
+    A private one that no other method names exists for callers. Without `uses_event_loop`, ordinary methods run outside
+    the loop unless it has tasks.
     """
-    return uses_event_loop(cls) or bool((names := _async_names(cls)) and not names & _names_in_commands(cls))
+    if not (unused := _async_names(cls)) or uses_event_loop(cls):
+        return bool(unused)
+    for base in cls.__mro__:
+        for name, each in _routines(base):
+            if inspect.isfunction(function := inspect.unwrap(each)):
+                unused -= _names_in(function.__code__) - {name}
+    return bool(unused)
 
 
 def _async_names(cls: type) -> set[str]:
@@ -104,6 +111,8 @@ def find_method(cls: type, method: str) -> Any:
     """Return a method of a class, or a property's getter, unbound. Raise AttributeError if it cannot be replicated."""
     if method in RAY_METHODS:
         return RAY_METHODS[method]
+    if async_method(cls, method) is not None and offers_async_methods(cls) and not uses_event_loop(cls):
+        raise AttributeError(f"{cls.__name__}.{method} is async, so create its actor without pool= and atomic=True")
     if not (is_callable_name(method) and is_command(function_of(getattr(cls, method, None)))):
         available = [name for name in dir(cls) if not name.startswith("_") and is_command(getattr(cls, name, None))]
         raise AttributeError(

@@ -445,6 +445,26 @@ def test_private_async_methods_leave_the_ordinary_ones_outside_the_loop(cluster,
     assert box.size() == 1
 
 
+@pytest.mark.parametrize("options", [{"atomic": True}, {"pool": "pool"}], ids=["atomic", "pooled"])
+def test_a_private_async_method_names_the_option_that_rules_it_out(cluster, options):
+    box = rayrdma.replicated(**options)(PrivateMailbox).remote()
+    with pytest.raises(AttributeError, match="_put is async, so create its actor without pool= and atomic=True"):
+        ray.get(box._put.remote("item"))
+
+
+def test_a_private_async_helper_does_not_hide_the_other_async_methods(cluster):
+    class WithHelper(PrivateMailbox):
+        async def _helper(self):
+            return 1
+
+        def helper_name(self):
+            return self._helper.__name__
+
+    box = rayrdma.replicated(WithHelper).remote()
+    box._put("item")
+    assert box._get() == "item"
+
+
 def test_a_call_that_waits_when_its_stored_actor_is_lost_says_to_call_again(world):
     box = rayrdma.replicated(storage_path=world.disk.path)(Mailbox).options(name="box").remote()
     waiting = box.get.remote()
