@@ -120,17 +120,14 @@ def test_a_method_that_changes_a_default_argument_causes_a_warning_and_gets_no_t
 
 class Launcher:
     def configure(self, value):
-        os.environ["SETTING_OF_A_TEST"] = value
-
-    def setting(self):
-        return os.environ.get("SETTING_OF_A_TEST")
+        return [os.environ.update({name: value}) for name in ["SETTING_OF_A_TEST"]]
 
 
 def test_a_method_that_changes_the_environment_causes_a_warning(simulated_cluster, monkeypatch):
     monkeypatch.setenv("SETTING_OF_A_TEST", "old")
     launcher = rayrdma.replicated(Launcher).remote()
-    assert launcher.setting() == "old"
-    with pytest.warns(UserWarning, match="^a method of Launcher changes os.environ, which is not replicated"):
+    launcher.configure("old")
+    with pytest.warns(UserWarning, match="^a method of Launcher changes os.environ, .* in the actor's runtime_env$"):
         launcher.configure("new")
 
 

@@ -43,6 +43,11 @@ def _names_in(code: CodeType) -> list[str]:
     return [name for name in sorted(global_names(code)) if _may_be_state(name)]
 
 
+def _names_environ(code: CodeType) -> bool:
+    nested = (each for each in code.co_consts if isinstance(each, CodeType))
+    return "environ" in code.co_names or any(map(_names_environ, nested))
+
+
 def _may_be_state(name: str) -> bool:
     return name[:2] != "__" and "cache" not in name.lower()
 
@@ -62,7 +67,7 @@ def _globals_of(kind: type) -> list[tuple[Mapping[str, Any], str, str]]:
         namespace = function.__globals__
         for name, default in _mutable_defaults(function).items():
             found[id(function), name] = {name: default}, name, f"the default of {name} in {function.__qualname__}"
-        if "environ" in function.__code__.co_names:
+        if _names_environ(function.__code__):
             found[id(environ), ""] = {"": environ}, "", "os.environ"
         for name in _names_in(function.__code__):
             value = namespace.get(name)
@@ -121,8 +126,9 @@ def warn_if_globals_changed(kind: type, before: list[GlobalValue]) -> bool:
         now = _read(namespace, name, label)
         if now.summary != summary or any(map(is_not, now.parts, parts)):
             has_changed = True
+            other = "put 'cache' in its name if it is a cache" if name else "set it in the actor's runtime_env"
             warn_safely(
                 f"a method of {kind.__name__} changes {label}, which is not replicated; keep the value "
-                "in self, or put 'cache' in its name if it is a cache"
+                f"in self, or {other}"
             )
     return has_changed
