@@ -131,6 +131,14 @@ def test_overwritten_values_free_their_space(stage):
     assert stage.size == before
 
 
+def test_a_range_reuses_the_space_of_the_values_that_it_overwrites(stage):
+    for _ in range(2):
+        values = [os.urandom(TRANSFER_BYTES) for _ in range(REGISTERS)]
+        assert stage.run(0, WRITE_RANGE, 0, values) is ACK
+    assert stage.run(1, READ_RANGE, 0, REGISTERS) == tuple(values)
+    assert stage.size < 1.5 * (REGISTERS + 1) * TRANSFER_BYTES
+
+
 @pytest.mark.parametrize("size", [5, LONG])
 def test_the_device_rejects_a_deposed_writer(stage, size):
     assert stage.run(0, WRITE, 0, b"old" * LONG) is ACK

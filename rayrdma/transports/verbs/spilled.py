@@ -104,6 +104,19 @@ class SpilledOperations:
         return self._records.write(register, SHORT + data)
 
     def write_range(self, first: int, values: Sequence[bytes]) -> Generator[None, Any, Outcome]:
+        """Write consecutive registers, in groups of about `TRANSFER_BYTES`.
+
+        Each group frees the extents that it replaces. A memory that catches up would otherwise need a second ring.
+        """
+        start = size = 0
+        for end, data in enumerate(values, 1):
+            if (size := size + len(data)) >= TRANSFER_BYTES or end == len(values):
+                if (yield from self._write_group(first + start, values[start:end])) is NAK:
+                    return NAK
+                start, size = end, 0
+        return ACK
+
+    def _write_group(self, first: int, values: Sequence[bytes]) -> Generator[None, Any, Outcome]:
         """Write consecutive registers: first the long values to the heap, then all records."""
         heap, self._heap = self._heap, None
         records, extents = list[bytes](), list[Extent | None]()
