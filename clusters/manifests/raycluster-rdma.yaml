@@ -11,7 +11,8 @@ spec:
   headGroupSpec:
     rayStartParams: {}
     template: &node
-      # RoCE needs a network interface of the device in the pod. Name your Multus attachment here, or use hostNetwork.
+      # RoCE needs a network interface of the device in the pod. Name your Multus attachment here, or use
+      # hostNetwork with dnsPolicy: ClusterFirstWithHostNet.
       # metadata:
       #   annotations: {k8s.v1.cni.cncf.io/networks: rdma-network}
       spec:

@@ -22,6 +22,8 @@ LOCKED_BYTES_PER_STATE_BYTE = 64
 """How much locked memory a copy of the log may need over verbs, relative to the state. Each of three replicas may hold
 two snapshots with their batches, in a heap with free space, which is registered for reading and for writing.
 """
+LOCKED_BYTES_PER_RING = 64 << 20
+"""How much locked memory a copy of the log may need for its ring: 256 slots of 64 KiB, in such a heap, as it grows."""
 
 
 def shape_for(state_bytes: int) -> LogShape:
@@ -59,5 +61,6 @@ def state_capacity_bytes(size: int = 0, locked_copies: int = 0) -> int:
     """
     capacity = (free_memory_bytes() + 2 * size) // 4
     if locked_copies and (lockable := lockable_bytes()) < math.inf:
-        return min(capacity, int(lockable) // locked_copies // LOCKED_BYTES_PER_STATE_BYTE)
+        per_copy = int(lockable) // locked_copies
+        return min(capacity, max(per_copy - LOCKED_BYTES_PER_RING, per_copy // 4) // LOCKED_BYTES_PER_STATE_BYTE)
     return capacity
