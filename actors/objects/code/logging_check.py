@@ -10,8 +10,7 @@ from typing import TypeAlias
 from weakref import WeakSet
 
 from rayrdma.process_state import per_process
-
-logger = logging.getLogger(__name__)
+from rayrdma.replication.serde.refusals import warn_safely
 
 _Setup: TypeAlias = tuple[int, list[logging.Handler]]
 _checked_classes: WeakSet[type] = per_process(WeakSet)
@@ -34,11 +33,10 @@ def warn_if_logging_is_configured(cls: type) -> Iterator[None]:
         if before.get(name) != setup and name.partition(".")[0] not in imported
     ]
     if changed or _calls_basic_config(cls):
-        logger.warning(
-            "%s.__init__ configures the logger %r, but runs in this process, so its methods' log lines may be lost; "
-            "configure logging with ray.init(logging_config=...), or at the top of a module that the class imports",
-            cls.__name__,
-            changed[0] if changed else logging.root.name,
+        warn_safely(  # a log line would go to the handlers that the constructor has just installed
+            f"{cls.__name__}.__init__ configures the logger {[*changed, logging.root.name][0]!r}, but runs in this "
+            "process, so its methods' log lines may be lost; move that setup to ray.init(logging_config=...), or to "
+            "the top of a module that the class imports"
         )
 
 

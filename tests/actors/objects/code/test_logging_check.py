@@ -2,6 +2,7 @@
 
 import logging
 import sys
+import warnings
 
 import pytest
 
@@ -18,8 +19,8 @@ def reset_logger():
     AUDIT.handlers.clear()
 
 
-def warnings_of(caplog):
-    return [message for message in caplog.messages if "configures the logger" in message]
+def warnings_of(recwarn):
+    return [str(each.message) for each in recwarn if "configures the logger" in str(each.message)]
 
 
 def class_that_calls(setup):
@@ -38,25 +39,26 @@ def class_that_calls(setup):
     ],
     ids=["level", "handler"],
 )
-def test_a_constructor_that_configures_a_logger_causes_one_warning(simulated_cluster, caplog, setup):
+def test_a_constructor_that_configures_a_logger_causes_one_warning(simulated_cluster, recwarn, setup):
+    warnings.simplefilter("always")
     audit = class_that_calls(setup)
     audit.remote()
     audit.remote()
-    (warning,) = warnings_of(caplog)
+    (warning,) = warnings_of(recwarn)
     assert warning.startswith("Audit.__init__ configures the logger 'audit of a test', but runs in this process")
 
 
-def test_basic_config_is_reported_even_if_it_changes_nothing_in_the_caller(simulated_cluster, caplog):
+def test_basic_config_is_reported_even_if_it_changes_nothing_in_the_caller(simulated_cluster, recwarn):
     class Audit:
         def __init__(self):
             logging.basicConfig(level=logging.INFO)  # pytest has already given the root logger a handler
 
     rayrdma.replicated(Audit).remote()
-    (warning,) = warnings_of(caplog)
+    (warning,) = warnings_of(recwarn)
     assert "the logger 'root'" in warning
 
 
-def test_getting_a_logger_or_importing_a_library_causes_no_warning(simulated_cluster, caplog, tmp_path, monkeypatch):
+def test_getting_a_logger_or_importing_a_library_causes_no_warning(simulated_cluster, recwarn, tmp_path, monkeypatch):
     (tmp_path / "library_with_a_logger.py").write_text(LIBRARY)
     monkeypatch.syspath_prepend(tmp_path)
 
@@ -66,4 +68,4 @@ def test_getting_a_logger_or_importing_a_library_causes_no_warning(simulated_clu
 
     class_that_calls(setup).remote()
     assert sys.modules.pop("library_with_a_logger")
-    assert not warnings_of(caplog)
+    assert not warnings_of(recwarn)
