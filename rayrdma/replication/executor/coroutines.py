@@ -20,13 +20,14 @@ from rayrdma.replication.coroutines.planner import STATE_NEEDED, Planner
 from rayrdma.replication.coroutines.protocol import StateNotCopyable, read_tick
 from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.event_loop.tasks import Task
-from rayrdma.replication.executor.auditor import Host
+from rayrdma.replication.executor.auditor import SUSPECT_SEPARATOR, Host
 from rayrdma.replication.executor.commands import MAX_AUTOMATIC_STATE_BYTES, Actors, MethodInfo, Replaced, refusal
 from rayrdma.replication.executor.stand_alone import ITSELF, SavedState, StandAloneExecutor
 from rayrdma.replication.executor.trial import reproduces
 from rayrdma.replication.serde.calls import error_in
 from rayrdma.replication.serde.instance import load_state
 from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.verifier import Difference
 
 MAX_TRIAL_TAIL_COMMANDS = 256
 """A command gets no trial if the copy would first have to replay more commands than this."""
@@ -59,6 +60,16 @@ class CoroutineExecutor(StandAloneExecutor):
         self.verifier.differences = self.take_rollback_differences() | self.verifier.differences
         if self.planner is None and self.machine.scheduler is not None:
             self.planner, self.is_held, self.has_own_commands = Planner(self.machine), self._is_held, True
+
+    def take_rollback_differences(self) -> dict[str, Difference]:
+        """Suspect every command of a tail that was not reproduced, because only its final digest is known."""
+        if found := super().take_rollback_differences():
+            calls = (self.describe(method, arguments) for method, arguments, _ in self.machine.tail.commands)
+            if suspects := tuple(dict.fromkeys(call[0].names for call in calls if call and call[0].names)):
+                listed = SUSPECT_SEPARATOR.join([name for names in suspects for name in names][:5])
+                text = f"replaying {listed} produces a different state than it did originally"
+                found[""] = replace(found[""], text=text, suspects=suspects)
+        return found
 
     def begin_term(self) -> None:
         super().begin_term()

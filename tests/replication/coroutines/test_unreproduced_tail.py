@@ -1,0 +1,39 @@
+"""A replica that loads a snapshot, and does not reproduce its tail, suspects the methods in that tail."""
+
+import asyncio
+from itertools import count
+
+from rayrdma.replication.consensus.entries import MemorySet
+from rayrdma.replication.consensus.interface import Moment
+from rayrdma.replication.coroutines.machine import CoroutineMachine
+from rayrdma.replication.executor.factory import create_sessions
+from rayrdma.replication.serde.calls import NO_ARGUMENTS
+
+OUTSIDE = count(1)
+
+
+class Unrepeatable:
+    def __init__(self):
+        self.total = 0
+
+    async def block_snapshots(self):
+        before = self.total
+        await asyncio.Event().wait()
+        return before
+
+    def draw(self):
+        self.total += next(OUTSIDE)
+
+
+def new_sessions():
+    return create_sessions(CoroutineMachine(Unrepeatable()), 9, MemorySet(0, (0,)), 1 << 20, 1 << 20)
+
+
+def test_the_methods_of_the_tail_are_suspected_and_not_the_event_loop():
+    leader, follower = new_sessions(), new_sessions()
+    for slot, method in enumerate(["block_snapshots", "draw"], 1):
+        leader.machine.call(method, NO_ARGUMENTS, Moment(slot, slot, key=b"key"))
+    follower.restore(leader.snapshot())
+    difference = follower.verifier.differences[""]
+    assert difference.suspects == (("Unrepeatable.block_snapshots",), ("Unrepeatable.draw",))
+    assert difference.text.startswith("replaying Unrepeatable.block_snapshots or Unrepeatable.draw produces")
