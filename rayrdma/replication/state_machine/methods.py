@@ -63,15 +63,17 @@ def uses_event_loop(cls: type) -> bool:
 def offers_async_methods(cls: type) -> bool:
     """Return whether handles can call a class's async methods, so that its actor needs an event loop.
 
-    A private one that no other method names exists for callers. Without `uses_event_loop`, ordinary methods run outside
-    the loop unless it has tasks.
+    A private one that no ordinary method names, even indirectly, exists for callers. Without `uses_event_loop`,
+    ordinary methods run outside the loop unless it has tasks.
     """
     if not (unused := _async_names(cls)) or uses_event_loop(cls):
         return bool(unused)
-    for base in cls.__mro__:
-        for name, each in _routines(base):
-            if inspect.isfunction(function := inspect.unwrap(each)):
-                unused -= _names_in(function.__code__) - {name}
+    functions = [(name, inspect.unwrap(each)) for base in cls.__mro__ for name, each in _routines(base)]
+    named = _names_in_commands(cls)
+    while reached := unused & named:
+        unused -= reached
+        codes = (each.__code__ for name, each in functions if name in reached and inspect.isfunction(each))
+        named = set().union(*map(_names_in, codes))
     return bool(unused)
 
 

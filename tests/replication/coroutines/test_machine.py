@@ -15,7 +15,7 @@ from rayrdma.replication.consensus.interface import UPGRADE
 from rayrdma.replication.coroutines import scheduler
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.methods import uses_event_loop
+from rayrdma.replication.state_machine.methods import offers_async_methods, uses_event_loop
 from tests.replication.coroutines import patterns
 from tests.replication.coroutines.driver import Driven
 
@@ -555,6 +555,26 @@ class StartsPrivateTask(OwnLoop):
 
     def start(self):
         self.tasks.append(asyncio.create_task(self._fetch()))
+
+
+class OwnLoopWithHelper(OwnLoop):
+    async def _fetch(self):
+        return await self._retry()
+
+    async def _retry(self):
+        return await self._fetch()
+
+
+class WithoutCaller(OwnLoopWithHelper):
+    async def _ping(self):
+        return await self._pong()
+
+    async def _pong(self):
+        return await self._ping()
+
+
+def test_private_async_methods_are_offered_if_no_ordinary_method_reaches_one_of_them():
+    assert [offers_async_methods(each) for each in (OwnLoop, OwnLoopWithHelper, WithoutCaller)] == [False, False, True]
 
 
 def test_private_async_methods_get_a_loop_only_if_they_become_tasks():
