@@ -27,6 +27,7 @@ from rayrdma.replication.executor.trial import reproduces
 from rayrdma.replication.serde.calls import error_in
 from rayrdma.replication.serde.instance import load_state
 from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.outcomes import method_names
 from rayrdma.replication.state_machine.verifier import Difference
 
 MAX_TRIAL_TAIL_COMMANDS = 256
@@ -64,8 +65,8 @@ class CoroutineExecutor(StandAloneExecutor):
     def take_rollback_differences(self) -> dict[str, Difference]:
         """Suspect every command of a tail that was not reproduced, because only its final digest is known."""
         if found := super().take_rollback_differences():
-            calls = (self.describe(method, arguments) for method, arguments, _ in self.machine.tail.commands)
-            if suspects := tuple(dict.fromkeys(call[0].names for call in calls if call and call[0].names)):
+            kind, commands = type(self.machine.value).__name__, self.machine.tail.commands
+            if suspects := tuple(filter(None, dict.fromkeys(method_names(kind, method) for method, *_ in commands))):
                 listed = SUSPECT_SEPARATOR.join([name for names in suspects for name in names][:5])
                 text = f"replaying {listed} produces a different state than it did originally"
                 found[""] = replace(found[""], text=text, suspects=suspects)
