@@ -33,7 +33,8 @@ def warn_if_logging_is_configured(cls: type) -> Iterator[None]:
         if before.get(name) != setup and name.partition(".")[0] not in imported
     ]
     if changed or _calls_basic_config(cls):
-        warn_safely(  # a log line would go to the handlers that the constructor has just installed
+        # A log line would go to the handlers that the constructor has just installed.
+        warn_safely(
             f"{cls.__name__}.__init__ configures the logger {[*changed, logging.root.name][0]!r}, but runs in this "
             "process, so its methods' log lines may be lost; move that setup to ray.init(logging_config=...), or to "
             "the top of a module that the class imports"
