@@ -155,7 +155,8 @@ async def collect_result(ref: ActorRef, ticket: int) -> bytes:
         if ref.spec.storage is None:
             raise
         why = f"{ref.name!r} was stopped or lost while the call was waiting"
-        raise ActorStopped(why, "call it again, which restores a lost actor from its storage") from None
+        advice = "call it again, which restores a lost actor; what this call changed before it waited may remain"
+        raise ActorStopped(why, advice) from None
     finally:
         if collector.is_idle:
             _collectors.pop(key, None)
