@@ -14,21 +14,12 @@ from rayrdma.actors.ray_support import autoscaler
 from rayrdma.clusters.needs import ANY, Needs
 from tests.simulated import in_client, restart_cluster
 from tests.simulation.actors import SOURCES
+from tests.tally import Tally as DecoratedTally
 
 SPREAD_S = 40
 
 
-class Tally:
-    def __init__(self):
-        self.count = 0
-
-    def add(self):
-        self.count += 1
-        return self.count
-
-    @rayrdma.read
-    def value(self):
-        return self.count
+Tally = DecoratedTally.__wrapped__
 
 
 def add_until_spread(tally, nodes=3):
@@ -164,7 +155,7 @@ def test_a_handle_from_before_the_spread_outlives_the_directory_on_its_node(worl
 
 def test_a_waiting_caller_and_a_watch_continue(world):
     queue, tally, seen = rayrdma.Queue(), create(), []
-    tally.value.on_change(seen.append)
+    tally.get.on_change(seen.append)
     waiting = in_client(world, lambda queue: queue.get(), queue)
     add_two_nodes(world)
     time.sleep(SPREAD_S / 2)
@@ -264,7 +255,7 @@ def test_an_actor_does_not_spread_while_only_its_leader_has_the_right_state(worl
     assert not tally.status().whole
     add_two_nodes(world)
     time.sleep(SPREAD_S)
-    assert (len(tally.status().machines), tally.value()) == (3, count)
+    assert (len(tally.status().machines), tally.get()) == (3, count)
     with pytest.raises(rayrdma.CallCancelled):
         ray.get(blocker)
 

@@ -8,19 +8,9 @@ import rayrdma
 from rayrdma.actors.objects.replica import wal_writer
 from rayrdma.storage.folder import Folder
 from tests.simulated import in_client
+from tests.tally import Tally as DecoratedTally
 
-
-class Tally:
-    def __init__(self):
-        self.count = 0
-
-    def add(self):
-        self.count += 1
-        return self.count
-
-    @rayrdma.read
-    def value(self):
-        return self.count
+Tally = DecoratedTally.__wrapped__
 
 
 def idle_tally(world, is_bucket=True, **options):
@@ -73,11 +63,11 @@ def test_an_idle_owner_serves_no_stale_read_after_a_takeover(world, flush_second
     tally = idle_tally(world, flush_seconds=flush_seconds)
     if joins:
         tally = tally.join(leads=True)
-        assert tally.value() == 1
+        assert tally.get() == 1
         time.sleep(20)
     assert in_another_cluster(world, take_over) == 2
     with pytest.raises(rayrdma.EnvironmentProblem):
-        tally.value()
+        tally.get()
 
 
 def test_a_long_flush_interval_does_not_delay_noticing_a_takeover(world):
@@ -85,7 +75,7 @@ def test_a_long_flush_interval_does_not_delay_noticing_a_takeover(world):
     tally = idle_tally(world, flush_seconds=10)
     assert in_another_cluster(world, take_over) == 2
     with pytest.raises(rayrdma.EnvironmentProblem):
-        tally.value()
+        tally.get()
 
 
 def take_over(path):
