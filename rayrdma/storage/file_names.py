@@ -4,6 +4,7 @@ An *epoch* is a period in which one cluster owns the actor. Each has a directory
 the files below. SLOT is a position in the log, with twenty digits, and NONCE identifies the writer::
 
     claim-NONCE           a cluster's claim of the epoch; ``claim-end`` means that the actor was stopped
+    provisional           the actor is still in its pool, so readers ignore this epoch
     alive-NONCE           one leader's heartbeat
     SLOT.snapshot         the state after that slot
     SLOT-NONCE.batches    a *stream*, to which one leader appends batches of calls, starting at that slot
@@ -36,6 +37,11 @@ def claim_name(epoch: int, nonce: str) -> str:
 def stop_marker_name(epoch: int) -> str:
     """Return the name of the special claim that records that the actor was stopped before this epoch."""
     return f"{epoch:08}/claim-end"
+
+
+def provisional_marker_name(epoch: int) -> str:
+    """Return the name of the file that makes readers treat an epoch as if it had not started."""
+    return f"{epoch:08}/provisional"
 
 
 def files_by_slot(pattern: re.Pattern[str], names: Iterable[str]) -> dict[str, int]:

@@ -31,6 +31,8 @@ Rules:
         for messages, moves out of a pool or fencing tokens.
     K9  A batch is stored only after a replica has survived applying it. Otherwise a method that kills its process
         would kill every restore.
+    K10 The first epoch of an actor that is leaving its pool is *provisional* until it has all of the actor's calls.
+        Readers treat it as if it had not started, and it deletes no earlier epoch.
 
 This module defines the journal's records and errors. `journal_writer` implements a leader's writes, `journal_reader`
 reads them back, and `epochs` claims and deletes epochs. Their functions are generators of `operations`, so the same

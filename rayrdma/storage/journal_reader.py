@@ -21,6 +21,7 @@ from rayrdma.storage.file_names import (
     SNAPSHOT_FILE,
     STREAM_FILE,
     files_by_slot,
+    provisional_marker_name,
     stop_marker_name,
     streams_after,
     without_superseded,
@@ -56,7 +57,7 @@ def read_latest_state(epochs: Iterable[int]) -> Steps[StoredState | None]:
 
 
 def read_epoch(epoch: int) -> Steps[StoredState | None]:
-    """Return the last state of an epoch, or None if the epoch has not started, that is, has no snapshot yet.
+    """Return the last state of an epoch, or None if the epoch has not started: it is provisional or has no snapshot.
 
     Raises:
         JournalIncomplete: a snapshot or batch that was durable is missing or damaged.
@@ -65,6 +66,8 @@ def read_epoch(epoch: int) -> Steps[StoredState | None]:
         # Read the heartbeat before listing the files, so that the listing includes every slot that it reports.
         heartbeat = yield from read_heartbeat(epoch)
         names = without_superseded((yield List(epoch)))
+        if provisional_marker_name(epoch) in names:
+            return None
         if not (snapshots := files_by_slot(SNAPSHOT_FILE, names)):
             if heartbeat is not None or files_by_slot(STREAM_FILE, names):
                 raise JournalIncomplete(f"all snapshots of epoch {epoch} are missing")
@@ -131,7 +134,7 @@ def read_heartbeat(epoch: int) -> Steps[SignOfLife | None]:
 def read_claim(epoch: int) -> Steps[Claim | None]:
     """Return an epoch's claim, `NO_CLAIM` if the claim file is damaged, or None if the epoch has not started."""
     names = yield List(epoch)
-    if not files_by_slot(SNAPSHOT_FILE, names):
+    if not files_by_slot(SNAPSHOT_FILE, names) or provisional_marker_name(epoch) in names:
         return None
     for name in names:
         if CLAIM_FILE.fullmatch(name) and (pieces := (yield Get(name))):

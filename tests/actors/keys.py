@@ -1,8 +1,6 @@
 """Time and memory per call as a Dict and a Queue grow, with the longest pause: python -m tests.actors.keys"""
 
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 from statistics import median
 
 import rayrdma
@@ -14,7 +12,6 @@ from tests.actors.sizes import memory
 SIZES, FILL_BATCH, CALLS = (10**4, 10**5, 10**6), 10_000, 100_000
 WARM_UP_CALLS = 1_000
 """The calls that are reported separately, because the followers are still catching up with the bulk load."""
-VALUE_CHARS = 100
 
 
 def dict_calls(entries, size):
@@ -49,36 +46,8 @@ def timed(call, *args):
     return time.perf_counter() - began
 
 
-def measure_move():
-    """Grow a pooled Dict until it has left its pool, while another thread calls its neighbour."""
-    entries, neighbour, has_moved = rayrdma.Dict(), rayrdma.Counter(), threading.Event()
-    wait_for(lambda: settled(neighbour._actor), "all replicas")
-
-    def call_neighbour():
-        times = []
-        while not has_moved.wait(0.002):
-            times.append(timed(neighbour.add, 1))
-        return times
-
-    with ThreadPoolExecutor(1) as pool:
-        others, own = pool.submit(call_neighbour), []
-        try:
-            while entries._actor._info.method_suffix:
-                own.append(timed(entries.__setitem__, len(own), f"{len(own):0{VALUE_CHARS}}"))
-        finally:
-            has_moved.set()
-    assert len(entries) == len(own)
-    print(
-        f"a Dict leaves its pool at {len(own):,} keys: its caller waits {max(own) * 1e3:.0f} ms at most, "
-        f"its neighbour's {max(others.result()) * 1e3:.0f} ms"
-    )
-    entries.stop()
-    neighbour.stop()
-
-
 if __name__ == "__main__":
     with ray_session():
-        measure_move()
         for kind, fill in (rayrdma.Dict, dict_calls), (rayrdma.Queue, queue_calls):
             for size in SIZES:
                 measure(kind, fill, size)

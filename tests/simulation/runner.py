@@ -14,6 +14,7 @@ from rayrdma.actors.objects.direct.ray_hooks import SWITCH
 from rayrdma.actors.objects.hosting import manager_actor
 from rayrdma.replication.coroutines import planner, tail
 from rayrdma.replication.executor import member_checks, pooled
+from rayrdma.replication.pools import member_table
 from rayrdma.testing.world.kernel import WaitQueue
 from rayrdma.testing.world.world import World
 from tests.simulation.auditor import Auditor
@@ -75,7 +76,7 @@ class Run:
 
     def execute(self):
         """Run the workload, and raise `Violation` if a guarantee is broken."""
-        for module in member_checks, pooled:
+        for module in member_checks, member_table, pooled:
             self.world.linker.patch(module, "MAX_MEMBER_BYTES", MAX_MEMBER_BYTES)
         if self.configuration.max_tail:
             self.world.linker.patch(tail, "MAX_TAIL_COMMANDS", self.configuration.max_tail)

@@ -123,22 +123,14 @@ class Gateway:
         spec: the replicated actor's spec.
         log_directory: the shared-memory directory of the actor's log on this node.
         directory: starts the background services that find and create other actors.
-        modules: the importer with which this process has already loaded the actor's class, if any.
     """
 
-    def __init__(
-        self,
-        name: str,
-        spec: ActorSpec,
-        log_directory: LogDirectory,
-        directory: Directory,
-        modules: BundleImporter | None = None,
-    ) -> None:
+    def __init__(self, name: str, spec: ActorSpec, log_directory: LogDirectory, directory: Directory) -> None:
         self._name, self._spec, self._log_directory, self._directory = name, spec, log_directory, directory
         expect_exit_from_methods()  # `call` runs methods on the main thread, where a SystemExit would end the worker
         self._replica: LocalReplica | None = None
         # Successive replicas share the modules, because cloudpickle reuses a class that it has loaded with them.
-        self._modules = modules or BundleImporter()
+        self._modules = BundleImporter()
         self._exclusion_reason = ""  # why this process can never host a replica; empty if it can
         self._lookup_error: EnvironmentProblem | None = None  # the error that lookups get instead of the spec
         self._call_latency = call_latency(name)
@@ -322,8 +314,13 @@ class Gateway:
         marker.touch()
         return not restarted_quickly or has_uncommitted_death(self._log_directory.path)
 
-    def _start_replica(self, claim_id: Callable[[], ReplicaId]) -> None:
-        """Start a replica in this process. If this node cannot load the actor's class, record the reason instead."""
+    def _start_replica(self, claim_id: Callable[[], ReplicaId], delivers: bool = True) -> None:
+        """Start a replica in this process. If this node cannot load the actor's class, record the reason instead.
+
+        Args:
+            delivers: whether the replica may deliver messages and fire timers.
+        """
+        directory = self._directory if delivers else None
         # On several nodes, the pool's watchdog runs in each node's memory actor instead.
         if self._spec.is_pool and self._log_directory.segments.single_node:
             self._watchdog = self._watchdog or PoolWatchdog(self._log_directory.path, actor_id=self._spec.origin)
@@ -331,7 +328,7 @@ class Gateway:
             if self._spec.storage is not None and len(self._spec.machines) > 1:
                 check_storage_is_shared(self._spec.storage)
             self._replica = LocalReplica(
-                self._log_directory, self._spec, claim_id, modules=self._modules, directory=self._directory
+                self._log_directory, self._spec, claim_id, modules=self._modules, directory=directory
             )
         except CodeUnavailable as error:
             self._exclusion_reason = str(error)

@@ -29,7 +29,6 @@ from itertools import islice
 import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.objects.code.importer import BundleImporter
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.scheduler import NEVER, Job
 from rayrdma.actors.objects.hosting.activity import ActivityMonitor
@@ -43,7 +42,7 @@ from rayrdma.actors.objects.hosting.gateway import (
 from rayrdma.actors.objects.hosting.placement import MemoryPlacement, stop_helper_actors
 from rayrdma.actors.objects.hosting.replica_actor import assign_replicas, release_free_heap, start_replica_actors
 from rayrdma.actors.objects.hosting.reservation import replica_resources
-from rayrdma.actors.objects.hosting.spec_store import PendingSpec, SpecKey, delete_spec, load_spec
+from rayrdma.actors.objects.hosting.spec_store import SpecKey, delete_spec, is_handed_over, load_spec, record_handover
 from rayrdma.actors.objects.hosting.spreading import MIN_SPREAD_NODES, SPREAD_CHECK_INTERVAL_S, SpreadPlanner
 from rayrdma.actors.objects.hosting.ttl import CREATION_GRACE_S, TTL_RETRY_DELAY_S, check_ttl
 from rayrdma.actors.objects.node.errors import (
@@ -55,9 +54,9 @@ from rayrdma.actors.objects.node.errors import (
 )
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShare
-from rayrdma.actors.objects.persistence.ownership import begin_epoch, end_epoch, write_first_heartbeat
+from rayrdma.actors.objects.persistence.ownership import begin_epoch, end_epoch, publish_epoch, write_first_heartbeat
 from rayrdma.actors.objects.persistence.storage_config import publish_takeover
-from rayrdma.actors.objects.replica.directory_protocol import Directory
+from rayrdma.actors.objects.replica.directory_protocol import Directory, Handover
 from rayrdma.actors.objects.replica.status import NOT_PARTICIPATING, Status, StatusMetrics
 from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
 from rayrdma.actors.objects.spec.actor_spec import (
@@ -102,27 +101,32 @@ class ActorManager(Gateway):
 
     Args:
         name: the replicated actor's full name.
-        spec_or_key: the actor's spec as `store_spec` returned it, or a placeholder for it.
+        spec_or_key: the actor's spec as `store_spec` returned it.
         directory: starts the background services that find and create other actors.
+        handover: brings the initial state up to date if the actor replaces a pooled one that is still taking calls.
     """
 
-    def __init__(self, name: str, spec_or_key: ActorSpec | SpecKey | PendingSpec, directory: Directory) -> None:
-        release_free_heap()  # now, because callers wait for the rest of a move out of a pool
-        spec = load_spec(spec_or_key, modules := BundleImporter())
+    def __init__(
+        self, name: str, spec_or_key: ActorSpec | SpecKey, directory: Directory, handover: Handover | None = None
+    ) -> None:
+        spec = load_spec(spec_or_key)
         if spec.may_spread and was_restarted():
             spec = replace(spec, machines=spread_nodes(spec.birth) or spec.machines)
-        super().__init__(name, spec, LogDirectory(spec.shared_memory_name(name, this_node_id())), directory, modules)
+        super().__init__(name, spec, LogDirectory(spec.shared_memory_name(name, this_node_id())), directory)
         self._restarted, self._has_epoch = was_restarted(), False
         self._stopped, self._replica_lock, self._creation_lock = False, threading.Lock(), threading.Lock()
         # The nodes on which installing the actor's runtime_env has been requested.
         self._prepared_nodes: set[str] = set()
+        self._is_outdated = handover is not None and not (self._restarted and is_handed_over(spec))
         if not self._restarted:
-            self._create()
+            self._create(handover)
+        elif self._is_outdated:  # the pool still has the state, and starts the move again
+            self._release_lost_actor()
         # Retry in the background, because Ray never restarts a Ray actor whose constructor raised.
         elif self._try_restart() != NEVER:
             self._start_job("retry of the manager's restart", self._try_restart, RESTART_DELAY_S, RESTART_DELAY_S)
 
-    def _create(self) -> None:
+    def _create(self, handover: Handover | None) -> None:
         """Create the actor, or restore it from storage.
 
         An expected error is saved for `describe` to return. If it were raised, the user would get a page of Ray's
@@ -160,7 +164,30 @@ class ActorManager(Gateway):
             )
             self._log_directory.remove()
             return
+        if handover is None:
+            self._start_background_jobs()
+        else:
+            self._replace_pooled_actor(handover)
+
+    def _replace_pooled_actor(self, handover: Handover) -> None:
+        """Catch up with a pooled actor, and only then let restores, restarts, messages and callers use this one."""
+        spec, replica = self._spec, self._replica
+        try:
+            if replica is None:
+                raise EnvironmentProblem(self._exclusion_reason or "its manager hosts no replica")
+            handover.catch_up(self._client())
+            if spec.storage is not None:
+                publish_epoch(spec, spec.storage)
+            record_handover(spec)
+        except Exception as error:
+            logger.warning("%r has not left its pool: %s", self._name, background_failures.describe(error))
+            self._lookup_error = ActorStopped()
+            return self._stop_and_exit()
+        self._is_outdated = False
+        replica.start_delivering(self._directory)
         self._start_background_jobs()
+        with contextlib.suppress(Exception):  # the pool controller repeats this step, only later
+            handover.announce(self._name, spec, self._log_directory.path.name)
 
     def _try_restart(self, is_repeated: bool = False) -> float:
         """Resume managing the actor after Ray has restarted this process. Return the seconds until a retry."""
@@ -206,7 +233,7 @@ class ActorManager(Gateway):
         spec = self._spec
         if spec.storage is not None and not self._has_epoch:
             reopen = self._restarted and (spec.has_memory_actors or self._log_directory.segments.has_active_set)
-            self._spec, self._has_epoch = begin_epoch(spec, spec.storage, reopen), True
+            self._spec, self._has_epoch = begin_epoch(spec, spec.storage, reopen, self._is_outdated), True
             background_failures.forget(spec.origin)  # from here on, a restored actor reports under its stored actor id
             if not self._restarted:
                 write_first_heartbeat(self._spec)
@@ -314,7 +341,7 @@ class ActorManager(Gateway):
                 and log_directory.membership.ids
                 and self._may_start_replica()
             ):
-                self._start_replica(partial(log_directory.membership.claim_id, leads=True))
+                self._start_replica(partial(log_directory.membership.claim_id, leads=True), not self._is_outdated)
 
     def _start_replica_actors(self) -> None:
         """Start replica actors on the usable nodes that host the log's memories, so each node has a local gateway."""
@@ -473,7 +500,11 @@ class ActorManager(Gateway):
     def _release_lost_actor(self) -> None:
         """Stop a lost actor's processes and free its name. Its storage stays, so the next caller can restore it."""
         # If Ray has restarted the manager elsewhere, the node itself was lost.
-        if not self._stopped and self._has_lost_memories() and this_node_id() == self._spec.machines[0]:
+        if (
+            not (self._stopped or self._is_outdated)
+            and self._has_lost_memories()
+            and this_node_id() == self._spec.machines[0]
+        ):
             outcome = "its state is lost" if self._spec.storage is None else "its next caller restores it from storage"
             logger.error(
                 "%s of %r was removed, so %s. If systemd removes it at logout, set RemoveIPC=no in logind.conf.",

@@ -13,7 +13,7 @@ import asyncio
 import contextlib
 import time
 import uuid
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from dataclasses import replace
 from typing import Any
 
@@ -43,14 +43,7 @@ from rayrdma.actors.objects.hosting.reservation import (
     nodes_with_free_resources,
     replica_resources,
 )
-from rayrdma.actors.objects.hosting.spec_store import (
-    PENDING_POLL_S,
-    announce_spec,
-    delete_spec,
-    is_requested,
-    publish_spec,
-    store_spec,
-)
+from rayrdma.actors.objects.hosting.spec_store import delete_spec, store_spec
 from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.port_check import PORT_CONNECT_TIMEOUT_S, check_ports_reachable
@@ -62,7 +55,7 @@ from rayrdma.actors.objects.refs.endpoints import close_sessions_of_stopped_acto
 from rayrdma.actors.objects.refs.exit_snapshots import snapshot_at_exit
 from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector, find_gateways
 from rayrdma.actors.objects.refs.ray_calls import HandleCalls, RemoteCalls
-from rayrdma.actors.objects.replica.directory_protocol import Directory
+from rayrdma.actors.objects.replica.directory_protocol import Directory, Handover
 from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, NotRestored, spec_from_response
 from rayrdma.actors.objects.spec.names import full_name
@@ -357,7 +350,7 @@ def create_actor(
     directory: Directory,
     get_if_exists: bool,
     meant_to_end: bool = False,
-    final_spec: Callable[[], ActorSpec] | None = None,
+    handover: Handover | None = None,
 ) -> ActorRef:
     """Create a stand-alone actor or a pool, and return a reference to it. A stored one is restored.
 
@@ -366,8 +359,7 @@ def create_actor(
         directory: lets the actor's processes find and create other actors.
         get_if_exists: whether to return an existing actor of this name instead of raising ValueError.
         meant_to_end: whether to omit the notice that an actor without storage ends with its Ray cluster.
-        final_spec: returns the spec with the initial state. It is called once the manager's process is running, and
-            again in each further attempt. ``spec`` then only places the processes.
+        handover: brings the initial state up to date. It gets a single attempt, and has to prove that the log works.
     Raises:
         EnvironmentProblem: a node was lost during the creation, or the actor cannot be restored from storage.
         UsageError: an actor of another class has the name.
@@ -380,12 +372,12 @@ def create_actor(
     spec = _with_hash_seed(spec, is_new)
     if is_new:
         spec = replace(spec, machines=nodes_with_free_resources(spec))
-    for attempts_left in reversed(range(CREATION_ATTEMPTS)):
+    for attempts_left in reversed(range(CREATION_ATTEMPTS if handover is None else 1)):
         # Ray actors that a predecessor of this name has left behind would be adopted, but serve another log.
         if is_new and any(each.startswith(f"{name}/") for each in running):
             stop_helper_actors(name, NO_MANAGER)
         try:
-            ref = _start_ray_actors(name, spec, directory, get_if_exists, is_new, final_spec)
+            ref = _start_ray_actors(name, spec, directory, get_if_exists, is_new, handover)
             break
         except Exception as error:
             delete_spec(spec)
@@ -398,7 +390,7 @@ def create_actor(
     if ref.spec.birth != spec.birth:
         delete_spec(spec)
     require_class(ref, spec.kind)
-    if is_new and ref.spec.machines[0] == this_node_id():
+    if is_new and handover is None and ref.spec.machines[0] == this_node_id():
         try:
             _check_no_firewall(ref)
         except EnvironmentProblem:  # the nodes cannot reach each other's ports, so the actor would never respond
@@ -462,7 +454,7 @@ def _start_ray_actors(
     directory: Directory,
     get_if_exists: bool,
     is_new: bool,
-    final_spec: Callable[[], ActorSpec] | None,
+    handover: Handover | None,
 ) -> ActorRef:
     """Start an actor's manager and replicas unless they exist, and return a reference once a gateway responds.
 
@@ -477,8 +469,7 @@ def _start_ray_actors(
         options |= {"scheduling_strategy": NodeAffinitySchedulingStrategy(spec.machines[0], soft=True), "memory": 1}
     options |= manager_resources(spec)
     try:
-        argument = store_spec(spec) if final_spec is None else announce_spec(spec)
-        manager = ObjectManagerActor.options(name=name, **options).remote(name, argument, directory)
+        manager = ObjectManagerActor.options(name=name, **options).remote(name, store_spec(spec), directory, handover)
     except ValueError as error:
         if spec.ray.runtime_env and name not in actor_names():  # Ray raises this type for both causes
             raise _runtime_env_error(name, error) from error
@@ -487,8 +478,6 @@ def _start_ray_actors(
     if is_new and spec.storage is None and spec.transport != VERBS:
         assignment = assign_replicas(name, spec, dict(enumerate(spec.machines)), spec.machines[0])
         start_replica_actors(name, assignment, directory, **environment, **replica_resources(spec))
-    if final_spec is not None:
-        _supply_spec(name, manager, spec, final_spec)
     try:
         return _ref_from_gateways(name, GatewaySelector(name, manager))
     except (RayActorError, ActorUnschedulableError):
@@ -505,20 +494,6 @@ def _start_ray_actors(
     except RuntimeEnvSetupError as error:
         stop_helper_actors(name, manager)
         raise _runtime_env_error(name, error) from error
-
-
-def _supply_spec(name: str, manager: Any, spec: ActorSpec, final_spec: Callable[[], ActorSpec]) -> None:
-    """Publish the final spec when the manager requests it. Do nothing if the manager dies, or is another creator's."""
-    response = manager.describe.remote(FORMAT)
-    while not is_requested(spec.birth):
-        if ray.wait([response], timeout=PENDING_POLL_S)[0]:
-            return
-    try:
-        publish_spec(replace(final_spec(), birth=spec.birth, machines=spec.machines, hash_seed=spec.hash_seed))
-    except Exception:
-        stop_helper_actors(name, manager)
-        ray.kill(manager)
-        raise
 
 
 def _runtime_env_error(name: str, error: Exception) -> UsageError:

@@ -47,8 +47,8 @@ from rayrdma.replication.state_machine.context import forbid_call_in_method
 
 POOLED_ACTOR_ID_DIGITS = 16
 """The number of hexadecimal digits in the id of an actor that was created in a pool."""
-MOVE_POLL_INTERVAL_S = 0.02
-"""The interval between requests for the new location of a member that is being moved."""
+FIRST_MOVE_POLL_S, MOVE_POLL_INTERVAL_S = 0.002, 0.02
+"""The bounds of the growing interval between requests for the new location of a member that is being moved."""
 MOVE_CHECK_TIMEOUT_S = 0.05
 """How long a ``.remote()`` call waits for the pool to report whether its member has moved out."""
 SHARED_SESSION_CHECK_INTERVAL_S = 1.0
@@ -180,7 +180,7 @@ class PooledRef(ActorRef):
             MoveFailed: the actor has to leave its pool, but the move has failed so far.
             GetTimeoutError: the actor is still being moved after ``timeout`` seconds.
         """
-        deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+        deadline = (began := time.monotonic()) + (math.inf if timeout is None else timeout)
         while "_moved" not in vars(self):
             location: bool | str | bytes = ""
             # NotHere means that the leader has moved or expired the actor instead of executing this request. Retry.
@@ -198,7 +198,7 @@ class PooledRef(ActorRef):
             elif time.monotonic() > deadline:
                 raise GetTimeoutError(f"{self.name!r} is still moving out of its pool, so the call was not executed")
             else:
-                time.sleep(MOVE_POLL_INTERVAL_S)
+                time.sleep(min(FIRST_MOVE_POLL_S + (time.monotonic() - began) / 8, MOVE_POLL_INTERVAL_S))
         return self._moved
 
     def new_remote_calls(self) -> HandleCalls:

@@ -33,6 +33,7 @@ from rayrdma.actors.objects.replica.checkpoints import Checkpoints
 from rayrdma.actors.objects.spec.actor_spec import Storage
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.entries import Batch, Command, CommandPart, Request
+from rayrdma.replication.consensus.interface import CATCH_UP
 from rayrdma.replication.consensus.leader import Leader
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.serving import Redirect, Response
@@ -64,6 +65,7 @@ the write to the storage thread, because a slow storage might block it forever.
 """
 FENCED_ACQUIRE = "acquire_fenced"
 """The name of the primitives' method that issues a fencing token."""
+URGENT_METHODS = OUTBOX_PREFIX, START_MOVE, CATCH_UP, FENCED_ACQUIRE
 WAL_JOB = "storing calls"
 
 
@@ -429,4 +431,4 @@ def _is_urgent(request: Request) -> bool:
     # urgent.
     if isinstance(request, CommandPart):
         return request.index == request.parts - 1
-    return isinstance(request, Command) and request.method.startswith((OUTBOX_PREFIX, START_MOVE, FENCED_ACQUIRE))
+    return isinstance(request, Command) and request.method.startswith(URGENT_METHODS)

@@ -5,7 +5,13 @@
 3. A stand-alone actor is created with the member's name and actor id, and `FINISH_MOVE` deletes the record.
 
 The leader commits `START_MOVE` in place of a call if a member harms the pool. A member that has only outgrown the pool
-keeps taking calls until its new processes are running, so its callers wait only while its state is copied.
+keeps taking calls, so its move has another order:
+
+1. The leader pickles the member once, and records its calls from then on (``executor/recorder.py``).
+2. A stand-alone actor is created from that pickle. Neither lookups nor restores see it yet.
+3. Its manager repeats the recorded calls until few are left (``handover.py``).
+4. The manager commits `START_MOVE`, repeats the last calls, makes the actor visible, and commits `FINISH_MOVE`. The
+   member's callers wait only for this step.
 
 Every step is idempotent, so a restarted pool controller or the next cluster can repeat it. There are no locks.
 """
@@ -15,6 +21,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
+import uuid
 from dataclasses import replace
 from functools import partial
 
@@ -37,11 +44,13 @@ from rayrdma.actors.objects.refs.actor_ref import create_actor
 from rayrdma.actors.objects.refs.gateway_selector import find_gateways
 from rayrdma.actors.objects.refs.pooled_ref import PoolRef
 from rayrdma.actors.objects.replica.directory_protocol import Directory
+from rayrdma.actors.objects.services.handover import PoolHandover
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, OwnedElsewhere
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import (
+    EXPORT_BASE,
     EXPORT_MEMBER,
     FINISH_MOVE,
     LOCATE_MEMBER,
@@ -75,14 +84,10 @@ def convert_to_stand_alone(pool: PoolRef, export: bytes) -> tuple[Description, S
     return outcome
 
 
-def _initial_state(pool: PoolRef, export: bytes, is_in_pool: bool) -> bytes:
-    """Return an exported member's initial state as a stand-alone actor.
-
-    Args:
-        is_in_pool: whether this is one of the pool's processes, which have already loaded the member.
-    """
+def _initial_state(pool: PoolRef, export: bytes) -> bytes:
+    """Return an exported member's initial state as a stand-alone actor. This must be one of the pool's processes."""
     record, pooled = read_export(export)
-    if is_in_pool and pooled.ready_made and not (record.since or record.deferred):
+    if pooled.ready_made and not (record.since or record.deferred):
         return join_snapshot(b"", record.state, record.mail)  # the pickle of a primitive names its class
 
     def convert() -> list[bytes]:
@@ -90,7 +95,7 @@ def _initial_state(pool: PoolRef, export: bytes, is_in_pool: bool) -> bytes:
         return [] if converted is None else [converted[1].first]
 
     # A fork has nothing left to import, so it is faster than a subprocess.
-    if is_in_pool and (call := fork_call(convert, FORKED_LOAD_TIMEOUT_S)) is not None and (size := call.wait()):
+    if (call := fork_call(convert, FORKED_LOAD_TIMEOUT_S)) is not None and (size := call.wait()):
         return call.read(0, size)
     return convert_to_stand_alone(pool, export)[1].first
 
@@ -107,7 +112,7 @@ def _build_spec(directory: Directory, pool: PoolRef, export: bytes, first: bytes
     )
 
 
-def _freeze(directory: Directory, pool: PoolRef, actor_id: str, reason: str, is_in_pool: bool) -> ActorSpec:
+def _freeze(directory: Directory, pool: PoolRef, actor_id: str, reason: str) -> ActorSpec:
     """Stop a member from taking calls, and return the spec of its stand-alone actor.
 
     Raises:
@@ -118,10 +123,25 @@ def _freeze(directory: Directory, pool: PoolRef, actor_id: str, reason: str, is_
         pool.call(START_MOVE, actor_id, reason)
     if (export := pool.call(EXPORT_MEMBER, actor_id)) is None:
         raise NotHere
-    first = _initial_state(pool, export, is_in_pool)
+    first = convert_to_stand_alone(pool, export)[1].first
     if not isinstance(pool.call(LOCATE_MEMBER, actor_id), str):
         raise NotHere
     return _build_spec(directory, pool, export, first)
+
+
+def _prepare_handover(
+    directory: Directory, pool: PoolRef, actor_id: str, reason: str
+) -> tuple[ActorSpec, PoolHandover] | None:
+    """Return the spec and the handover for a member that keeps taking calls. Return None if it no longer takes any."""
+    if (found := pool.call(EXPORT_BASE, actor_id, uuid.uuid4().hex)) is None:
+        return None
+    token, export = found
+    spec = replace(_build_spec(directory, pool, export, _initial_state(pool, export)), moved=reason)
+    return spec, PoolHandover(pool, read_export(export)[0], token, reason)
+
+
+def _has_own_storage(pool: PoolRef, name: str) -> bool:
+    return (storage := pool.ref.spec.storage) is not None and is_stored(storage.for_sibling(name, None).place)
 
 
 def move_out(
@@ -139,23 +159,21 @@ def move_out(
         reason: why the member is moved. It is ignored if the pool has already recorded a reason.
         is_outgrown: whether the member may take calls while the processes start. Only the pool controller may pass it.
         retries: how often to start again if the new actor's processes die before they respond, or lose a takeover.
+            The last attempt freezes even an outgrown member first.
     """
     if (outline := pool.call(EXPORT_MEMBER, actor_id, False)) is None:
         return
     record, _ = read_export(outline)
     name = record.name.removeprefix(f"{record.namespace}{NAMESPACE_SEPARATOR}") if record.namespace else record.name
-    is_outgrown = is_outgrown and not record.leaves
-    freeze = partial(_freeze, directory, pool, actor_id, reason, is_outgrown)
+    may_take_calls = is_outgrown and retries and not _has_own_storage(pool, record.name)
+    prepared = _prepare_handover(directory, pool, actor_id, reason) if may_take_calls else None
     try:
-        spec = _build_spec(directory, pool, outline, b"") if is_outgrown else freeze()
+        spec, handover = prepared or (_freeze(directory, pool, actor_id, reason), None)
     except NotHere:
         return
-    storage = spec.storage
-    moved_before = storage is not None and is_stored(storage.place)
+    storage, moved_before = spec.storage, _has_own_storage(pool, record.name)
     try:
-        ref = create_actor(name, spec, directory, True, meant_to_end=True, final_spec=freeze if is_outgrown else None)
-    except NotHere:
-        return
+        ref = create_actor(name, spec, directory, True, meant_to_end=True, handover=handover)
     except (ActorDiedError, EnvironmentProblem) as error:
         died = error if isinstance(error, ActorDiedError) else error.__cause__  # the error may name a lost node
         overrides = isinstance(error, OwnedElsewhere) and storage is not None and storage.take_over

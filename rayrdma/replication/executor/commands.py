@@ -17,6 +17,8 @@ MAX_AUTOMATIC_STATE_BYTES = 1 << 20
 """The state size below which a method that cannot be replayed is replicated by state without being declared."""
 MAX_LOGGED_STATE_BYTES = 16 << 20
 """The size from which no state is put into the log. ``@rayrdma.by_state`` is refused, and repairs use snapshots."""
+COSTLY_CHECK_BYTES = 1 << 20
+"""The state size in bytes from which a check, which pickles the state, is too slow to be a routine precaution."""
 
 Actors: TypeAlias = tuple[str, ...]
 """The ids of some actors of one log. A stand-alone actor has the empty id."""

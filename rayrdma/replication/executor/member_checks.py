@@ -135,19 +135,19 @@ class MemberChecks:
             or record.since
             or 2 * (record.size + member.unsaved_bytes + len(arguments)) > record.state_bytes
         )
+        may_grow = member.may_have_grown or largest_number(arguments) > LARGE_GROWTH_BYTES
         is_routine = (
-            is_counted
+            may_grow
+            or is_counted
             or moment.time_ns > self._next_check_ns
-            or member.may_have_grown
             or member.unchecked_ns > UNCHECKED_NS_PER_BYTE * record.size
-            or largest_number(arguments) > LARGE_GROWTH_BYTES
         )
         # A check pickles and loads the state twice while all members wait. A primitive grows only by its arguments.
         if not is_needed and not info.is_user_code and record.size > MAX_CHECKED_PRIMITIVE_BYTES:
             if is_routine and may_import(arguments):
                 self._check_arguments(member, info.method, arguments, moment.time_ns)
             return None
-        if not (is_needed or is_routine):
+        if not (is_needed or may_grow or (is_routine and origin not in pool.recorded)):
             return None
         began, saved = pool.clock(), dict[str, MemberRecord]()
         self._saved = saved

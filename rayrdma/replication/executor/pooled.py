@@ -37,13 +37,16 @@ from rayrdma.replication.executor.commands import (
 )
 from rayrdma.replication.executor.executor import Executor, Savepoint
 from rayrdma.replication.executor.member_checks import TOO_LARGE_REASON, MemberChecks, missing_module_refusal
+from rayrdma.replication.executor.recorder import Recorder
 from rayrdma.replication.pools.member_record import MemberRecord
 from rayrdma.replication.pools.member_table import EXECUTE_TIMEOUT_S, MAX_MEMBER_BYTES
 from rayrdma.replication.pools.members import Member, not_in_pool_error
 from rayrdma.replication.pools.pool_machine import (
     CREATE_MEMBER,
     EXPIRE_MEMBER,
-    EXPORT_MEMBER,
+    EXPORT_BASE,
+    EXPORT_CALLS,
+    EXPORTS,
     GET_MAINTENANCE,
     LOCATE_MEMBER,
     POOL_READS,
@@ -74,16 +77,20 @@ class PoolExecutor(Executor):
         self._methods: dict[tuple[str, str], MethodInfo] = {}  # by class key and method
         self._read_counts: dict[str, int] = {}
         self._replayed_moment: Moment | None = None
+        self._recorder = recorder = Recorder(pool, lambda: max(self.time, self.clock_ns))
+        self._recordings = recorder.recordings
         pool.on_removed, pool.guard = self._forget_member, self
+        pool.reads |= {EXPORT_BASE: recorder.export_base, EXPORT_CALLS: recorder.export_calls}
 
     def _forget_member(self, origin: str) -> None:
         self.verifier.reset((origin,))
         self._unchecked.discard(origin)
-        for table in self._unaudited, self._probation, self._repaired_at:
+        for table in self._unaudited, self._probation, self._repaired_at, self._recordings:
             table.pop(origin, None)
 
     def begin_term(self) -> None:
         super().begin_term()
+        self._recordings.clear()  # another leader may have served reads
         # The previous leader may have died in a call. Find the member at fault, so that its code is not run again
         # (rule N1 in `pool_machine`).
         self._pool.markers.refresh_suspects()
@@ -173,6 +180,8 @@ class PoolExecutor(Executor):
         for record in self._records(actors):
             if record.leaves or (not self._execution.is_replay and record.origin in pool.markers.suspects):
                 return 0
+            if record.origin in self._recordings and not (record.verify or self._execution.is_replay):
+                return 0  # the move compares every result instead
             if with_primitives or not pool.classes[record.key].ready_made:
                 member = pool.load_member(record.origin)
                 assert member is not None
@@ -248,11 +257,13 @@ class PoolExecutor(Executor):
             if method == TRANSACTION:
                 return any([self._admit_call(*each, moment) for each in self._transaction_calls(arguments)])  # noqa: C419
             record = pool.records[call[1][0]]
-            if (size := record.size + len(arguments)) > MAX_MEMBER_BYTES and self._checks.must_stop_growing(
-                record.origin, size, self._limit
-            ):
-                raise Replaced(START_MOVE, pack((record.origin, TOO_LARGE_REASON)))
-            return self._admit_call(record, call[0].method, arguments, moment)
+            is_declared = self._admit_call(record, call[0].method, arguments, moment)
+            if (size := record.size + len(arguments)) > MAX_MEMBER_BYTES:
+                if self._checks.must_stop_growing(record.origin, size, self._limit):
+                    raise Replaced(START_MOVE, pack((record.origin, TOO_LARGE_REASON)))
+                if record.origin in pool.outgrown:
+                    self._recorder.start_early(record.origin)
+            return is_declared
         # A replay would differ in a stand-alone actor too, so this error must not cause a move.
         except ReplayDiffers as error:
             raise refusal(EnvironmentProblem(str(error))) from None
@@ -283,12 +294,21 @@ class PoolExecutor(Executor):
         return self._checks.savepoint(info, actors[0], command, by_state, self._full_error(command[1]), self._limit)
 
     def run(self, command: Call) -> bytes:
-        result = self._pool.call(*command)
+        result = self._run_recorded(command) if self._recordings or self.delay_ms else self._pool.call(*command)
         if command[0].startswith(UPGRADE):
             if error_in(result):  # nothing has changed, and the same upgrade might succeed on another replica
                 raise Replaced(REFUSE, pack((result,)))
             self._on_upgraded(origin := command[0].rpartition("@")[2])
             self._unaudited[origin] = 1
+        return result
+
+    def _run_recorded(self, command: Call) -> bytes:
+        call, began_ns = self.describe(*command[:2]), self._pool.clock()
+        result = self._pool.call(*command)
+        self._recorder.record(*command, result, began_ns)
+        if call is not None and (self._execution.effect or any(name in self.findings for name in call[0].names)):
+            self._recorder.require_state(call[1][0])
+        self.delay_ms = self._recorder.delay_ms if self._recordings else None
         return result
 
     def _accept_state(self, actors: Actors) -> tuple[bytes, Outcome | None]:
@@ -306,6 +326,7 @@ class PoolExecutor(Executor):
     def before_nested_call(self, origin: str, method: str, is_read: bool) -> None:
         """Raise an error if the leader must not let the running command or read reach a member."""
         pool = self._pool
+        self._recorder.require_state(origin)
         if is_read and self.verifier.differences and (error := self.divergence_error((origin,))):
             raise error
         if not is_read and origin not in pool.transaction:
@@ -357,8 +378,10 @@ class PoolExecutor(Executor):
         ):
             return pack_exception(fatal_call_error(call_name(record.kind, called), reason, is_pooled=True))
         calls = self._read_counts[record.key + called] = self._read_counts.get(record.key + called, 0) + 1
-        refused_before = pool.refused_reads
+        refused_before, began_ns = pool.refused_reads, pool.clock()
         result = pool.read(method, arguments, is_power_of_two(calls) and record.size < MAX_DRY_RUN_READ_STATE_BYTES)
+        if self._recordings and called != CLASS_VERSION:
+            self._recorder.record(method, arguments, None, result, began_ns)
         if self._step_down_error is not None:
             raise self._step_down_error
         # After a refusal, reset the call count so that the next call is checked too.
@@ -367,7 +390,7 @@ class PoolExecutor(Executor):
         return result
 
     def _read_error(self, method: str, arguments: bytes) -> Exception | None:
-        origin = load(arguments)[0][0] if method == EXPORT_MEMBER else method.rpartition("@")[2]
+        origin = load(arguments)[0][0] if method in EXPORTS else method.rpartition("@")[2]
         return self.divergence_error((origin,))
 
     def reads_anywhere(self, method: str) -> bool:

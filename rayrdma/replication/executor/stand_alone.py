@@ -22,6 +22,7 @@ from rayrdma.replication.consensus.entries import (
     Upgraded,
 )
 from rayrdma.replication.consensus.interface import (
+    CATCH_UP,
     CLASS_VERSION,
     HUGE_SNAPSHOT_BYTES,
     READ_MOMENT,
@@ -34,8 +35,10 @@ from rayrdma.replication.consensus.interface import (
 )
 from rayrdma.replication.consensus.sessions import Sessions, replaced
 from rayrdma.replication.coroutines.image import Image
-from rayrdma.replication.executor.auditor import Host
+from rayrdma.replication.executor.auditor import COMMANDS_PER_LARGE_AUDIT, EARLY_DIGESTS, Host
+from rayrdma.replication.executor.catch_up import read_catch_up, repeat_calls
 from rayrdma.replication.executor.commands import (
+    COSTLY_CHECK_BYTES,
     MAX_LOGGED_STATE_BYTES,
     Actors,
     MethodInfo,
@@ -70,11 +73,10 @@ from rayrdma.replication.state_machine.methods import by_state_methods, is_marke
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, read_command
 from rayrdma.replication.state_machine.outcomes import call_name, method_names
+from rayrdma.replication.state_machine.verifier import Difference
 from rayrdma.version import FORMAT
 
 ITSELF: Actors = ("",)
-COSTLY_CHECK_BYTES = 1 << 20
-"""The state size in bytes from which a check, which pickles the state, is too slow to be a routine precaution."""
 CHEAP_CHECK_BYTES = 1 << 16
 """The state size in bytes below which every method is checked again after `RECHECK_INTERVAL_NS`."""
 RECHECK_INTERVAL_NS = 1_000_000_000
@@ -276,10 +278,45 @@ class StandAloneExecutor(Executor):
 
     def replay(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         self._saved = None
+        if method == CATCH_UP:
+            return self._replay_catch_up(arguments)
         result = super().replay(method, arguments, moment)
         if method == UPGRADE:
             self._methods, self.findings = {}, {}
         return result
+
+    def _catch_up(self, arguments: bytes, with_reads: bool) -> str:
+        """Execute a `CATCH_UP` command. Return the first method that behaves differently, or an empty string."""
+        catch_up = read_catch_up(arguments)
+        self.time = max(self.time, catch_up.time_ns)
+        if catch_up.state:
+            self._load(SavedState(catch_up.state, catch_up.outbox))
+            self.verifier.reset(ITSELF)
+            self._methods = {}
+        # Equal results show what the early digests of a large state are for: that a method's results do not vary.
+        for method in dict.fromkeys(call.method for call in catch_up.calls):
+            if (described := self.describe(method, b"")) is not None:
+                described[0].digests = EARLY_DIGESTS
+        return repeat_calls(self.machine, catch_up.calls, with_reads)
+
+    def _execute_catch_up(self, arguments: bytes) -> tuple[bytes, Outcome]:
+        is_equal = False
+        with suppress(Exception):  # this process cannot load something; the move's last attempt reports what
+            is_equal = not self._catch_up(arguments, with_reads=True)
+        if self.is_user_actor(""):
+            self._unaudited[""] = COMMANDS_PER_LARGE_AUDIT
+        return (result := dump(is_equal, "the result")), Outcome(result)
+
+    def _replay_catch_up(self, arguments: bytes) -> bytes:
+        assert self._expected is not None
+        stored = next(self._expected)
+        assert stored is not None
+        # If the leader has not reproduced the calls, a state follows them.
+        if load(stored.result) and (method := self._catch_up(arguments, with_reads=False)):
+            kind = type(self.machine.value).__name__
+            text = f"replaying {call_name(kind, method)} gives another result than it did in the actor's pool"
+            self.verifier.differences.setdefault("", Difference(text, self._slot, (method_names(kind, method),)))
+        return stored.result
 
     def admit(self, call: tuple[MethodInfo, Actors] | None, command: Call) -> bool:
         if call is None:
@@ -297,6 +334,8 @@ class StandAloneExecutor(Executor):
             raise fatal_call_refusal(call_name(type(self.machine.value).__name__, method), reason)
         markers.start_call("", method, 0.0, arguments)
         try:
+            if method == CATCH_UP:
+                return self._execute_catch_up(arguments)
             return super().execute_first(command)
         finally:
             markers.end_call()

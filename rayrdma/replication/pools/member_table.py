@@ -8,7 +8,7 @@ of the pool. The pool's claims and rules are in `pool_machine`.
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import zip_longest
@@ -50,8 +50,10 @@ COMMANDS_PER_MAINTENANCE = 16
 """The number of commands between two maintenance checks, each of which may pickle or unload one member."""
 MAX_MEMBER_BYTES = 4 << 20
 """The size above which a member is moved out of its pool, because pickling it would stall the other members."""
-MAX_OUTGROWN_BYTES = 2 * MAX_MEMBER_BYTES
-"""The size up to which such a member keeps taking calls in the pool while its own processes start."""
+MAX_OUTGROWN_BYTES = 64 << 20
+"""If such a member is found to exceed this size, it takes no more calls until its own processes have started."""
+MAX_UNPICKLED_BYTES = 256 << 20
+"""The total size of the calls after which such a member is pickled, although it is about to leave."""
 SLOW_CALL_NS = 100_000_000
 """The duration above which a call counts towards `MAX_CONSECUTIVE_SLOW_CALLS`."""
 MAX_CONSECUTIVE_SLOW_CALLS = 3
@@ -93,6 +95,7 @@ class MemberTable(MemberGroup):
             crash.
         refused_reads: the number of reads that were refused because they changed the state in a dry run.
         outgrown: the members that this replica, as the leader, has found to exceed `MAX_MEMBER_BYTES`.
+        recorded: the members whose calls this replica, as the leader, is recording for their move.
         touched: the ids of the members that changed since this set was last reset; None if any member may have changed.
     """
 
@@ -102,6 +105,7 @@ class MemberTable(MemberGroup):
         super().__init__(load, signalled, notes)
         self.clock, self.may_pickle = clock, True
         self.on_removed: Callable[[str], None] = lambda origin: None
+        self.recorded: Collection[str] = ()
         self._nested_ns = 0  # the nanoseconds that the running method has spent in calls to other members
         self._marked: tuple[MemberRecord, str, bytes] | None = None  # the call that the execution marker names
         self.outbox_changes = self.refused_reads = self._command_count = 0
@@ -214,7 +218,7 @@ class MemberTable(MemberGroup):
             member.slow_calls = 0
             return
         member.slow_calls += 1
-        if member.slow_calls >= MAX_CONSECUTIVE_SLOW_CALLS:
+        if member.slow_calls >= MAX_CONSECUTIVE_SLOW_CALLS and member.record.origin not in self.recorded:
             reason = f"{method.removeprefix(OUTBOX_PREFIX)} takes {took_ns / 1e9:.2f} s"
             self.markers.mark_suspect(member.record.origin, reason)
 
@@ -243,9 +247,9 @@ class MemberTable(MemberGroup):
             self.end_call()
 
     def freeze(self, record: MemberRecord, why: str) -> None:
-        """Stop a member from taking calls, and save all of its state in its record, so that it can be moved out."""
-        if (member := self.loaded.pop(record.origin, None)) is not None:
-            self.pack(member)
+        """Stop a member from taking calls, so that it can be moved out."""
+        if (member := self.loaded.get(record.origin)) is not None and not self._postpones_pickling(member):
+            self.pack(self.loaded.pop(record.origin))
         record.leaves = why
         self._index_outbox(record.origin, None)
         self._touch(record.origin)
@@ -324,8 +328,14 @@ class MemberTable(MemberGroup):
         """Account for an executed command, and pickle the state if that is now cheaper than replaying its calls."""
         self.record_command(member, moment.time_ns)
         member.unsaved_bytes += CALL_OVERHEAD_BYTES + len(arguments)
-        if member.unsaved_bytes > REPICKLE_AFTER_BYTES and member.unsaved_bytes > member.record.size:
+        if REPICKLE_AFTER_BYTES < member.unsaved_bytes > member.record.size and not self._postpones_pickling(member):
             self.pack(member)
+
+    def _postpones_pickling(self, member: Member) -> bool:
+        """Return whether a member is pickled only on demand, because it is large and about to leave the pool."""
+        if self.execution.is_replay:
+            return member.record.size > MAX_MEMBER_BYTES and member.unsaved_bytes < MAX_UNPICKLED_BYTES
+        return member.record.origin in self.recorded
 
     def record_command(self, member: Member, time: int) -> None:
         record, outbox = member.record, member.outbox
@@ -472,6 +482,7 @@ class MemberTable(MemberGroup):
         idle = time > member.record.used + UNLOAD_AFTER_IDLE_NS or len(self.loaded) > MAX_LOADED_MEMBERS
         rolls_back = member.record.atomic or member.record.social  # which replays the calls since the last pickle
         is_busy = not (idle or rolls_back) and 0 <= time - member.record.used < BUSY_MEMBER_NS
+        is_busy = is_busy or (not idle and self._postpones_pickling(member))
         if member.unsaved_bytes > (0 if idle else member.record.size) and not is_busy:
             self.pack(member)
         if idle:

@@ -14,7 +14,7 @@ Rules:
     N1  The leader executes every call before it proposes it, so a call that hangs or kills its process never enters the
         log. Before it runs user code, it leaves a marker outside its process that names the member. If the next leader
         finds that marker, it proposes `START_MOVE` or a refusal instead of the call: see `executor.pooled`.
-    N2  `START_MOVE` is a member's last command in the pool. The stand-alone actor starts from the state at that point.
+    N2  `START_MOVE` is a member's last command in the pool. The stand-alone actor takes calls only from that state on.
         Sessions stay in the pool: a client that retries a command learns from the pool's log whether it was executed,
         and sends it to the stand-alone actor only if it was not.
     N3  If a replica cannot execute a command, it defers the command in the member's record and continues, unless the
@@ -45,7 +45,9 @@ CREATE_MEMBER, STOP_MEMBER, EXPIRE_MEMBER, TRANSACTION, LOCATE_MEMBER = "make", 
 START_MOVE, FINISH_MOVE, REPORT_MOVE_ERROR, REMOVE_EXPIRED, CLOSE_POOL = "move out", "moved", "stuck", "tidy", "close"
 """The method names of the pool's own commands, which `Pool` maps to its handlers. Stored logs contain them."""
 FIND_MEMBER, LIST_MEMBERS, EXPORT_MEMBER, GET_MAINTENANCE = "find", "list", "export", "chores"
-POOL_READS = FIND_MEMBER, LIST_MEMBERS, EXPORT_MEMBER, GET_MAINTENANCE, CLASS_VERSION
+EXPORT_BASE, EXPORT_CALLS = "export the base", "export the calls"
+EXPORTS = EXPORT_MEMBER, EXPORT_BASE, EXPORT_CALLS
+POOL_READS = FIND_MEMBER, LIST_MEMBERS, *EXPORTS, GET_MAINTENANCE, CLASS_VERSION
 """The method names of the pool's own reads."""
 
 MAX_POOL_MEMBERS = 100_000
@@ -129,6 +131,7 @@ class Pool(MemberTable):
     Attributes:
         moved: the former members that are stand-alone actors now, by actor id.
         caller: the session that sent the current command.
+        reads: the handlers of the pool's own reads, by method name. The executor adds those for recordings.
     """
 
     version = b""
@@ -157,7 +160,7 @@ class Pool(MemberTable):
             CLOSE_POOL: self._close,
             REFUSE: lambda moment, answer: unpack(answer),
         }  # fmt: skip
-        self._reads: dict[str, Callable[..., Any]] = {
+        self.reads: dict[str, Callable[..., Any]] = {
             FIND_MEMBER: self._find, LIST_MEMBERS: self._list, EXPORT_MEMBER: self._export, CLASS_VERSION: bytes
         }  # fmt: skip
         self.restore(EMPTY_POOL_SNAPSHOT)
@@ -181,7 +184,7 @@ class Pool(MemberTable):
         called, addressed, origin = method.rpartition("@")
         if addressed:
             return self.read_member(origin, called, arguments, dry_run)
-        return self._dispatch(self._reads, method, arguments)
+        return self._dispatch(self.reads, method, arguments)
 
     def _dispatch(self, methods: dict[str, Callable[..., Any]], method: str, arguments: bytes, *first: Any) -> bytes:
         try:

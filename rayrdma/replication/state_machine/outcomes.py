@@ -97,7 +97,7 @@ def compare_results(method: str, stored: Outcome, result: bytes) -> str:
     same_errors = _current_names(stored.error) == _current_names(_error_classes_in(method, result))
     # Large pickles with different checksums may still be equal values, but large strings or bytes cannot be.
     is_other_text = stored.checksum and result[:1] != PICKLE_PREFIX and (crc32(result) or 1) != stored.checksum
-    if same_errors and not is_other_text and (not stored.result or _equal(stored.result, result)):
+    if same_errors and not is_other_text and (not stored.result or is_equal_result(stored.result, result)):
         return ""
     error = first_error(method, result)
     now = (
@@ -128,7 +128,7 @@ def is_reproduced(kept: bytes | None, replayed: bytes | None) -> bool:
     with suppress(Exception):
         if kept != replayed and all(type(value) in (list, tuple) for value in map(load, (kept, replayed))):
             return sorted(map(digest, load(kept))) == sorted(map(digest, load(replayed)))
-    return _equal(kept, replayed)
+    return is_equal_result(kept, replayed)
 
 
 def _current_names(classes: str) -> list[str]:
@@ -136,7 +136,8 @@ def _current_names(classes: str) -> list[str]:
     return [_CURRENT_NAMES.get(name, name) for name in classes.split(", ")]
 
 
-def _equal(stored: bytes, replayed: bytes) -> bool:
+def is_equal_result(stored: bytes, replayed: bytes) -> bool:
+    """Return whether two packed results have equal values."""
     if stored == replayed:
         return True
     try:

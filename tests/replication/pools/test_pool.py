@@ -9,11 +9,13 @@ import pytest
 from msgspec.msgpack import decode
 
 import rayrdma
+from rayrdma.actors.objects.persistence.pool_replay import read_export
 from rayrdma.actors.objects.primitives.collections import Count, Entries
 from rayrdma.actors.objects.primitives.lock_state import Leases
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Batch
 from rayrdma.replication.consensus.interface import UPGRADE, CodeUnavailable, StateTooLarge
+from rayrdma.replication.executor import member_checks, recorder
 from rayrdma.replication.pools import pool_machine as pools
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_table import (
@@ -27,6 +29,7 @@ from rayrdma.replication.pools.members import POOLED_REF_MODULE
 from rayrdma.replication.pools.pool_machine import (
     CLOSE_POOL,
     CREATE_MEMBER,
+    EXPORT_MEMBER,
     FINISH_MOVE,
     GET_MAINTENANCE,
     LOCATE_MEMBER,
@@ -290,14 +293,18 @@ def test_a_member_that_is_slow_again_and_again_is_moved():
     assert led.pool.records[origin].leaves == "put takes 0.10 s"
 
 
-def test_a_member_that_grows_is_moved_with_what_was_answered(led):
+def test_a_member_that_grows_faster_than_it_moves_is_frozen_with_what_was_acknowledged(led, monkeypatch):
+    monkeypatch.setattr(member_checks, "MAX_OUTGROWN_BYTES", 2 * MAX_MEMBER_BYTES)
+    monkeypatch.setattr(recorder, "MAX_UNPICKLED_BYTES", 2 * MAX_MEMBER_BYTES)
     own, entries = led.make(Account()), led.make(Entries(), ready_made=True)
     for origin, method, argument in (own, "keep", MAX_MEMBER_BYTES // 3), (entries, "update", None):
         with pytest.raises(NotHere):  # noqa: PT012
             for answered in range(16):
                 led.call(origin, method, argument or {answered: bytes(MAX_MEMBER_BYTES // 3)})
-        value = pickle.loads(led.pool.records[origin].state)
-        assert len(value.things if origin == own else value.entries) == answered > 3
+        for sessions in led.sessions, led.follower():
+            record, _ = read_export(unpack(sessions.read(EXPORT_MEMBER, pack((origin,)))))
+            value = pickle.loads(record.state)
+            assert len(value.things if origin == own else value.entries) == answered > 3
 
 
 def test_limits_refuse_what_grows_and_nothing_else(led):

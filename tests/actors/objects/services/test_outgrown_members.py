@@ -6,11 +6,12 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.objects.code.importer import BundleImporter
-from rayrdma.actors.objects.hosting import spec_store
-from rayrdma.actors.objects.services import member_move, pool_controller
+from rayrdma.actors.objects.hosting import manager_actor
+from rayrdma.actors.objects.services import handover, member_move, pool_controller
 from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.executor import member_checks, pooled
+from rayrdma.replication.executor import member_checks, pooled, recorder
+from rayrdma.replication.pools import member_table
 from tests.actors.objects.directory.test_name_races import before, wait_for
 
 LIMIT = 20_000
@@ -28,7 +29,7 @@ class Hoard:
 @pytest.fixture(params=[False, True], ids=["in memory", "stored"])
 def create(request, world):
     """Return a function that creates a pooled actor, and makes it outgrow its pool."""
-    for module in member_checks, pooled:
+    for module in member_checks, member_table, pooled:
         world.linker.patch(module, "MAX_MEMBER_BYTES", LIMIT)
     options = {"pool": "pool", "storage_path": world.disk.path if request.param else None}
     rayrdma.replicated(Hoard).options(name="neighbour", **options).remote()
@@ -55,7 +56,7 @@ def call_until_moved(hoard):
 
 
 def test_calls_do_not_wait_for_the_processes_to_start(world, create):
-    before(world, spec_store, "_wait_until_published", lambda: time.sleep(5))
+    before(world, manager_actor, "load_spec", lambda: time.sleep(5))
     seconds = call_until_moved(hoard := create())
     assert len(seconds) > 50
     assert max(seconds) < 0.5
@@ -64,7 +65,15 @@ def test_calls_do_not_wait_for_the_processes_to_start(world, create):
 
 @pytest.mark.parametrize(
     ("owner", "step"),
-    [(spec_store, "_wait_until_published"), (member_move, "_freeze"), (member_move, "_initial_state")],
+    [
+        (member_move, "_initial_state"),
+        (manager_actor, "load_spec"),
+        (handover, "_submit"),
+        (recorder.Recorder, "export_calls"),
+        (member_table.MemberTable, "freeze"),
+        (manager_actor, "record_handover"),
+        (handover.PoolHandover, "announce"),
+    ],
 )
 def test_no_call_is_lost_if_a_process_of_the_move_is_killed(world, create, owner, step):
     before(world, owner, step, lambda: world.kernel.kill(world.kernel.process))
@@ -85,9 +94,9 @@ def test_calls_do_not_wait_for_the_import_of_the_class(world, create):
     assert warm
 
 
-def test_a_slow_conversion_is_not_repeated(world, create):
+def test_calls_do_not_wait_for_a_slow_conversion(world, create):
     before(world, member_move, "_initial_state", lambda: time.sleep(20))
-    assert 19 < max(call_until_moved(create())) < 22
+    assert max(call_until_moved(create())) < 0.5
 
 
 def test_a_member_keeps_working_if_its_processes_cannot_start(world, create):
@@ -99,7 +108,7 @@ def test_a_member_keeps_working_if_its_processes_cannot_start(world, create):
 
 
 def test_the_name_is_free_after_a_stop_during_the_start(world, create):
-    before(world, spec_store, "_wait_until_published", lambda: time.sleep(2))
+    before(world, manager_actor, "load_spec", lambda: time.sleep(2))
     hoard = create()
     wait_for(lambda: "hoard" in actor_names())
     hoard.stop()

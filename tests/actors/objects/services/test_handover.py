@@ -1,0 +1,282 @@
+"""A new actor catches up with the member that it replaces. Nobody sees it earlier, and nobody sees a difference."""
+
+import contextlib
+import os
+import secrets
+import time
+from functools import partial
+from pathlib import Path
+
+import pytest
+import ray
+
+import rayrdma
+from rayrdma.actors.objects.hosting import manager_actor
+from rayrdma.actors.objects.services.handover import PoolHandover
+from rayrdma.mutants.diff import read_patches
+from rayrdma.replication.executor import member_checks, pooled
+from rayrdma.replication.pools import member_table
+from tests.actors.objects.directory.test_name_races import before, wait_for
+from tests.mutation import rejecting_missing_names
+from tests.simulated import in_client, restart_cluster
+from tests.simulation.actors import SOURCES
+from tests.simulation.mutants.mutant import Mutant
+from tests.simulation.test_execution_rules import install
+
+LIMIT = 20_000
+PATCHES = read_patches(Path(__file__).with_name("handover.diff"))
+
+
+class Notes:
+    def __init__(self):
+        self.items, self.padding = [], b""
+
+    def pad(self, padding):
+        self.padding = padding
+
+    def add(self, item):
+        self.items.append(item)
+        return item
+
+    def add_token(self):
+        return self.add((secrets.token_hex(), time.time()))
+
+    def add_pid(self):
+        return self.add(SOURCES["undeclared"]())
+
+    def add_pid_quietly(self):
+        self.add_pid()
+
+    def send_pid(self):
+        rayrdma.send(self.add, self.add_pid(), after=1_000)
+
+    def send(self, other, item, after=0):
+        rayrdma.send(other.add, item, after=after)
+
+    def copy_to(self, other):
+        with contextlib.suppress(rayrdma.UsageError):
+            self.add(other.add("copied"))
+
+    @rayrdma.by_state
+    def add_declared(self):
+        self.add_pid()
+
+    def now(self):
+        return rayrdma.now()
+
+    @rayrdma.read
+    def get(self, other=None):
+        return self.items if other is None else other.get()
+
+
+class Move:
+    """A stored member, `notes`, whose move is paused just before a step of its new manager."""
+
+    def __init__(self, world, step=(PoolHandover, "catch_up"), **options):
+        for module in member_checks, member_table, pooled:
+            world.linker.patch(module, "MAX_MEMBER_BYTES", LIMIT)
+        self.world, self.manager, self.is_paused, self.has_copied = world, None, True, False
+        create = partial(rayrdma.replicated(Notes).options, pool="pool", storage_path=world.disk.path, **options)
+        self.neighbour, self.notes = create(name="neighbour").remote(), create(name="notes").remote()
+        before(world, *step, self._pause)
+        before(world, PoolHandover, "_export", lambda: setattr(self, "has_copied", True))
+        self.notes.pad(bytes(LIMIT))
+        wait_for(lambda: self.manager)
+
+    def _pause(self):
+        self.manager = self.world.kernel.process
+        while self.is_paused:
+            time.sleep(0.001)
+
+    def finish(self):
+        self.is_paused = False
+        wait_for(lambda: not self.notes.status().pool)
+        return self.notes.get()
+
+    def restored(self):
+        restart_cluster(self.world)
+        return rayrdma.get_actor("notes", storage_path=self.world.disk.path).get()
+
+
+def without_follower_reports(world):
+    """Keep the pool's followers from exposing a method, as when it is called just before the member is frozen."""
+    world.linker.patch(pooled.PoolExecutor, "report", lambda *args: None)
+    return Move(world)
+
+
+def repeatable_calls(world):
+    move = Move(world)
+    tokens = [move.notes.add_token() for _ in range(5)]
+    assert move.notes.get() == tokens
+    with pytest.raises(TypeError):
+        move.notes.add()
+    move.neighbour.send(move.notes, "received")
+    move.notes.send(move.neighbour, "sent")
+    move.notes.send(move.neighbour, "later", after=8)
+    time.sleep(1)
+    assert move.finish() == [*tokens, "received"]
+    assert not move.has_copied
+    time.sleep(10)
+    assert move.neighbour.get() == ["sent", "later"]
+    os.kill(move.notes.status().leader.pid, 9)
+    assert move.notes.get() == move.restored() == [*tokens, "received"]
+
+
+def last_moment(world):
+    move = Move(world, flush_seconds=60)
+    before(world, PoolHandover, "_call", move._pause, lambda self, method, *args: method == "move out" and pause())
+
+    def pause():
+        move.is_paused = True
+        return True
+
+    move.is_paused = False
+    wait_for(lambda: move.is_paused)
+    move.notes.add("last")
+    assert move.finish() == move.restored() == ["last"]
+
+
+def different_result(world):
+    move = without_follower_reports(world)
+    seen = [move.notes.add_pid()]
+    assert move.finish() == seen
+    assert move.restored() == seen
+
+
+def different_read(world):
+    move = without_follower_reports(world)
+    move.notes.add_pid_quietly()
+    seen = move.notes.get()
+    assert move.finish() == seen
+    assert move.restored() == seen
+
+
+def different_nested_read(world):
+    move = without_follower_reports(world)
+    move.notes.add_pid_quietly()
+    assert move.neighbour.get(move.notes) == move.finish()
+
+
+def different_message(world):
+    move = without_follower_reports(world)
+    move.notes.send_pid()
+    move.finish()
+    assert move.has_copied
+
+
+def by_state(world):
+    move = Move(world)
+    move.notes.add_declared()
+    move.finish()
+    assert move.has_copied
+
+
+def nested_call(world):
+    move = Move(world)
+    move.notes.copy_to(move.neighbour)
+    rayrdma.transaction((move.notes.add, 1), (move.neighbour.add, 1))
+    assert move.finish() == move.neighbour.get() == ["copied", 1]
+
+
+def lost_pool_leader(world):
+    move = Move(world)
+    move.notes.add(1)
+    os.kill(move.neighbour.status().leader.pid, 9)
+    move.notes.add(2)
+    time.sleep(5)
+    move.notes.add(3)
+    assert move.finish() == [1, 2, 3]
+
+
+def lost_manager(world):
+    move = Move(world)
+    move.notes.add(1)
+    world.kernel.kill(move.manager)
+    assert move.finish() == [1]
+
+
+def lost_cluster(world):
+    move = Move(world)
+    move.notes.add(1)
+    assert move.restored() == [1]
+    move.notes.pad(bytes(LIMIT))
+    assert move.finish() == move.restored() == [1]
+
+
+def early_delivery(world):
+    move = Move(world)
+    move.notes.send(move.neighbour, "sent", after=3)
+    before(world, manager_actor, "publish_epoch", lambda: time.sleep(10))
+    move.is_paused = False
+    time.sleep(8)
+    assert move.neighbour.get() == []
+    time.sleep(5)
+    assert move.neighbour.get() == ["sent"]
+
+
+def clock_set_back(world):
+    move = Move(world, (manager_actor, "load_spec"))
+    time.sleep(20)
+    earlier = move.notes.now()
+    world.kernel.nodes[0].wall_offset_ns -= 3600 * 10**9
+    move.finish()
+    assert move.notes.now() >= earlier
+
+
+def upgrade(world):
+    class Upgraded(Notes):
+        def add(self, item):
+            return super().add(-item)
+
+    move = Move(world)
+    move.notes.upgrade(type("Notes", (Upgraded,), {}))
+    move.notes.add(1)
+    assert move.finish() == [-1]
+    assert move.notes.add(2) == -2
+
+
+def throttle(world):
+    def load(notes):
+        began = time.monotonic()
+        calls = [each for number in range(20) for each in (notes.pad.remote(bytes(500_000)), notes.add.remote(number))]
+        ray.get(calls)
+        return time.monotonic() - began
+
+    move = Move(world)
+    loading, slowest = in_client(world, load, move.notes), 0.0
+    while not loading.done():
+        began = time.monotonic()
+        move.neighbour.add(0)
+        slowest = max(slowest, time.monotonic() - began)
+        time.sleep(0.01)
+    assert slowest < 0.03
+    assert 0.5 < loading.result() < 2
+    assert move.finish() == [*range(20)]
+
+
+SCENARIOS = {
+    each.__name__: each
+    for each in (
+        *(repeatable_calls, last_moment, different_result, different_read, different_nested_read, different_message),
+        *(by_state, nested_call, lost_pool_leader, lost_manager, lost_cluster, early_delivery, clock_set_back),
+        *(upgrade, throttle),
+    )
+}
+
+
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_a_move_changes_nothing(world, name):
+    SCENARIOS[name](world)
+
+
+@pytest.mark.world(nodes=3)
+@pytest.mark.parametrize("scenario", [last_moment, different_read, lost_manager])
+def test_a_move_changes_nothing_on_several_nodes(world, scenario):
+    scenario(world)
+
+
+@pytest.mark.parametrize("patch", PATCHES, ids=lambda patch: patch.name)
+def test_a_mutant_is_caught(world, patch, monkeypatch):
+    install(Mutant(patch.name, "", patch.edits), monkeypatch)
+    with rejecting_missing_names(), pytest.raises(AssertionError):
+        SCENARIOS[patch.told_by](world)
