@@ -22,7 +22,7 @@ PINS = [
 STORED_STRINGS = {
     *("make", "stop", "expire", "together", "where", "move out", "moved", "stuck", "tidy", "close"),
     *("the mail: ", "upgrade the class", "refuse an upgrade", "version of the class", "check the ttl"),
-    *("_rayrdma_reads", "pool", "rayrdma.pool.", "::"),
+    *("_rayrdma_reads", "pool", "rayrdma.pool.", "::", "catch up with the pool"),
 }
 """Method names in stored logs, the marker of read-only methods in stored classes, and parts of stored actors' names."""
 
