@@ -204,11 +204,11 @@ class Snapshots:
         self._increment_budget_bytes -= draft.increment_bytes
         draft.chunks, draft.increments = [], []
 
-    def add(self, slot: int, batches: Sequence[bytes]) -> bool:
+    def add(self, slot: int, batches: Sequence[bytes], spare_bytes: int = 0) -> bool:
         """Extend the latest snapshot to ``slot`` by appending the batches since it was taken.
 
         Return False if a full snapshot is needed instead, for example because the batches do not fit or outgrow the
-        state.
+        state by more than ``spare_bytes``.
         """
         size, draft = sum(map(len, batches)), self.draft
         if draft is not None and draft.is_complete:
@@ -216,7 +216,7 @@ class Snapshots:
             base, count = draft.base, len(draft.chunks) + len(draft.increments)
         else:
             base, budget, count = self._base, self._increment_budget_bytes, len(self._chunks)
-        if base <= self._inherited_slot or size > budget:
+        if base <= self._inherited_slot or size > budget + spare_bytes:
             return False
         chunks = self._split_into_chunks(slot, ENCODE(batches))
         if count + len(chunks) > self._shape.chunks:

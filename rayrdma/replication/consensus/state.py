@@ -23,6 +23,9 @@ from rayrdma.replication.consensus.snapshots import RENEWAL_SIZE_FACTOR, Snapsho
 RESULT_CACHE_BYTES = 1 << 17
 """The capacity in bytes of the cache of results for clients that retry. Recent results are kept even beyond it."""
 
+DRAFT_SPARE_BYTES = 64 << 20
+"""While a draft is written, a snapshot's batches may exceed their budget by this much, if the node has the memory."""
+
 LIMIT_REFRESH_INTERVAL_NS = 1_000_000_000
 """The nanoseconds between a leader's checks of free memory, from which it derives the state's size limit."""
 
@@ -271,7 +274,12 @@ class ReplicaState:
         since = self.applied - self.snapshots.slot
         if since == 0:
             return True
-        return since <= len(self._batches) and self.snapshots.add(self.applied, list(self._batches)[-since:])
+        if since > len(self._batches):
+            return False
+        spare_bytes, size = 0, self.sessions.size
+        if self.snapshots.draft is not None:  # in a bulk load, the batches outgrow the state before its copy is ready
+            spare_bytes = max(0, min(DRAFT_SPARE_BYTES, (self._memory_limit(size) - size) // 2))
+        return self.snapshots.add(self.applied, list(self._batches)[-since:], spare_bytes)
 
     def install(self, snapshot: Snapshot) -> None:
         """Replace the state with a snapshot's, and replay the snapshot's batches."""
