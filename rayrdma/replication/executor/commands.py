@@ -36,13 +36,24 @@ class MethodInfo:
         checks: how many calls the leader has checked against a savepoint.
         changes_globals: whether the last checked call changed a global, which a trial would change again.
         digests: how many calls have had a digest in their outcome.
+        number: the largest integer argument that needs no further check. A larger one might be a size to allocate.
     """
 
-    __slots__ = ("calls", "changes_globals", "checks", "digests", "is_read", "is_user_code", "method", "names")
+    __slots__ = (
+        "calls",
+        "changes_globals",
+        "checks",
+        "digests",
+        "is_read",
+        "is_user_code",
+        "method",
+        "names",
+        "number",
+    )
 
     def __init__(self, method: str, names: MethodNames, is_user_code: bool, is_read: bool = False) -> None:
         self.method, self.names, self.is_read, self.calls, self.checks = method, names, is_read, 0, 0
-        self.changes_globals, self.digests = False, 0
+        self.changes_globals, self.digests, self.number = False, 0, 0
         self.is_user_code = is_user_code and bool(names)
 
 

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import REFUSE, UPGRADE, Call, CodeUnavailable, StateTooLarge
 from rayrdma.replication.executor.commands import (
+    COSTLY_CHECK_BYTES,
     MethodInfo,
     Replaced,
     is_power_of_two,
@@ -31,7 +32,7 @@ from rayrdma.replication.pools.member_table import (
 )
 from rayrdma.replication.pools.members import Member
 from rayrdma.replication.pools.pool_machine import START_MOVE, TRANSACTION, Pool
-from rayrdma.replication.serde.calls import largest_number, may_import, pack, raised_in
+from rayrdma.replication.serde.calls import error_in, largest_number, may_import, pack, raised_in
 from rayrdma.replication.serde.instance import load_state
 from rayrdma.replication.serde.values import check_copyable, load
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -46,8 +47,9 @@ That limit follows the node's free memory, so a lower one means that there is no
 LARGE_GROWTH_BYTES = 1 << 14
 """The threshold for checking a member more often.
 
-A call is checked if an integer argument, which might be a size to allocate, exceeds this. If the state has grown by
-this much more than the arguments explain, the next call is checked too.
+A call is checked if an integer argument, which might be a size to allocate, exceeds this and is much larger
+than those that have proved harmless. If the state has grown by this much more than the arguments explain, the next call
+is checked too.
 """
 MAX_CHECKED_PRIMITIVE_BYTES = 1 << 18
 """The size above which a primitive, such as a Dict, has only its arguments checked routinely."""
@@ -135,7 +137,8 @@ class MemberChecks:
             or record.since
             or 2 * (record.size + member.unsaved_bytes + len(arguments)) > record.state_bytes
         )
-        may_grow = member.may_have_grown or largest_number(arguments) > LARGE_GROWTH_BYTES
+        number = largest_number(arguments)
+        may_grow = member.may_have_grown or LARGE_GROWTH_BYTES < number > info.number
         is_routine = (
             may_grow
             or is_counted
@@ -148,6 +151,9 @@ class MemberChecks:
                 self._check_arguments(member, info.method, arguments, moment.time_ns)
             return None
         if not (is_needed or may_grow or (is_routine and origin not in pool.recorded)):
+            return None
+        if record.size >= COSTLY_CHECK_BYTES and not (is_needed or may_grow or info.calls == 1):
+            self._measure(member, moment.time_ns, limit)
             return None
         began, saved = pool.clock(), dict[str, MemberRecord]()
         self._saved = saved
@@ -171,6 +177,8 @@ class MemberChecks:
                 raise
             member.unchecked_ns = 0
             member.may_have_grown = record.size > saved[origin].size + len(arguments) + LARGE_GROWTH_BYTES
+            is_harmless = not (member.may_have_grown or error_in(result))
+            info.number = max(info.number, 2 * number) if is_harmless else 0
             self._next_check_ns = moment.time_ns + CHECK_TIME_DIVISOR * (spent_ns + pool.clock() - began)
 
         def trial() -> bool:
@@ -187,6 +195,14 @@ class MemberChecks:
 
         member.has_called_others = False
         return Savepoint(check, trial)
+
+    def _measure(self, member: Member, time_ns: int, limit: int) -> None:
+        """Pickle a member once, to learn its size. That stalls the pool for half as long as a check."""
+        began = self._pool.clock()
+        self._pool.pack(member)
+        self.must_stop_growing(member.record.origin, member.record.size, limit)
+        member.unchecked_ns = 0
+        self._next_check_ns = time_ns + CHECK_TIME_DIVISOR * (self._pool.clock() - began)
 
     def _check_arguments(self, member: Member, method: str, arguments: bytes, time_ns: int) -> None:
         """Raise `Replaced` if the state could not be copied once it holds a call's arguments."""

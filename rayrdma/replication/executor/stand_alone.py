@@ -93,17 +93,16 @@ class Growth(MethodInfo):
     Attributes:
         bytes_per_call: the growth per call in bytes, as measured by the latest check.
         total_bytes: the estimated growth in bytes from all executed calls.
-        number: the largest integer argument that needs no further check. A larger one might be a size to allocate.
         vetted_until_ns: until this log time, calls are checked only for a larger number, or near the size limit.
         is_declared: whether the method has ``@rayrdma.by_state``, or calls a method that has.
     """
 
-    __slots__ = ("bytes_per_call", "is_declared", "number", "total_bytes", "vetted_until_ns")
+    __slots__ = ("bytes_per_call", "is_declared", "total_bytes", "vetted_until_ns")
 
     def __init__(self, cls: type, method: str) -> None:
         is_read = is_marked_read_only(cls, method)
         super().__init__(method, method_names(cls.__name__, method), not cls.__module__.startswith("rayrdma."), is_read)
-        self.bytes_per_call = self.total_bytes = self.number = 0
+        self.bytes_per_call = self.total_bytes = 0
         self.vetted_until_ns: float = 0
         self.is_declared = method.removeprefix(OUTBOX_PREFIX) in by_state_methods(cls)
 

@@ -328,8 +328,12 @@ class MemberTable(MemberGroup):
         """Account for an executed command, and pickle the state if that is now cheaper than replaying its calls."""
         self.record_command(member, moment.time_ns)
         member.unsaved_bytes += CALL_OVERHEAD_BYTES + len(arguments)
-        if REPICKLE_AFTER_BYTES < member.unsaved_bytes > member.record.size and not self._postpones_pickling(member):
-            self.pack(member)
+        if member.unsaved_bytes > REPICKLE_AFTER_BYTES:
+            # Near the size limit, pickle sooner. The pickle that reveals an outgrown member is the pool's longest.
+            if (due_bytes := member.record.size) < MAX_MEMBER_BYTES:
+                due_bytes = min(due_bytes, MAX_MEMBER_BYTES * 5 // 4 - due_bytes)
+            if member.unsaved_bytes > due_bytes and not self._postpones_pickling(member):
+                self.pack(member)
 
     def _postpones_pickling(self, member: Member) -> bool:
         """Return whether a member is pickled only on demand, because it is large and about to leave the pool."""

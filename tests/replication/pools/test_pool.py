@@ -25,7 +25,7 @@ from rayrdma.replication.pools.member_table import (
     UNLOAD_AFTER_IDLE_NS,
     NotHere,
 )
-from rayrdma.replication.pools.members import POOLED_REF_MODULE
+from rayrdma.replication.pools.members import POOLED_REF_MODULE, Member
 from rayrdma.replication.pools.pool_machine import (
     CLOSE_POOL,
     CREATE_MEMBER,
@@ -305,6 +305,43 @@ def test_a_member_that_grows_faster_than_it_moves_is_frozen_with_what_was_acknow
             record, _ = read_export(unpack(sessions.read(EXPORT_MEMBER, pack((origin,)))))
             value = pickle.loads(record.state)
             assert len(value.things if origin == own else value.entries) == answered > 3
+
+
+@pytest.fixture
+def pickles(monkeypatch):
+    """The size of each pickle that a pool has made of a member."""
+    sizes, pickled = [], Member.pickled
+    monkeypatch.setattr(Member, "pickled", lambda member: sizes.append(len(state := pickled(member))) or state)
+    return sizes
+
+
+def test_large_integers_that_are_not_sizes_do_not_each_cause_a_check(led, pickles):
+    origin = led.make(Account(knows=b""), state_bytes=1 << 20)
+    for amount in range(10**6, 10**6 + 200):
+        led.call(origin, "put", amount)
+    assert len(pickles) < 30
+    for _ in range(10):
+        led.call(origin, "keep", 100_000)
+    with pytest.raises(StateTooLarge):
+        led.call(origin, "keep", 100_000)
+
+
+def test_a_routine_check_pickles_a_large_member_once(led, pickles):
+    origin = led.make(Account(knows=b""))
+    led.call(origin, "keep", 2 << 20)
+    for _ in range(5):
+        led.call(origin, "put", 1)
+    pickles.clear()
+    led.time += SECOND
+    led.call(origin, "put", 1)
+    assert len(pickles) == 1
+
+
+def test_a_member_that_grows_by_its_arguments_is_not_pickled_far_beyond_the_limit(led, pickles):
+    origin = led.make(Entries(), ready_made=True)
+    for key in range(100):
+        led.call(origin, "update", {key: bytes(120_000)})
+    assert MAX_MEMBER_BYTES < max(pickles) < 1.3 * MAX_MEMBER_BYTES
 
 
 def test_limits_refuse_what_grows_and_nothing_else(led):

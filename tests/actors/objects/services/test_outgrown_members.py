@@ -11,7 +11,7 @@ from rayrdma.actors.objects.services import handover, member_move, pool_controll
 from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.executor import member_checks, pooled, recorder
-from rayrdma.replication.pools import member_table
+from rayrdma.replication.pools import member_table, members
 from tests.actors.objects.directory.test_name_races import before, wait_for
 
 LIMIT = 20_000
@@ -153,11 +153,11 @@ class Thinker(Hoard):
 
 
 def test_slow_calls_of_a_large_member_are_not_each_followed_by_a_check(world):
-    thinker, checks, check = rayrdma.replicated(pool="pool")(Thinker).remote(), [], member_checks.MemberChecks._check
+    thinker, checks, check = rayrdma.replicated(pool="pool")(Thinker).remote(), [], member_checks.MemberChecks._measure
     thinker.add(2 << 20)
-    world.linker.patch(
-        member_checks.MemberChecks, "_check", lambda *args: checks.append(time.sleep(0.02)) or check(*args)
-    )
+    world.linker.patch(member_checks.MemberChecks, "_measure", lambda *args: checks.append(args) or check(*args))
+    pickled = members.Member.pickled
+    world.linker.patch(members.Member, "pickled", lambda member: time.sleep(0.02) or pickled(member))
     for _ in range(200):
         thinker.think()
     assert 10 < len(checks) < 30
