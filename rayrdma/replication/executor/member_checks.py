@@ -130,43 +130,46 @@ class MemberChecks:
         member = pool.loaded.get(origin) or pool.load_member(origin)
         assert member is not None
         info.calls += 1
-        is_counted = is_power_of_two(info.calls)
+        is_counted, size = is_power_of_two(info.calls), record.size
         is_needed = (
-            by_state
-            or full
-            or record.since
-            or 2 * (record.size + member.unsaved_bytes + len(arguments)) > record.state_bytes
+            by_state or full or record.since or 2 * (size + member.unsaved_bytes + len(arguments)) > record.state_bytes
         )
-        number = largest_number(arguments)
-        may_grow = member.may_have_grown or LARGE_GROWTH_BYTES < number > info.number
+        may_grow = member.may_have_grown or LARGE_GROWTH_BYTES < largest_number(arguments) > info.number
         is_routine = (
             may_grow
             or is_counted
             or moment.time_ns > self._next_check_ns
-            or member.unchecked_ns > UNCHECKED_NS_PER_BYTE * record.size
+            or member.unchecked_ns > UNCHECKED_NS_PER_BYTE * size
         )
+        if not (is_needed or is_routine):
+            return None
         # A check pickles and loads the state twice while all members wait. A primitive grows only by its arguments.
-        if not is_needed and not info.is_user_code and record.size > MAX_CHECKED_PRIMITIVE_BYTES:
-            if is_routine and may_import(arguments):
+        if not is_needed and not info.is_user_code and size > MAX_CHECKED_PRIMITIVE_BYTES:
+            if may_import(arguments):
                 self._check_arguments(member, info.method, arguments, moment.time_ns)
             return None
-        if not (is_needed or may_grow or (is_routine and origin not in pool.recorded)):
+        if origin in pool.recorded and not (is_needed or may_grow):
             return None
-        if record.size >= COSTLY_CHECK_BYTES and not (is_needed or may_grow or info.calls == 1):
+        if size >= COSTLY_CHECK_BYTES and not (is_needed or may_grow or info.calls == 1):
             self._measure(member, moment.time_ns, limit)
             return None
+        return self._begin_check(info, member, command, full, limit)
+
+    def _begin_check(
+        self, info: MethodInfo, member: Member, command: Call, full: StateTooLarge | None, limit: int
+    ) -> Savepoint:
+        pool, record, origin, (_, arguments, moment) = self._pool, member.record, member.record.origin, command
         began, saved = pool.clock(), dict[str, MemberRecord]()
         self._saved = saved
         self.save_participant(member)
         # Copying the class attributes is slow, so they are compared only on a method's 1st, 2nd, 4th, 8th... call.
-        check_class = watch_class(member.use_modules(), info) if is_counted else None
+        check_class = watch_class(member.use_modules(), info) if is_power_of_two(info.calls) else None
         spent_ns = pool.clock() - began
 
         def check(result: bytes) -> None:
             nonlocal member
             # The pool may have evicted this member as idle and reloaded it for the call, so use the current instance.
             member = pool.loaded.get(origin, member)
-            assert member is not None
             began, self._saved = pool.clock(), None
             try:
                 self._check(info, member, saved[origin], check_class, result, full, limit)
@@ -178,7 +181,7 @@ class MemberChecks:
             member.unchecked_ns = 0
             member.may_have_grown = record.size > saved[origin].size + len(arguments) + LARGE_GROWTH_BYTES
             is_harmless = not (member.may_have_grown or error_in(result))
-            info.number = max(info.number, 2 * number) if is_harmless else 0
+            info.number = max(info.number, 2 * largest_number(arguments)) if is_harmless else 0
             self._next_check_ns = moment.time_ns + CHECK_TIME_DIVISOR * (spent_ns + pool.clock() - began)
 
         def trial() -> bool:

@@ -97,8 +97,8 @@ class PoolExecutor(Executor):
 
     def _apply_command(self, request: Command, slot: int, moment: Moment) -> Any:
         pool = self._pool
-        pool.caller = request.session
-        result = super()._apply_command(request, slot, moment)
+        pool.caller, self.may_verify = request.session, pool.may_verify
+        result = Executor._apply_command(self, request, slot, moment)
         self.size = pool.size
         return result
 
@@ -112,7 +112,7 @@ class PoolExecutor(Executor):
             is_accepted = called == ACCEPT_STATE and origin in self.verifier.differences
             if record is None or (record.leaves and not is_accepted):
                 return None
-            return self._method_info(record, called), (origin,)
+            return self._methods.get((record.key, called)) or self._method_info(record, called), (origin,)
         if method != TRANSACTION:
             return None
         calls = [(record, name) for record, name, _ in self._transaction_calls(arguments)]
@@ -147,10 +147,7 @@ class PoolExecutor(Executor):
         return [*filter(None, map(self._pool.records.get, actors))]
 
     def must_verify(self, actors: Actors) -> bool:
-        for origin in actors:  # noqa: SIM110 (a generator would slow every call down)
-            if (record := self._pool.records.get(origin)) is not None and record.verify:
-                return True
-        return False
+        return self._pool.may_verify and any(record.verify for record in self._records(actors))
 
     def is_user_actor(self, actor: str) -> bool | None:
         record = self._pool.records.get(actor)
@@ -226,7 +223,7 @@ class PoolExecutor(Executor):
 
     def replay(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         self._replayed_moment = moment
-        result = super().replay(method, arguments, moment)
+        result = Executor.replay(self, method, arguments, moment)
         if method.startswith(UPGRADE):
             self._on_upgraded(method.rpartition("@")[2])
         return result
@@ -278,10 +275,11 @@ class PoolExecutor(Executor):
             raise Replaced(START_MOVE, pack((record.origin, reason)))
 
     def _admit_call(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bool:
-        self._check_may_stay(record, moment)
+        markers = self._pool.markers
+        if record.ttl or markers.suspects:
+            self._check_may_stay(record, moment)
         if not (record.watched or may_import(arguments)):
             return False
-        markers = self._pool.markers
         if markers.has_strikes and (reason := markers.fatal_call(f"{method}@{record.origin}", arguments)):
             raise fatal_call_refusal(f"{call_name(record.kind, method)} of {record.name!r}", reason, is_pooled=True)
         return _is_declared(self._checks.load_for_call(record, method, arguments), method)

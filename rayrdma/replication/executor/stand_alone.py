@@ -371,7 +371,7 @@ class StandAloneExecutor(Executor):
         self.machine.forget_calls()
         check_class = watch_class(cls, growth) if is_sampled else None
         trial = partial(self._reproduces, command, before)
-        return Savepoint(lambda result: self._check(growth, command, before, check_class, by_state, result), trial)
+        return Savepoint(partial(self._check, growth, command, before, check_class, by_state), trial)
 
     def _needs_check(self, growth: Growth, arguments: bytes, time: int) -> bool:
         """Return whether a call's growth is unknown, or could take the state beyond its limit."""

@@ -96,6 +96,7 @@ class MemberTable(MemberGroup):
         refused_reads: the number of reads that were refused because they changed the state in a dry run.
         outgrown: the members that this replica, as the leader, has found to exceed `MAX_MEMBER_BYTES`.
         recorded: the members whose calls this replica, as the leader, is recording for their move.
+        may_verify: False if no member has ``verify=True``.
         touched: the ids of the members that changed since this set was last reset; None if any member may have changed.
     """
 
@@ -119,6 +120,7 @@ class MemberTable(MemberGroup):
         self.loaded, self.size = {}, sum(record.size for record in records)
         self.touched: set[str] | None = None
         self.outgrown: set[str] = set()
+        self.may_verify = any(record.verify for record in records)
         self.outboxes: dict[str, Outbox] = {}
         self._changed_outboxes: dict[str, None] | None = None  # see `take_changed_outboxes`
         self._seen_outbox_changes: dict[str, int] = {}  # the last seen change counter of each member's outbox
@@ -141,6 +143,7 @@ class MemberTable(MemberGroup):
         record.social |= has_pooled_handle(record.state) or has_pooled_handle(pooled.code)
         self.records[record.origin], self._ids_by_name[record.name] = record, record.origin
         self.size += record.size
+        self.may_verify |= record.verify
         self._maintain_next_member(record.used)
         # If loading the member runs no user code, load it now to keep its first call fast.
         if not record.watched and len(self.loaded) < MAX_LOADED_MEMBERS:
@@ -195,7 +198,7 @@ class MemberTable(MemberGroup):
         """Record for the watchdog that a call to a member starts. The caller must end it with `end_call`."""
         self._marked = record, method, arguments
         seconds = self.deadline(record, method)
-        self.markers.start_call(record.origin, method, seconds, arguments, is_committed=self.execution.is_replay)
+        self.markers.start_call(record.origin, method, seconds, arguments, self.execution.is_replay)
 
     def end_call(self) -> None:
         """Record for the watchdog that the call has ended."""
@@ -269,7 +272,8 @@ class MemberTable(MemberGroup):
 
     def _call_watched(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Execute a command that may run user code, under the watchdog. Defer it if this process cannot execute it."""
-        if not self.markers.may_execute(record.origin) and self._defer(record, method, arguments, moment):
+        is_unsafe = self.markers.suspects and not self.markers.may_execute(record.origin)
+        if is_unsafe and self._defer(record, method, arguments, moment):
             message = f"the call was executed, but this replica cannot run {record.name!r} to return its result"
             return pack_exception(EnvironmentProblem(message))
         key = record.key
@@ -283,7 +287,8 @@ class MemberTable(MemberGroup):
             self._nested_ns, started = 0, self.clock()
             result = member.call(method, arguments, moment)
             took = self.clock() - started
-            self._count_duration(member, method, took - self._nested_ns)
+            if took > SLOW_CALL_NS or member.slow_calls:
+                self._count_duration(member, method, took - self._nested_ns)
             # If the call took over 1 ms, have the state pickled early, so that a rollback need not replay the call.
             if took > 1_000_000 and not member.pooled.ready_made:
                 member.unchecked_ns += took

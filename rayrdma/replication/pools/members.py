@@ -38,6 +38,7 @@ POOLED_REF_MODULE = b"rayrdma.actors.objects.refs.pooled_ref"
 """The module name that appears in the pickle of a pooled actor's handle."""
 _OLD_POOLED_REF_MODULE = b"rayrdma.actors.objects.member_info"
 """The name of that module in pickles that release 5ff93e9 stored."""
+_MIN_HANDLE_BYTES = min(len(POOLED_REF_MODULE), len(_OLD_POOLED_REF_MODULE))
 
 PastCall: TypeAlias = tuple[str, bytes, Moment, *tuple[int, ...]]
 """A call to replay in a rollback: its method, arguments and `Moment` (log timestamp and seed).
@@ -128,8 +129,8 @@ class Member(ActorMachine):
         """Add the call that has just run to the calls that `undo_call` replays. Without a result, it has raised."""
         if self.record.watched and moment.key:
             self._results[len(self.calls_since_pickle)] = result_to_keep(result)
-        removed = removed_positions(self.outgoing) if self.outgoing else ()
-        self.calls_since_pickle.append((method, arguments, moment, *removed))
+        call = method, arguments, moment
+        self.calls_since_pickle.append((*call, *removed_positions(self.outgoing)) if self.outgoing else call)
 
     def restore_savepoint(self, state: bytes, outgoing: list[Outgoing]) -> None:
         """Roll back to a savepoint in the current transaction: a `pickled` state and the messages sent until then."""
@@ -178,10 +179,10 @@ class Member(ActorMachine):
         raises. An atomic member also rolls back a method that raises on its own.
         """
         moment, group, self.running = self.moment, self.group, True
-        if moment is not READ_MOMENT and has_pooled_handle(arguments):
+        if len(arguments) > _MIN_HANDLE_BYTES and moment is not READ_MOMENT and has_pooled_handle(arguments):
             self.record.social = True
         try:
-            result = super().execute(method, arguments)
+            result = ActorMachine.execute(self, method, arguments)
         except BaseException as error:
             if group.transaction:
                 group.roll_back()
