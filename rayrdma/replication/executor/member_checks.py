@@ -148,11 +148,12 @@ class MemberChecks:
             if may_import(arguments):
                 self._check_arguments(member, info.method, arguments, moment.time_ns)
             return None
-        if origin in pool.recorded and not (is_needed or may_grow):
-            return None
-        if size >= COSTLY_CHECK_BYTES and not (is_needed or may_grow or info.calls == 1):
-            self._measure(member, moment.time_ns, limit)
-            return None
+        if size >= COSTLY_CHECK_BYTES and not (is_needed or may_grow):
+            if origin in pool.recorded:
+                return None
+            if info.calls > 1:
+                self._measure(member, moment.time_ns, limit)
+                return None
         return self._begin_check(info, member, command, full, limit)
 
     def _begin_check(

@@ -344,6 +344,15 @@ def test_a_member_that_grows_by_its_arguments_is_not_pickled_far_beyond_the_limi
     assert MAX_MEMBER_BYTES < max(pickles) < 1.3 * MAX_MEMBER_BYTES
 
 
+def test_a_small_member_is_still_checked_after_a_large_argument_has_started_its_move(led):
+    origin = led.make(Account(knows=b""))
+    with pytest.raises(TypeError):
+        led.call(origin, "put", bytes(MAX_MEMBER_BYTES))
+    assert origin in led.pool.recorded
+    with pytest.raises(UsageError, match="was not executed"):
+        led.call(origin, "lock")
+
+
 def test_limits_refuse_what_grows_and_nothing_else(led):
     limited, free = led.make(Account(), state_bytes=1_000), led.make(Entries(), ready_made=True)
     led.call(limited, "keep", 600)

@@ -75,6 +75,8 @@ class Move:
     def __init__(self, world, step=(PoolHandover, "catch_up"), **options):
         for module in member_checks, member_table, pooled:
             world.linker.patch(module, "MAX_MEMBER_BYTES", LIMIT)
+        for module in member_checks, pooled:
+            world.linker.patch(module, "COSTLY_CHECK_BYTES", LIMIT)
         self.world, self.manager, self.is_paused, self.has_copied = world, None, True, False
         create = partial(rayrdma.replicated(Notes).options, pool="pool", storage_path=world.disk.path, **options)
         self.neighbour, self.notes = create(name="neighbour").remote(), create(name="notes").remote()
