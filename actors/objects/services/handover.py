@@ -25,7 +25,7 @@ from rayrdma.replication.consensus.interface import CATCH_UP
 from rayrdma.replication.executor.catch_up import CatchUp
 from rayrdma.replication.pools.member_record import MemberRecord
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.pool_machine import EXPORT_CALLS, EXPORT_MEMBER, FINISH_MOVE, START_MOVE
+from rayrdma.replication.pools.pool_machine import EXPORT_CALLS, EXPORT_DIGEST, EXPORT_MEMBER, FINISH_MOVE, START_MOVE
 
 REQUEST_TIMEOUT_S, ANNOUNCE_TIMEOUT_S = 20.0, 1.0
 """The timeout of a request to the pool or to the new actor, and that of reporting the new location to the pool."""
@@ -46,7 +46,7 @@ class PoolHandover:
 
     def __init__(self, pool: PoolRef, base: MemberRecord, token: str, reason: str) -> None:
         self._pool_ref, self._actor_id, self._class_key = pool.ref, base.origin, base.key
-        self._token, self._reason, self._position = token, reason, 0
+        self._token, self._reason, self._position, self._has_same_results = token, reason, 0, True
 
     @cached_property
     def _pool(self) -> PoolRef:
@@ -60,15 +60,16 @@ class PoolHandover:
         deadline, previous_s = time.monotonic() + CATCH_UP_TIMEOUT_S, math.inf
         while True:
             began = time.monotonic()
-            is_equal = self._repeat_calls(log, deadline)
-            if not (is_equal and SHORT_ROUND_S < (took_s := time.monotonic() - began) < previous_s):
+            is_repeated = self._repeat_calls(log, deadline)
+            if not (is_repeated and SHORT_ROUND_S < (took_s := time.monotonic() - began) < previous_s):
                 break
             previous_s = took_s
-        if not is_equal:
+        if not is_repeated:
             self._export(with_state=False)  # if another attempt is needed, the member should keep taking calls
         with contextlib.suppress(NotHere):  # the normal result
             self._call(START_MOVE, self._reason)
-        if not (is_equal and self._repeat_calls(log, math.inf)):
+        is_repeated = is_repeated and self._repeat_calls(log, math.inf)
+        if not (is_repeated and (self._has_same_results or self._has_same_digest(log))):
             record = self._export(with_state=True)
             if not _submit(log, ENCODE(CatchUp(record.used, (), record.state, record.mail))):
                 raise EnvironmentProblem("its new process cannot load its state")
@@ -76,12 +77,17 @@ class PoolHandover:
     def _repeat_calls(self, log: LogClient, deadline: float) -> bool:
         """Repeat all calls that the member has served so far. Return False if that fails, or passes the deadline."""
         while time.monotonic() < deadline and (exported := self._call(EXPORT_CALLS, self._token, self._position)):
-            calls, self._position, remaining = exported
-            if not _submit(log, calls):
+            calls, self._position, remaining, has_all_reads = exported
+            if (is_equal := _submit(log, calls)) is None:
                 break
+            self._has_same_results &= is_equal and has_all_reads
             if not remaining:
                 return True
         return False
+
+    def _has_same_digest(self, log: LogClient) -> bool:
+        digest = self._call(EXPORT_DIGEST)
+        return bool(digest and _submit(log, ENCODE(CatchUp(0, digest=digest))))
 
     def _export(self, with_state: bool) -> MemberRecord:
         if (export := self._call(EXPORT_MEMBER, with_state)) is None:
@@ -98,6 +104,7 @@ class PoolHandover:
         self._call(FINISH_MOVE, cloudpickle.dumps(ActorRef(name, spec, directory_name)), timeout=ANNOUNCE_TIMEOUT_S)
 
 
-def _submit(log: LogClient, catch_up: bytes) -> bool:
-    """Execute a `CATCH_UP` command, and return whether the new actor has behaved as the member did."""
-    return bool(result(log.command(CATCH_UP, catch_up, REQUEST_TIMEOUT_S)))
+def _submit(log: LogClient, catch_up: bytes) -> bool | None:
+    """Execute a `CATCH_UP` command. Return whether the new actor has matched the member, or None if it has failed."""
+    is_equal: bool | None = result(log.command(CATCH_UP, catch_up, REQUEST_TIMEOUT_S))
+    return is_equal

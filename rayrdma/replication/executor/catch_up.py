@@ -2,7 +2,8 @@
 
 The new actor starts from a pickle of the member, and repeats the calls that the member has served since. If every
 result and every message is the same, no caller can distinguish the two, even if a method is not deterministic. Reads
-are repeated too for that reason. If anything differs, the command installs the member's final state instead.
+are repeated too for that reason. Otherwise the digests of the two final states must be equal, or else the member's
+final state is installed. Both of those take time in proportion to the state.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ class CatchUp(Record, frozen=True):
     Attributes:
         time_ns: the pool's log time. No later command of the actor has an earlier one.
         calls: the calls to repeat.
+        digest: the digest that the state must have after the calls; 0 if it is not compared.
         state, outbox: the pickled instance and the outbox to install; empty if calls are repeated instead.
     """
 
@@ -46,25 +48,26 @@ class CatchUp(Record, frozen=True):
     calls: Sequence[RecordedCall] = ()
     state: bytes = b""
     outbox: bytes = b""
+    digest: int = 0
 
 
 read_catch_up: Callable[[bytes], CatchUp] = msgspec.msgpack.Decoder(CatchUp).decode
 
 
-def repeat_calls(machine: ActorMachine, calls: Sequence[RecordedCall], with_reads: bool) -> str:
-    """Execute recorded calls. Return the method of the first one that behaves differently, or an empty string.
+def repeat_calls(machine: ActorMachine, calls: Sequence[RecordedCall], with_reads: bool) -> set[str]:
+    """Execute recorded calls, and return the methods of those that behave differently.
 
     Args:
         with_reads: whether to repeat reads. A later replay must not, because a read may depend on the current time.
     """
-    execution, different = machine.execution, ""
+    execution, different = machine.execution, set()
     with execution.replaying():
         for call in calls:
             if call.moment is not None or with_reads:
                 execution.clock_ns = 0
                 result = machine.call(call.method, call.arguments, call.moment or READ_MOMENT)
-                if not (different or (_is_same(call.result, result) and machine.outbox.digest() == call.sent)):
-                    different = call.method
+                if not (_is_same(call.result, result) and machine.outbox.digest() == call.sent):
+                    different.add(call.method)
     return different
 
 

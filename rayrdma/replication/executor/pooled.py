@@ -47,6 +47,7 @@ from rayrdma.replication.pools.pool_machine import (
     EXPIRE_MEMBER,
     EXPORT_BASE,
     EXPORT_CALLS,
+    EXPORT_DIGEST,
     EXPORTS,
     GET_MAINTENANCE,
     LOCATE_MEMBER,
@@ -81,7 +82,11 @@ class PoolExecutor(Executor):
         self._recorder = recorder = Recorder(pool, lambda: max(self.time, self.clock_ns))
         self._recordings = recorder.recordings
         pool.on_removed, pool.guard = self._forget_member, self
-        pool.reads |= {EXPORT_BASE: recorder.export_base, EXPORT_CALLS: recorder.export_calls}
+        pool.reads |= {
+            EXPORT_BASE: recorder.export_base,
+            EXPORT_CALLS: recorder.export_calls,
+            EXPORT_DIGEST: self._export_digest,
+        }
 
     def _forget_member(self, origin: str) -> None:
         self.verifier.reset((origin,))
@@ -186,13 +191,21 @@ class PoolExecutor(Executor):
                 assert member is not None
                 if record.atomic or record.social:  # any other member is pickled when it joins a transaction
                     self._forget_calls(member)
-                pool.markers.start_call(record.origin, "the pickling of its state", EXECUTE_TIMEOUT_S)
-                try:
-                    digest = member.digest()
-                finally:
-                    pool.markers.end_call()
+                digest = self._digest_of(member)
                 total = digest if len(actors) == 1 else (31 * total + digest) % (1 << 64)
         return total
+
+    def _digest_of(self, member: Member) -> int:
+        self._pool.markers.start_call(member.record.origin, "the pickling of its state", EXECUTE_TIMEOUT_S)
+        try:
+            return member.digest()
+        finally:
+            self._pool.markers.end_call()
+
+    def _export_digest(self, origin: str) -> int:
+        """Execute the read `EXPORT_DIGEST`: return the digest of a member's state, or 0 if it is not at hand."""
+        member = self._pool.loaded.get(origin)
+        return 0 if member is None or origin in self._pool.markers.suspects else self._digest_of(member)
 
     def _forget_calls(self, member: Member | None) -> None:
         """Pickle a member, so that no rollback replays its calls so far. They may not be repeatable."""
@@ -258,7 +271,7 @@ class PoolExecutor(Executor):
             record = pool.records[call[1][0]]
             is_declared = self._admit_call(record, call[0].method, arguments, moment)
             if (size := record.size + len(arguments)) > MAX_MEMBER_BYTES:
-                if self._checks.must_stop_growing(record.origin, size, self._limit):
+                if self._checks.must_stop_growing(record.origin, size, self._limit, len(arguments)):
                     raise Replaced(START_MOVE, pack((record.origin, TOO_LARGE_REASON)))
                 if record.origin in pool.outgrown:
                     self._recorder.start_early(record.origin)

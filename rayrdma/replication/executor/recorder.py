@@ -26,7 +26,9 @@ THROTTLE_NS_PER_BYTE, THROTTLE_STEP_BYTES = 80, 64 << 20
 """A member may add 12 MB a second to its recording: half of that from the step's size, a third from twice that size."""
 MIN_THROTTLE_NS, MAX_THROTTLE_NS = 2_000_000, 25_000_000
 """The shortest delay of a command, and the longest that several earlier commands can cause together."""
-MAX_FETCH_COST_NS = 10_000_000
+READ_BURST_NS = 100_000_000
+"""Reads are not throttled. They are recorded until their total cost exceeds the recording's age by this much."""
+MAX_FETCH_COST_NS = 40_000_000
 """The total cost of the calls in one response to the new actor, unless a single call costs more."""
 
 
@@ -38,6 +40,8 @@ class Recording:
         token: identifies the recording among those of all leaders; empty until a move has requested it.
         costs_ns: for each number of calls, an estimate of how long transferring and repeating them takes.
         size: the memory that the calls take, in bytes.
+        is_repeatable: whether every command so far can be repeated.
+        has_all_reads: whether ``calls`` includes every read so far.
         next_command_ns: the time before which the member's next command is delayed.
     """
 
@@ -48,13 +52,20 @@ class Recording:
         self.began_ns = self.next_command_ns = now_ns
         # A verified actor may not depend on an unverified replay. An atomic one replays too slowly to catch up.
         self.is_repeatable = not (self.base.verify or self.base.atomic or self.base.since)
-        member.has_called_others = False
+        self.has_all_reads, self._reads_ns = True, 0
+        member.has_called_others = member.execution.has_read_effect = False
 
     def add(self, call: RecordedCall, began_ns: int, now_ns: int) -> None:
         """Add a call that ran between the two times, and delay the next command accordingly."""
         size = RECORDED_CALL_BYTES + len(call.arguments) + len(call.result)
         transfer_ns = size * THROTTLE_NS_PER_BYTE * (self.size + THROTTLE_STEP_BYTES) // THROTTLE_STEP_BYTES
         cost_ns = max(2 * (now_ns - began_ns), transfer_ns)
+        if call.moment is None:
+            self._reads_ns += cost_ns
+            if self.member.execution.has_read_effect or self._reads_ns > now_ns - self.began_ns + READ_BURST_NS:
+                self.has_all_reads = False
+            if not self.has_all_reads:
+                return
         self.size += size
         if self.is_repeatable:
             self.calls.append(call)
@@ -139,16 +150,16 @@ class Recorder:
         recording.token = recording.token or token
         return recording.token, ENCODE((recording.base, recording.member.pooled))
 
-    def export_calls(self, origin: str, token: str, position: int) -> tuple[bytes, int, int] | None:
+    def export_calls(self, origin: str, token: str, position: int) -> tuple[bytes, int, int, bool] | None:
         """Execute the read `EXPORT_CALLS`: return some of the calls after the first ``position`` ones.
 
         Returns:
-            The encoded `CatchUp`, the next position, and the number of calls after that. None if the recording is
-            gone or incomplete.
+            The encoded `CatchUp`, the next position, the number of calls after that, and whether the recording has
+            all reads. None if it is gone, or lacks a command.
         """
         recording = self.recordings.get(origin)
         if recording is None or recording.token != token or not self._is_complete(recording):
             return None
         calls, costs_ns = recording.calls, recording.costs_ns
         end = min(len(calls), bisect_right(costs_ns, costs_ns[position] + MAX_FETCH_COST_NS))
-        return ENCODE(CatchUp(self._log_time_ns(), calls[position:end])), end, len(calls) - end
+        return ENCODE(CatchUp(self._log_time_ns(), calls[position:end])), end, len(calls) - end, recording.has_all_reads

@@ -285,21 +285,25 @@ class StandAloneExecutor(Executor):
         return result
 
     def _catch_up(self, arguments: bytes, with_reads: bool) -> str:
-        """Execute a `CATCH_UP` command. Return the first method that behaves differently, or an empty string."""
+        """Execute a `CATCH_UP` command. Return a method that behaves differently, or an empty string."""
         catch_up = read_catch_up(arguments)
         self.time = max(self.time, catch_up.time_ns)
         if catch_up.state:
             self._load(SavedState(catch_up.state, catch_up.outbox))
             self.verifier.reset(ITSELF)
             self._methods = {}
+        if catch_up.digest and catch_up.digest != self.machine.digest():
+            return CATCH_UP
+        different = repeat_calls(self.machine, catch_up.calls, with_reads)
         # Equal results show what the early digests of a large state are for: that a method's results do not vary.
         for method in dict.fromkeys(call.method for call in catch_up.calls):
             if (described := self.describe(method, b"")) is not None:
-                described[0].digests = EARLY_DIGESTS
-        return repeat_calls(self.machine, catch_up.calls, with_reads)
+                described[0].digests = 0 if method in different else EARLY_DIGESTS
+        return min(different, default="")
 
     def _execute_catch_up(self, arguments: bytes) -> tuple[bytes, Outcome]:
-        is_equal = False
+        """Execute a `CATCH_UP` command first. Its result says whether nothing differed, and is None if it failed."""
+        is_equal = None
         with suppress(Exception):  # this process cannot load something; the move's last attempt reports what
             is_equal = not self._catch_up(arguments, with_reads=True)
         if self.is_user_actor(""):
@@ -310,11 +314,11 @@ class StandAloneExecutor(Executor):
         assert self._expected is not None
         stored = next(self._expected)
         assert stored is not None
-        # If the leader has not reproduced the calls, a state follows them.
-        if load(stored.result) and (method := self._catch_up(arguments, with_reads=False)):
-            kind = type(self.machine.value).__name__
-            text = f"replaying {call_name(kind, method)} gives another result than it did in the actor's pool"
-            self.verifier.differences.setdefault("", Difference(text, self._slot, (method_names(kind, method),)))
+        was_equal = load(stored.result)  # if not, a later command compares or replaces the state
+        if was_equal is not None and (method := self._catch_up(arguments, with_reads=False)) and was_equal:
+            names = method_names(type(self.machine.value).__name__, method)
+            text = f"replaying {''.join(names) or 'a call'} has another outcome than it had in the actor's pool"
+            self.verifier.differences.setdefault("", Difference(text, self._slot, (names,) if names else ()))
         return stored.result
 
     def admit(self, call: tuple[MethodInfo, Actors] | None, command: Call) -> bool:

@@ -16,6 +16,7 @@ class Execution:
         is_first: whether the leader is executing a command whose outcome it will log.
         effect: the first thing that the command did outside the process, as a verb phrase such as ``"opens a file"``;
             empty if there was none.
+        has_read_effect: whether a read may have done such a thing since this flag was last cleared.
         blocks_effects: whether such an action raises an error instead, as it must while coroutines are restored.
         clock_ns: the latest time that the command's clock has reached, in nanoseconds of log time; 0 if the command has
             neither read the clock nor slept. The next command starts no earlier.
@@ -29,6 +30,7 @@ class Execution:
         "blocks_effects",
         "clock_ns",
         "effect",
+        "has_read_effect",
         "is_first",
         "is_replay",
         "log_time_ns",
@@ -39,7 +41,7 @@ class Execution:
 
     def __init__(self) -> None:
         self.is_replay, self.is_first, self.effect, self.clock_ns = False, False, "", 0
-        self.logged_clock_ns, self.blocks_effects = 0, False
+        self.logged_clock_ns, self.blocks_effects, self.has_read_effect = 0, False, False
         self.sources: Any = None
         self.unreproduced: list[tuple[str, str]] = []
         self.log_time_ns: Callable[[], int] | None = None

@@ -68,6 +68,20 @@ class Notes:
     def get(self, other=None):
         return self.items if other is None else other.get()
 
+    @rayrdma.read
+    def get_slowly(self):
+        time.sleep(1)
+        return self.items
+
+    @rayrdma.read
+    def sample(self):
+        return secrets.token_hex()
+
+    @rayrdma.read
+    def export(self, path):
+        with open(path, "a") as file:
+            file.write("exported")
+
 
 class Move:
     """A stored member, `notes`, whose move is paused just before a step of its new manager."""
@@ -151,6 +165,23 @@ def different_read(world):
     seen = move.notes.get()
     assert move.finish() == seen
     assert move.restored() == seen
+
+
+def different_slow_read(world):
+    move = without_follower_reports(world)
+    for _ in range(5):
+        move.notes.get_slowly()
+    move.notes.add_pid_quietly()
+    assert move.notes.get() == move.finish()
+
+
+def random_read(world):
+    move = Move(world)
+    move.notes.add(1)
+    move.notes.sample()
+    move.notes.add(2)
+    assert move.finish() == move.restored() == [1, 2]
+    assert not move.has_copied
 
 
 def different_nested_read(world):
@@ -261,7 +292,7 @@ SCENARIOS = {
     for each in (
         *(repeatable_calls, last_moment, different_result, different_read, different_nested_read, different_message),
         *(by_state, nested_call, lost_pool_leader, lost_manager, lost_cluster, early_delivery, clock_set_back),
-        *(upgrade, throttle),
+        *(different_slow_read, random_read, upgrade, throttle),
     )
 }
 
@@ -269,6 +300,14 @@ SCENARIOS = {
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_a_move_changes_nothing(world, name):
     SCENARIOS[name](world)
+
+
+def test_a_read_that_writes_a_file_is_not_repeated(world, tmp_path):
+    move, file = Move(world), tmp_path / "export"
+    move.notes.export(str(file))
+    written = file.read_text()
+    move.finish()
+    assert file.read_text() == written
 
 
 @pytest.mark.world(nodes=3)
