@@ -30,7 +30,7 @@ from rayrdma.replication.pools.pool_machine import EXPORT_CALLS, EXPORT_DIGEST, 
 REQUEST_TIMEOUT_S, ANNOUNCE_TIMEOUT_S = 20.0, 1.0
 """The timeout of a request to the pool or to the new actor, and that of reporting the new location to the pool."""
 CATCH_UP_TIMEOUT_S = 20.0
-"""How long the new actor tries to catch up by repeating calls, before it copies the member's final state instead."""
+"""How long the new actor tries to catch up before it freezes the member regardless."""
 SHORT_ROUND_S = 0.003
 """The member is frozen once repeating its latest calls takes less than this, or no longer gets faster."""
 
@@ -75,13 +75,13 @@ class PoolHandover:
                 raise EnvironmentProblem("its new process cannot load its state")
 
     def _repeat_calls(self, log: LogClient, deadline: float) -> bool:
-        """Repeat all calls that the member has served so far. Return False if that fails, or passes the deadline."""
-        while time.monotonic() < deadline and (exported := self._call(EXPORT_CALLS, self._token, self._position)):
+        """Repeat the member's calls until none is left or the deadline has passed. Return False if that fails."""
+        while exported := self._call(EXPORT_CALLS, self._token, self._position):
             calls, self._position, remaining, has_all_reads = exported
             if (is_equal := _submit(log, calls)) is None:
                 break
             self._has_same_results &= is_equal and has_all_reads
-            if not remaining:
+            if not remaining or time.monotonic() > deadline:
                 return True
         return False
 

@@ -24,6 +24,10 @@ RECORDED_CALL_BYTES = 200
 """The memory that a recorded call takes besides its arguments and its result."""
 THROTTLE_NS_PER_BYTE, THROTTLE_STEP_BYTES = 80, 64 << 20
 """A member may add 12 MB a second to its recording: half of that from the step's size, a third from twice that size."""
+CATCH_UP_SPEEDUP, MAX_SLOWDOWN = 3, 10
+"""The new actor should repeat calls this many times as fast as they arrive. If it is too slow for that, the throttle's
+delays are multiplied by up to the second factor.
+"""
 MIN_THROTTLE_NS, MAX_THROTTLE_NS = 2_000_000, 25_000_000
 """The shortest delay of a command, and the longest that several earlier commands can cause together."""
 READ_BURST_NS = 100_000_000
@@ -53,6 +57,7 @@ class Recording:
         # A verified actor may not depend on an unverified replay. An atomic one replays too slowly to catch up.
         self.is_repeatable = not (self.base.verify or self.base.atomic or self.base.since)
         self.has_all_reads, self._reads_ns = True, 0
+        self._slowdown, self._first_fetch_ns = 1.0, 0
         member.has_called_others = member.execution.has_read_effect = False
 
     def add(self, call: RecordedCall, began_ns: int, now_ns: int) -> None:
@@ -71,9 +76,18 @@ class Recording:
             self.calls.append(call)
             self.costs_ns.append(self.costs_ns[-1] + cost_ns)
         if call.moment is not None:
-            self.commands += 1
+            self.commands, cost_ns = self.commands + 1, int(cost_ns * self._slowdown)
             after_earlier_ns = min(self.next_command_ns + cost_ns, now_ns + MAX_THROTTLE_NS)
             self.next_command_ns = max(began_ns + cost_ns, after_earlier_ns)
+
+    def fetch(self, position: int, now_ns: int) -> list[RecordedCall]:
+        """Return the next calls for a new actor that has repeated ``position`` ones, and adapt the throttle to it."""
+        done_ns = self.costs_ns[position]
+        if not position:
+            self._first_fetch_ns = now_ns
+        elif done_ns > MAX_FETCH_COST_NS:
+            self._slowdown = min(MAX_SLOWDOWN, max(1, CATCH_UP_SPEEDUP * (now_ns - self._first_fetch_ns) / done_ns))
+        return self.calls[position : bisect_right(self.costs_ns, done_ns + MAX_FETCH_COST_NS)]
 
 
 class Recorder:
@@ -160,6 +174,5 @@ class Recorder:
         recording = self.recordings.get(origin)
         if recording is None or recording.token != token or not self._is_complete(recording):
             return None
-        calls, costs_ns = recording.calls, recording.costs_ns
-        end = min(len(calls), bisect_right(costs_ns, costs_ns[position] + MAX_FETCH_COST_NS))
-        return ENCODE(CatchUp(self._log_time_ns(), calls[position:end])), end, len(calls) - end, recording.has_all_reads
+        end = position + len(calls := recording.fetch(position, self._pool.clock()))
+        return ENCODE(CatchUp(self._log_time_ns(), calls)), end, len(recording.calls) - end, recording.has_all_reads

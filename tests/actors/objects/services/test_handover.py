@@ -12,6 +12,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.hosting import manager_actor
+from rayrdma.actors.objects.services import handover
 from rayrdma.actors.objects.services.handover import PoolHandover
 from rayrdma.mutants.diff import read_patches
 from rayrdma.replication.executor import member_checks, pooled
@@ -308,6 +309,17 @@ def test_a_read_that_writes_a_file_is_not_repeated(world, tmp_path):
     written = file.read_text()
     move.finish()
     assert file.read_text() == written
+
+
+def test_a_slow_new_actor_catches_up_with_a_bulk_load(world):
+    move, submit, seconds = Move(world), handover._submit, []
+    world.linker.patch(handover, "_submit", lambda log, calls: time.sleep(len(calls) / 8e6) or submit(log, calls))
+    while move.notes._info.method_suffix:
+        move.is_paused, began = len(seconds) < 30, time.monotonic()
+        move.notes.pad(bytes(200_000))
+        seconds.append(time.monotonic() - began)
+        assert len(seconds) < 100
+    assert max(seconds) < 0.2
 
 
 @pytest.mark.world(nodes=3)
