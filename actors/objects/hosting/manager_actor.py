@@ -186,8 +186,13 @@ class ActorManager(Gateway):
         self._is_outdated = False
         replica.start_delivering(self._directory)
         self._start_background_jobs()
+        self._start_job("start of the replicas", self._start_remaining_replicas, RESTART_DELAY_S, RESTART_DELAY_S)
         with contextlib.suppress(Exception):  # the pool controller repeats this step, only later
             handover.announce(self._name, spec, self._log_directory.path.name)
+
+    def _start_remaining_replicas(self) -> float:
+        self._start_replica_actors()
+        return NEVER
 
     def _try_restart(self, is_repeated: bool = False) -> float:
         """Resume managing the actor after Ray has restarted this process. Return the seconds until a retry."""
@@ -350,8 +355,11 @@ class ActorManager(Gateway):
             share.host: share.machine for share in self._log_directory.segments.shares if share.machine in usable_nodes
         }
         self._replica_assignment = assign_replicas(self._name, self._spec, nodes, this_node_id())
+        assignment = self._replica_assignment
+        if self._is_outdated:  # Ray favours starting processes, so several on one node would starve the pool's
+            assignment = {name: node for node, name in {node: name for name, node in assignment.items()}.items()}
         with self._creating():
-            start_replica_actors(self._name, self._replica_assignment, self._directory, **replica_resources(self._spec))
+            start_replica_actors(self._name, assignment, self._directory, **replica_resources(self._spec))
 
     @contextlib.contextmanager
     def _creating(self) -> Iterator[None]:

@@ -475,7 +475,7 @@ def _start_ray_actors(
             raise _runtime_env_error(name, error) from error
         raise name_taken_error(name) from error
     # Start the replicas in parallel with the manager. The manager starts them if a restore or a device may fail.
-    if is_new and spec.storage is None and spec.transport != VERBS:
+    if is_new and spec.storage is None and spec.transport != VERBS and handover is None:
         assignment = assign_replicas(name, spec, dict(enumerate(spec.machines)), spec.machines[0])
         start_replica_actors(name, assignment, directory, **environment, **replica_resources(spec))
     try:
