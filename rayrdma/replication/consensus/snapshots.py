@@ -37,6 +37,8 @@ MIN_INCREMENT_BUDGET_BYTES = 1 << 16
 The budget is the state's size if that is larger. A replica that installs the snapshot replays this minimum in a few
 milliseconds.
 """
+SLOW_COPY_BYTES = 8 << 20
+"""Below this size, copying the state in the foreground costs less than appending a ring of large batches."""
 RENEWAL_SIZE_FACTOR = 2
 """A snapshot is renewed in the background from this multiple of `LogShape.large_bytes`. A fork pauses the replica too,
 so it saves little for a smaller state.
@@ -114,7 +116,7 @@ class Snapshots:
         self._adopted: Draft | None = None  # the draft that has become the newest snapshot, if there was one
         # The remaining budget and the number of chunks at which a draft is due. None if this snapshot gets no draft.
         self._renew_at: tuple[int, int] | None = None
-        self.may_be_outgrown = False
+        self.may_be_outgrown = self._is_slow_to_copy = False
         self._inherited_slot = -1  # the last slot in any snapshot of an earlier incarnation, if there is one
         self.changed = process.signal()  # signalled when a snapshot is taken here or found complete on a memory
         # For each memory, the last slot in any process's complete snapshot.
@@ -142,7 +144,7 @@ class Snapshots:
         self._increment_budget_bytes = budget = max(size, MIN_INCREMENT_BUDGET_BYTES)
         is_large = size >= RENEWAL_SIZE_FACTOR * self._shape.large_bytes
         self._renew_at = (budget // 2, (len(chunks) + self._shape.chunks) // 2) if is_large else None
-        self.may_be_outgrown = not is_large
+        self.may_be_outgrown, self._is_slow_to_copy = not is_large, size >= SLOW_COPY_BYTES
         self.changed.happens()
 
     def take_over(self, chunks: list[Chunk]) -> bool:
@@ -167,6 +169,7 @@ class Snapshots:
         """Make a draft due for a large state of ``size`` bytes, and extend its small snapshot meanwhile."""
         self._increment_budget_bytes += 2 * size  # for the batches that have made it grow, and as many again
         self._renew_at, self.may_be_outgrown = (self._increment_budget_bytes, 0), False
+        self._is_slow_to_copy = size >= SLOW_COPY_BYTES
 
     @property
     def is_renewal_due(self) -> bool:
@@ -174,6 +177,11 @@ class Snapshots:
         if self._renew_at is None:
             return False
         return self._increment_budget_bytes <= self._renew_at[0] or len(self._chunks) >= self._renew_at[1]
+
+    @property
+    def may_exceed_budget(self) -> bool:
+        """Whether the newest snapshot has a draft or will get one, and is too large to copy in the foreground."""
+        return self._is_slow_to_copy and (self.draft is not None or self._renew_at is not None)
 
     def begin_draft(self) -> Draft:
         """Begin a draft of the state after `slot`. The caller must copy the state before it applies another slot."""

@@ -24,7 +24,7 @@ RESULT_CACHE_BYTES = 1 << 17
 """The capacity in bytes of the cache of results for clients that retry. Recent results are kept even beyond it."""
 
 DRAFT_SPARE_BYTES = 64 << 20
-"""While a draft is due or unfinished, a snapshot's batches may exceed their budget by this much, memory allowing."""
+"""How far the batches of a snapshot that a draft will replace may exceed their budget, if the node has the memory."""
 
 LIMIT_REFRESH_INTERVAL_NS = 1_000_000_000
 """The nanoseconds between a leader's checks of free memory, from which it derives the state's size limit."""
@@ -278,7 +278,7 @@ class ReplicaState:
             return False
         spare_bytes, size = 0, self.sessions.size
         # In a bulk load, the batches outgrow the state before its next copy is ready.
-        if self.snapshots.draft is not None or (self.snapshots.is_renewal_due and self.sessions.copies_in_background):
+        if self.snapshots.may_exceed_budget and self.sessions.copies_in_background:
             spare_bytes = max(0, min(DRAFT_SPARE_BYTES, (self._memory_limit(size) - size) // 2))
         return self.snapshots.add(self.applied, list(self._batches)[-since:], spare_bytes)
 
