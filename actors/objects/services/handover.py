@@ -77,10 +77,10 @@ class PoolHandover:
     def _repeat_calls(self, log: LogClient, deadline: float) -> bool:
         """Repeat the member's calls until none is left or the deadline has passed. Return False if that fails."""
         while exported := self._call(EXPORT_CALLS, self._token, self._position):
-            calls, self._position, remaining, has_all_reads = exported
+            calls, self._position, remaining, has_all_results = exported
             if (is_equal := _submit(log, calls)) is None:
                 break
-            self._has_same_results &= is_equal and has_all_reads
+            self._has_same_results &= is_equal and has_all_results
             if not remaining or time.monotonic() > deadline:
                 return True
         return False

@@ -24,6 +24,7 @@ class RecordedCall(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     Attributes:
         moment: the command's log timestamp and seed; None for a read.
+        result: the packed result; empty if it was too large to record.
         sent: the digest of the actor's outbox after the call.
     """
 
@@ -72,4 +73,4 @@ def repeat_calls(machine: ActorMachine, calls: Sequence[RecordedCall], with_read
 
 
 def _is_same(recorded: bytes, result: bytes) -> bool:
-    return is_equal_result(recorded, result) or "" != error_in(recorded) == error_in(result)
+    return not recorded or is_equal_result(recorded, result) or "" != error_in(recorded) == error_in(result)

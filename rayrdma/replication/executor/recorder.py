@@ -18,8 +18,9 @@ from rayrdma.replication.pools.member_table import MAX_UNPICKLED_BYTES
 from rayrdma.replication.pools.members import Member
 from rayrdma.replication.pools.pool_machine import Pool
 
-MAX_RECORDING_NS = 60_000_000_000
-"""The age at which a recording is dropped, because its move has evidently failed."""
+MAX_RECORDING_NS, MAX_UNREQUESTED_NS = 60_000_000_000, 10_000_000_000
+"""The age at which a recording is dropped because its move has evidently failed, and because no move has begun."""
+MAX_RECORDED_RESULT_BYTES = 1 << 16
 RECORDED_CALL_BYTES = 200
 """The memory that a recorded call takes besides its arguments and its result."""
 THROTTLE_NS_PER_BYTE, THROTTLE_STEP_BYTES = 80, 64 << 20
@@ -45,7 +46,7 @@ class Recording:
         costs_ns: for each number of calls, an estimate of how long transferring and repeating them takes.
         size: the memory that the calls take, in bytes.
         is_repeatable: whether every command so far can be repeated.
-        has_all_reads: whether ``calls`` includes every read so far.
+        has_all_results: whether ``calls`` includes every read and every result that has to be compared.
         next_command_ns: the time before which the member's next command is delayed.
     """
 
@@ -56,7 +57,7 @@ class Recording:
         self.began_ns = self.next_command_ns = now_ns
         # A verified actor may not depend on an unverified replay. An atomic one replays too slowly to catch up.
         self.is_repeatable = not (self.base.verify or self.base.atomic or self.base.since)
-        self.has_all_reads, self._reads_ns = True, 0
+        self.has_all_results, self._reads_ns = True, 0
         self._slowdown, self._first_fetch_ns = 1.0, 0
         member.has_called_others = member.execution.has_read_effect = False
 
@@ -68,8 +69,8 @@ class Recording:
         if call.moment is None:
             self._reads_ns += cost_ns
             if self.member.execution.has_read_effect or self._reads_ns > now_ns - self.began_ns + READ_BURST_NS:
-                self.has_all_reads = False
-            if not self.has_all_reads:
+                self.has_all_results = False
+            if not self.has_all_results:
                 return
         self.size += size
         if self.is_repeatable:
@@ -127,9 +128,13 @@ class Recorder:
         member, now_ns = recording.member, self._pool.clock()
         if member.has_called_others:
             recording.is_repeatable = False
+        if len(result) > MAX_RECORDED_RESULT_BYTES:
+            result = b""
+            recording.has_all_results &= member.pooled.ready_made
         if moment is not None or not member.pooled.ready_made:  # a primitive's commands determine all of its state
             recording.add(RecordedCall(called, arguments, moment, result, member.outbox.digest()), began_ns, now_ns)
-        if recording.size > MAX_UNPICKLED_BYTES or now_ns > recording.began_ns + MAX_RECORDING_NS:
+        max_age_ns = MAX_RECORDING_NS if recording.token else MAX_UNREQUESTED_NS
+        if recording.size > MAX_UNPICKLED_BYTES or now_ns > recording.began_ns + max_age_ns:
             del self.recordings[origin]
 
     def require_state(self, origin: str) -> None:
@@ -169,10 +174,10 @@ class Recorder:
 
         Returns:
             The encoded `CatchUp`, the next position, the number of calls after that, and whether the recording has
-            all reads. None if it is gone, or lacks a command.
+            all results. None if it is gone, or lacks a command.
         """
         recording = self.recordings.get(origin)
         if recording is None or recording.token != token or not self._is_complete(recording):
             return None
         end = position + len(calls := recording.fetch(position, self._pool.clock()))
-        return ENCODE(CatchUp(self._log_time_ns(), calls)), end, len(recording.calls) - end, recording.has_all_reads
+        return ENCODE(CatchUp(self._log_time_ns(), calls)), end, len(recording.calls) - end, recording.has_all_results

@@ -42,8 +42,8 @@ class Notes:
     def add_token(self):
         return self.add((secrets.token_hex(), time.time()))
 
-    def add_pid(self):
-        return self.add(SOURCES["undeclared"]())
+    def add_pid(self, padding=0):
+        return self.add((SOURCES["undeclared"](), bytes(padding * 1_000)))
 
     def add_pid_quietly(self):
         self.add_pid()
@@ -158,6 +158,11 @@ def different_result(world):
     seen = [move.notes.add_pid()]
     assert move.finish() == seen
     assert move.restored() == seen
+
+
+def different_large_result(world):
+    move = without_follower_reports(world)
+    assert [move.notes.add_pid(100)] == move.finish()
 
 
 def different_read(world):
@@ -293,7 +298,7 @@ SCENARIOS = {
     for each in (
         *(repeatable_calls, last_moment, different_result, different_read, different_nested_read, different_message),
         *(by_state, nested_call, lost_pool_leader, lost_manager, lost_cluster, early_delivery, clock_set_back),
-        *(different_slow_read, random_read, upgrade, throttle),
+        *(different_large_result, different_slow_read, random_read, upgrade, throttle),
     )
 }
 

@@ -131,6 +131,17 @@ def test_a_stop_does_not_wait_for_the_backoff_of_earlier_attempts(world, create)
     assert time.monotonic() < started + 3
 
 
+def test_a_member_that_cannot_move_is_not_throttled_for_long(world, create):
+    world.linker.patch(pool_controller, "free_memory_bytes", lambda shared: 0)
+    entries = rayrdma.Dict(pool="pool")
+    entries["key"] = bytes(LIMIT)
+    time.sleep(11)
+    started = time.monotonic()
+    for _ in range(10):
+        entries["key"] = bytes(500_000)
+    assert time.monotonic() < started + 0.2
+
+
 class GrowsAGenerator:
     def __getstate__(self):
         return vars(self) or "new"
