@@ -12,6 +12,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Coroutine
+from contextvars import ContextVar
 from functools import partial
 from typing import Any, TypeAlias
 
@@ -38,6 +39,7 @@ second wait in Ray's object store, which can spill them to disk.
 """
 NO_RESULT = dump(None, "the result")
 """The outcome of a barrier."""
+MAY_OVERTAKE = ContextVar("whether blocking calls may overtake the .remote() calls of this process", default=False)
 
 Recover: TypeAlias = Callable[[ActorRef, Exception], tuple[ActorRef, Exception | None]]
 """Takes a location and the error of a call to it. Returns the new location, and the error for commands that must not be
@@ -70,10 +72,9 @@ class HandleQueue:
 
     def is_busy(self, ref: ActorRef) -> bool:
         """Return whether a call that bypasses the sender could overtake one of this handle, or one to the same log."""
-        if self.unanswered:
-            return not sender.is_current
-        channel = sender.channels.get(ref.spec.birth)
-        return channel is not None and bool(channel.unanswered) and not sender.is_current
+        if self.unanswered or ((channel := sender.channels.get(ref.spec.birth)) is not None and channel.unanswered):
+            return not (sender.is_current or MAY_OVERTAKE.get())
+        return False
 
     def submit(
         self, ref: ActorRef, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], recover: Recover

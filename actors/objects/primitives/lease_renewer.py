@@ -10,6 +10,7 @@ from typing import NamedTuple
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.common.scheduler import NEVER, Job
+from rayrdma.actors.objects.direct.handle_queue import MAY_OVERTAKE
 from rayrdma.process_state import per_process_cache
 
 RENEWAL_JOB = "lease renewal"
@@ -111,6 +112,7 @@ class LeaseRenewer:
                 self._stalled = False
 
     def _renew(self, holder: str, renewal: Renewal) -> None:
+        token = MAY_OVERTAKE.set(True)  # a backlog of calls to the same pool must not cost this process its lease
         try:
             held = renewal.renew(holder, renewal.seconds)
         except Exception as error:
@@ -121,6 +123,8 @@ class LeaseRenewer:
             if holder in self._held:  # Otherwise `end` has run meanwhile, and may have missed the failure.
                 return
             held = False
+        finally:
+            MAY_OVERTAKE.reset(token)
         self._resolve(holder, renewal)
         if not held:
             self._held.pop(holder, None)

@@ -327,6 +327,13 @@ def test_a_slow_new_actor_catches_up_with_a_bulk_load(world):
     assert max(seconds) < 0.2
 
 
+def test_a_backlog_of_remote_calls_does_not_cost_their_process_its_lease(world):
+    move, lock = Move(world), rayrdma.Lock("lock", lease=0.5, pool="pool", storage_path=world.disk.path)
+    with lock:
+        ray.get([move.notes.pad.remote(bytes(500_000)) for _ in range(50)])
+        assert lock.locked()
+
+
 @pytest.mark.world(nodes=3)
 @pytest.mark.parametrize("scenario", [last_moment, different_read, lost_manager])
 def test_a_move_changes_nothing_on_several_nodes(world, scenario):
