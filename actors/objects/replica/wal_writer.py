@@ -38,7 +38,7 @@ from rayrdma.replication.consensus.leader import Leader
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.serving import Redirect, Response
 from rayrdma.replication.lifecycle.replay import StoredBatch
-from rayrdma.replication.pools.pool_machine import START_MOVE
+from rayrdma.replication.pools.pool_machine import FINISH_MOVE, START_MOVE
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.storage.files import local_path, open_storage_files, run_storage_steps
 from rayrdma.storage.journal import Moved
@@ -65,7 +65,7 @@ the write to the storage thread, because a slow storage might block it forever.
 """
 FENCED_ACQUIRE = "acquire_fenced"
 """The name of the primitives' method that issues a fencing token."""
-URGENT_METHODS = OUTBOX_PREFIX, START_MOVE, CATCH_UP, FENCED_ACQUIRE
+URGENT_METHODS = OUTBOX_PREFIX, START_MOVE, FINISH_MOVE, CATCH_UP, FENCED_ACQUIRE
 WAL_JOB = "storing calls"
 
 

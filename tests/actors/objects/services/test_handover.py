@@ -334,6 +334,15 @@ def test_a_backlog_of_remote_calls_does_not_cost_their_process_its_lease(world):
         assert lock.locked()
 
 
+def test_a_stopped_actor_does_not_return_from_a_pool_that_missed_the_end_of_its_move(world):
+    Move(world, (PoolHandover, "announce")).restored()
+    get = partial(rayrdma.get_actor, storage_path=world.disk.path)
+    get("notes").stop()
+    assert get("neighbour").get() == []
+    with pytest.raises(ValueError, match="there is no replicated actor"):
+        get("notes")
+
+
 @pytest.mark.world(nodes=3)
 @pytest.mark.parametrize("scenario", [last_moment, different_read, lost_manager])
 def test_a_move_changes_nothing_on_several_nodes(world, scenario):
