@@ -260,8 +260,9 @@ class PoolExecutor(Executor):
                         if not record.leaves and record.origin not in self.verifier.differences:
                             self._check_may_stay(record, moment)
                 # The starting processes of an outgrown member hold its name, so it must be stopped together with them.
-                elif method == STOP_MEMBER and (origin := load(arguments)[0][0]) in pool.outgrown:
-                    if not pool.records[origin].leaves:
+                elif method == STOP_MEMBER and (origin := load(arguments)[0][0]) in pool.records:
+                    self._checks.must_stop_growing(origin, pool.records[origin].size, self._limit)  # after a failover
+                    if origin in pool.outgrown and not pool.records[origin].leaves:
                         raise Replaced(START_MOVE, pack((origin, TOO_LARGE_REASON)))
                 elif method == CREATE_MEMBER:
                     self._checks.check_create(self._full_error(arguments), *load(arguments)[0])

@@ -1,5 +1,6 @@
 """A member that outgrows its pool takes calls while its own processes start, whatever happens meanwhile."""
 
+import os
 import time
 
 import pytest
@@ -107,10 +108,15 @@ def test_a_member_keeps_working_if_its_processes_cannot_start(world, create):
     call_until_moved(create())
 
 
-def test_the_name_is_free_after_a_stop_during_the_start(world, create):
+@pytest.mark.parametrize("fails_over", [False, True])
+def test_the_name_is_free_after_a_stop_during_the_start(world, create, fails_over):
     before(world, manager_actor, "load_spec", lambda: time.sleep(2))
     hoard = create()
+    for _ in range(300):  # until the followers have measured it too
+        hoard.add()
     wait_for(lambda: "hoard" in actor_names())
+    if fails_over:
+        os.kill(hoard.status().leader.pid, 9)
     hoard.stop()
     assert create(0).status().pool
 
