@@ -127,6 +127,7 @@ class WalWriter:
         self._work_available = threading.Condition(lock)
         # Signals newly stored slots to `wait`, without waking the storage thread.
         self._slot_stored = threading.Condition(lock)
+        self._slot_waiters = 0  # how many threads wait for that signal
         self._batches: deque[UnstoredBatch] = deque()
         self._queued_bytes = 0  # the total size of the queued batches
         self._held: list[HeldResponse] = []
@@ -187,16 +188,17 @@ class WalWriter:
                 message = Redirect(message.number, self._replica.process.leader())
             else:
                 with self._lock:
-                    self._applied_slot, self._responded_at = self._replica.state.applied, time.monotonic()
-                    must_wait = self._is_overdue(self._flush_s)
-                if must_wait and not self._try_store_inline():
+                    self._applied_slot = self._replica.state.applied
+                    self._responded_at = now = time.monotonic()
+                    must_wait = not self._flush_s or self._is_overdue(self._flush_s)
+                if must_wait and not self._try_store_inline(now):
                     with self._lock:
                         self._held.append(HeldResponse(to, message))
                         self._work_available.notify_all()
                     return
         self._outbox.send(to, instance, depth, message)
 
-    def _try_store_inline(self) -> bool:
+    def _try_store_inline(self, now: float) -> bool:
         """Store the queued batches on the calling thread if that should be fast. Return True if all are stored."""
         if (
             not self._last_write_was_fast
@@ -210,7 +212,7 @@ class WalWriter:
             # Stored batches carry no slot number, so the first one must directly follow the journal's last slot. The
             # storage thread handles gaps, new terms and overdue heartbeats.
             is_contiguous = self._term is self._replica.leader and first == self._journal.stored + 1
-            if not is_contiguous or time.monotonic() > self._heartbeat_at + HEARTBEAT_INTERVAL_S:
+            if not is_contiguous or now > self._heartbeat_at + HEARTBEAT_INTERVAL_S:
                 return False
             if missing:
                 self._append_batches(missing)
@@ -255,7 +257,7 @@ class WalWriter:
             self._applied_slot = max(self._applied_slot, slot)
             self._responded_at = now = time.monotonic()
             must_wait = self._is_overdue(self._flush_s)
-        if not must_wait or self._try_store_inline():
+        if not must_wait or self._try_store_inline(now):
             return self._replica.leader is not None
         with self._lock:
             self._has_waiter = True
@@ -263,7 +265,11 @@ class WalWriter:
             while self._stored_slot < slot or self._is_heartbeat_overdue(now):
                 if self._replica.leader is None or self._closed:
                     return False
-                self._slot_stored.wait(LEADER_POLL_S)
+                self._slot_waiters += 1
+                try:
+                    self._slot_stored.wait(LEADER_POLL_S)
+                finally:
+                    self._slot_waiters -= 1
             return True
 
     def checkpoint(self) -> None:
@@ -386,10 +392,10 @@ class WalWriter:
     def _append_batches(self, missing: list[UnstoredBatch]) -> None:
         """Append batches to the journal in one write. They must directly follow its last slot."""
         if missing:
-            started_at = time.monotonic()
-            run_storage_steps(self._files, self._journal.store([batch.data for batch in missing]))
-            self._last_write_was_fast = time.monotonic() < started_at + MAX_INLINE_WRITE_S
-            self._checkpoints.record_written(sum(len(batch.data) for batch in missing))
+            started_at, batches = time.perf_counter(), [batch.data for batch in missing]
+            run_storage_steps(self._files, self._journal.store(batches))
+            self._last_write_was_fast = time.perf_counter() < started_at + MAX_INLINE_WRITE_S
+            self._checkpoints.record_written(sum(map(len, batches)))
         self._mark_stored(self._journal.stored)
 
     def _snapshot(self) -> tuple[int, bytes] | None:
@@ -411,7 +417,8 @@ class WalWriter:
             self._stored_slot = stored
             while self._batches and self._batches[0].slot <= stored:
                 self._drop_oldest_batch()
-            self._slot_stored.notify_all()
+            if self._slot_waiters:
+                self._slot_stored.notify_all()
 
     def _send_held(self, held: list[HeldResponse], leader: Leader | None) -> None:
         """Send the held responses, or redirect their clients if this replica is no longer the leader."""

@@ -79,7 +79,7 @@ def test_the_storage_thread_survives_a_response_that_cannot_be_sent(tmp_path: Pa
             send(*arguments)
 
         incarnation.socket.send = fail_once
-        incarnation.wal_writer._try_store_inline = lambda: False  # as after a slow write
+        incarnation.wal_writer._try_store_inline = lambda now: False  # as after a slow write
         joined = SessionPool("shop", LocalDialer(replica._supervisor.log_dir), replica.calls)
         assert result(joined.call("sell", pack([3]), False, TIMEOUT_S)) == 3
         assert not errors

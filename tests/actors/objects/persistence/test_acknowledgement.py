@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -71,7 +72,7 @@ def test_what_a_predecessor_has_stored_is_not_stored_as_what_follows(tmp_path: P
     log = leading(first, [1, 2, 3])
     log._store_and_release()
     log._last_write_was_fast = True
-    log._try_store_inline()
+    log._try_store_inline(time.monotonic())
     assert stored_slots(first) in [(0, [1, 2]), (0, [1, 2, 3])]
 
 
