@@ -38,17 +38,19 @@ class Folder:
 
     def __init__(self, path: Path) -> None:
         self._path = path
+        self._last_listing: tuple[list[str], list[int]] = [], []  # the top-level entries, and the epochs among them
         self._stream: _Stream | None = None
         self._durable: set[Path] = set()  # directories whose entries in all their ancestors are known to be synced
 
     def execute(self, operation: Operation) -> Any:
         """Execute one storage operation and return its result. Raise `StorageProblem` if it fails."""
         try:
+            # Every stored call needs the first two operations, and class patterns are slow.
+            if type(operation) is Append:
+                return self._append(operation.name, encode_piece(operation.data))
+            if type(operation) is Epochs:
+                return self._epochs()
             match operation:
-                case Append(name, data):
-                    self._append(name, encode_piece(data))
-                case Epochs():
-                    return [int(name) for name in _entries(self._path) if _EPOCH_DIRECTORY.fullmatch(name)]
                 case List(epoch):
                     return [f"{epoch:08}/{name}" for name in group_parts(_entries(self._path / f"{epoch:08}"))]
                 case Get(name):
@@ -74,6 +76,14 @@ class Folder:
             return None
         except (OSError, ValueError) as error:
             raise storage_problem(str(self._path), cause_of(error)) from error
+
+    def _epochs(self) -> list[int]:
+        """List the epochs. The directory is read every time (K3), but parsed only if its entries have changed."""
+        names, epochs = self._last_listing
+        if (entries := _entries(self._path)) != names:
+            epochs = [int(name) for name in entries if _EPOCH_DIRECTORY.fullmatch(name)]
+            self._last_listing = entries, epochs
+        return epochs.copy()
 
     def _get(self, name: str) -> list[bytes | None] | None:
         try:

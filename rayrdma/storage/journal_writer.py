@@ -144,6 +144,8 @@ class JournalWriter:
             JournalIncomplete: this epoch's files are not in the storage path.
         """
         epochs = yield Epochs()
+        if epochs == [self.epoch]:
+            return
         if max(epochs, default=0) > self.epoch and (yield from files_of_later_epochs(self.epoch, epochs)):
             raise Moved
         if self.epoch not in epochs:
