@@ -38,7 +38,8 @@ class LoopInbox:
     def run(self) -> None:
         """Make the calls that have been posted so far. Only the loop may call this."""
         self._is_awake, posted = False, self._posted
-        self._after_burst = deferred = list[Callable[[], object]]()
+        deferred: list[Callable[[], object]] = []
+        self._after_burst = deferred
         try:
             for _ in range(len(posted)):  # a fast producer must not keep the loop from its sockets
                 _call(*posted.popleft())
