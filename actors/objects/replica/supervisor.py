@@ -28,6 +28,7 @@ from typing import TypeVar
 
 from rayrdma.actors.objects.code.importer import USER_PROCESS_MODULES, Modules
 from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.common.core_sharing import CoreSharing
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.common.spin import BusyWait
 from rayrdma.actors.objects.node.log_directory import LogDirectory
@@ -108,7 +109,7 @@ class ReplicaSupervisor:
         self.log_dir, self.spec, self.on_progress = log_dir, spec, on_progress
         self._claim_id, self._on_leader_change = claim_id, on_leader_change
         self._modules = modules
-        self._spin = BusyWait(REQUEST_SPIN_S)
+        self._spin, self._core = BusyWait(REQUEST_SPIN_S), CoreSharing()
         self.lock, self.stopped = threading.Lock(), threading.Event()
         self.outdated = self.has_lost_share = False
         self.last_error = ""
@@ -391,3 +392,4 @@ class ReplicaSupervisor:
                     return
             if time.monotonic() > deadline or not self._spin.until(incarnation.socket.is_ready):
                 return
+            self._core.on_served()

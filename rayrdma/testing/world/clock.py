@@ -13,6 +13,7 @@ from threading import get_ident
 from types import BuiltinFunctionType
 from typing import Any
 
+from rayrdma.actors.objects.common import core_sharing
 from rayrdma.actors.objects.determinism import clock as method_clock
 from rayrdma.actors.objects.replica import clock as replica_clock
 from rayrdma.testing.world import real_time
@@ -89,6 +90,7 @@ def install(kernel: Kernel, linker: Linker) -> None:
     linker.allow(time, "strftime", "gmtime", "localtime")
     linker.substitute(replica_clock.elapsed_ns, monotonic_ns)
     linker.replace(os, "sched_yield", partial(kernel.sleep, YIELD_S))
+    linker.substitute(core_sharing.context_switches, lambda: (0, 0))  # simulated threads have no cores to share
 
     entropy = random.Random(kernel.random.getrandbits(64))
     linker.replace(os, "urandom", entropy.randbytes)
