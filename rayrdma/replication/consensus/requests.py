@@ -28,8 +28,11 @@ ResultCallback = Callable[[Any], None]
 
 MAX_QUEUED_REQUESTS = 100_000
 """The maximum length of the queue. It applies backpressure to clients that send faster than the log decides."""
-TYPICAL_OUTCOME_BYTES = 12
-"""The space that a batch reserves for a request's outcome. A batch with larger outcomes is only slower to write."""
+TYPICAL_OUTCOME_BYTES = 28
+"""The space that a batch reserves for a request's outcome: enough for a scalar result or the digest of an outbox.
+
+A full batch with larger outcomes no longer fits into its register, and takes a file, which is slower to write and read.
+"""
 
 
 class RequestQueue:
