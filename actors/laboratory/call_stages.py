@@ -34,7 +34,7 @@ WARM_UP_CALLS = 100
 
 @contextmanager
 def record_call_times(times: list[int], *functions: tuple[type, str]) -> Iterator[None]:
-    """Patch methods so that each successful call appends its start and end time to ``times``. Undo that on exit.
+    """Patch methods so that each call with a result appends its start and end time to ``times``. Undo that on exit.
 
     Args:
         times: the list that receives the timestamps, in nanoseconds.
@@ -44,8 +44,8 @@ def record_call_times(times: list[int], *functions: tuple[type, str]) -> Iterato
     def noted(method: Callable[..., Any]) -> Callable[..., Any]:
         def call(*args: Any) -> Any:
             began = time.perf_counter_ns()
-            value = method(*args)
-            times.extend((began, time.perf_counter_ns()))
+            if (value := method(*args)) is not None:
+                times.extend((began, time.perf_counter_ns()))
             return value
 
         return call

@@ -104,21 +104,19 @@ class MessageStream:
             self.socket.shutdown(socket.SHUT_RDWR)
 
     def receive(self) -> bytes | None:
-        """Receive one piece of a message.
-
-        Return the message if it is now complete, None if not, and empty bytes if the peer is gone.
-
-        Raises:
-            OSError: no data is available (BlockingIOError), or the connection is broken.
-        """
-        piece = receive_packet(self.socket)
-        if piece[:1] == MORE:
-            self._partial.append(memoryview(piece)[1:])
-            return None
-        if not self._partial:
-            return piece[1:]
-        self._partial, begun = [], self._partial
-        return b"".join((*begun, piece[1:])) if piece else piece
+        """Return the next message, None if it has not fully arrived, or empty bytes if the peer is gone."""
+        try:
+            while piece := receive_packet(self.socket):
+                if piece[0] == MORE[0]:
+                    self._partial.append(memoryview(piece)[1:])
+                elif self._partial:
+                    self._partial, begun = [], self._partial
+                    return b"".join((*begun, piece[1:]))
+                else:
+                    return piece[1:]
+        except OSError:
+            return b""
+        return piece
 
 
 class LocalSocket:
@@ -168,13 +166,8 @@ class LocalSocket:
             caller = self._callers[number]
             if events & select.EPOLLOUT:
                 self._flush(caller)
-            try:
-                while (message := caller.receive()) is None:
-                    pass
-            except BlockingIOError:
+            if (message := caller.receive()) is None:
                 continue
-            except OSError:
-                message = b""
             if message:
                 return number, message
             with self._sending:
@@ -346,16 +339,9 @@ class LocalSocketClient:
 
     def receive(self, seconds: float) -> bytes | None:
         """Return the next response, None after waiting ``seconds``, or empty bytes if the connection is closed."""
-        if not self._answer.poll(seconds * 1000):
+        if seconds and not self._answer.poll(seconds * 1000):
             return None
-        try:
-            while (answer := self._line.receive()) is None:
-                pass
-        except BlockingIOError:
-            return None
-        except OSError:
-            return b""
-        return answer
+        return self._line.receive()
 
     def close(self) -> None:
         """Close the connection."""

@@ -1,5 +1,7 @@
 /* The Python extension module `packets`. `packets.pyi` documents it. */
 
+#include <errno.h>
+#include <sched.h>
 #include <stddef.h>
 #include <sys/socket.h>
 
@@ -9,6 +11,8 @@ enum { MAX_PACKET_BYTES = 1 << 17 };
 
 static PyObject *fileno_name;
 static char received[MAX_PACKET_BYTES]; /* the GIL protects it */
+
+static PyObject *none(void) { return Py_BuildValue(""); }
 
 /* Return a socket's descriptor. That of a closed socket is -1, so the caller must check for an exception. */
 static int descriptor_of(PyObject *socket) {
@@ -33,12 +37,22 @@ static PyObject *receive_packet(PyObject *module, PyObject *const *arguments, pt
     if (PyErr_Occurred())
         return NULL;
     ptrdiff_t size = recv(descriptor, received, sizeof received, MSG_DONTWAIT);
+    if (size < 0 && errno == EAGAIN)
+        return none();
     return size < 0 ? PyErr_SetFromErrno(PyExc_OSError) : PyBytes_FromStringAndSize(received, size);
+}
+
+static PyObject *yield_cpu(PyObject *module, PyObject *const *arguments, ptrdiff_t count) {
+    void *thread = PyEval_SaveThread();
+    sched_yield();
+    PyEval_RestoreThread(thread);
+    return none();
 }
 
 static PyMethodDef methods[] = {
     {"send_packet", send_packet, METH_FASTCALL, NULL},
     {"receive_packet", receive_packet, METH_FASTCALL, NULL},
+    {"yield_cpu", yield_cpu, METH_FASTCALL, NULL},
     {0},
 };
 

@@ -39,4 +39,7 @@ extern void Py_DecRef(PyObject *object);
 extern int PyErr_BadArgument(void);
 extern PyObject *PyErr_Occurred(void);
 extern PyObject *PyErr_SetFromErrno(PyObject *type);
+extern PyObject *Py_BuildValue(const char *format, ...);
+extern void *PyEval_SaveThread(void);
+extern void PyEval_RestoreThread(void *state);
 extern PyObject *PyExc_OSError;

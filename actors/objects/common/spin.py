@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
-from time import monotonic
+from time import perf_counter  # in a replica, `monotonic` is patched, and therefore slower
 from typing import TypeVar
+
+from rayrdma.transports.packets import yield_cpu
 
 T = TypeVar("T")
 PREEMPTION_THRESHOLD_S = 0.001
@@ -35,10 +36,10 @@ class BusyWait:
 
         On a busy host, poll only once.
         """
-        started_at = previous = now = monotonic()
+        started_at = previous = now = perf_counter()
         while not (result := poll(0)) and self._backoff_until < now < started_at + self._seconds:
-            os.sched_yield()
-            previous, now = now, monotonic()
+            yield_cpu()
+            previous, now = now, perf_counter()
         if now > previous:
             self._preemptions = self._preemptions + 1 if now > previous + PREEMPTION_THRESHOLD_S else 0
             if self._preemptions >= MAX_CONSECUTIVE_PREEMPTIONS:

@@ -381,7 +381,7 @@ class ReplicaSupervisor:
         The burst ends after `MAX_SERVE_BURST_S`, or when the log's ring buffer is nearly full and the leader must poll
         for snapshots.
         """
-        replica, deadline = incarnation.replica, time.monotonic() + MAX_SERVE_BURST_S
+        replica, deadline = incarnation.replica, time.perf_counter() + MAX_SERVE_BURST_S
         while (leader := replica.leader) is not None and not leader.needs_snapshot:
             with self.lock:
                 try:
@@ -390,6 +390,6 @@ class ReplicaSupervisor:
                 except Exception as error:
                     incarnation.fail(error)
                     return
-            if time.monotonic() > deadline or not self._spin.until(incarnation.socket.is_ready):
+            if time.perf_counter() > deadline or not self._spin.until(incarnation.socket.is_ready):
                 return
             self._core.on_served()

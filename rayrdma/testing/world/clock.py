@@ -19,6 +19,7 @@ from rayrdma.actors.objects.replica import clock as replica_clock
 from rayrdma.testing.world import real_time
 from rayrdma.testing.world.kernel import Kernel
 from rayrdma.testing.world.linker import Linker
+from rayrdma.transports import packets
 
 START_OF_TIME_NS = 1_893_456_000 * 10**9
 """Every simulation begins at 2030-01-01 00:00 UTC."""
@@ -90,6 +91,7 @@ def install(kernel: Kernel, linker: Linker) -> None:
     linker.allow(time, "strftime", "gmtime", "localtime")
     linker.substitute(replica_clock.elapsed_ns, monotonic_ns)
     linker.replace(os, "sched_yield", partial(kernel.sleep, YIELD_S))
+    linker.substitute(packets.yield_cpu, partial(kernel.sleep, YIELD_S))
     linker.substitute(core_sharing.context_switches, lambda: (0, 0))  # simulated threads have no cores to share
 
     entropy = random.Random(kernel.random.getrandbits(64))

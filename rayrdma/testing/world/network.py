@@ -82,7 +82,7 @@ class Network:
         linker.replace(socket, "create_connection", self._create_connection)
         linker.replace(socket, "gethostname", lambda: f"node-{kernel.process.node.index}")
         linker.substitute(packets.send_packet, lambda end, packet: end.send(packet))
-        linker.substitute(packets.receive_packet, lambda end: end.recv(sys.maxsize))
+        linker.substitute(packets.receive_packet, _receive_packet)
         linker.replace(fcntl, "ioctl", _ioctl)
         linker.replace(select, "poll", partial(Poll, kernel))
         linker.replace(select, "epoll", partial(Epoll, kernel))
@@ -120,6 +120,13 @@ class Network:
             connection.close()
             raise
         return connection
+
+
+def _receive_packet(end: UnixSocket) -> bytes | None:
+    try:
+        return end.recv(sys.maxsize)
+    except BlockingIOError:
+        return None
 
 
 def _ioctl(connection: TcpSocket, request: int, buffer: bytes) -> bytes:
