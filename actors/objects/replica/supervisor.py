@@ -60,6 +60,8 @@ MAX_SERVE_BURST_S = 0.02
 """How long a leader may serve back-to-back requests before it runs its timers again."""
 REQUEST_SPIN_S = 0.0001
 """How long a leader spins for the next request before it sleeps. A caller that calls in a loop is back by then."""
+REQUEST_LINGER_S = 0.001
+"""How long it then sleeps before it ends a burst. A loop of ``.remote()`` calls is back by then."""
 HEALTH_CHECK_INTERVAL_S = 1.0
 """The interval between checks for a stopped actor, a log that has moved to other memories, and dead threads."""
 RESTART_DELAY_S = 1.0
@@ -390,6 +392,17 @@ class ReplicaSupervisor:
                 except Exception as error:
                     incarnation.fail(error)
                     return
-            if time.perf_counter() > deadline or not self._spin.until(incarnation.socket.is_ready):
+            if time.perf_counter() > deadline:
                 return
-            self._core.on_served()
+            if self._spin.until(incarnation.socket.is_ready):
+                self._core.on_served()
+            elif not self._linger(incarnation):
+                return
+
+    def _linger(self, incarnation: Incarnation) -> bool:
+        """Sleep briefly unless a timer is about to be due, and return whether a request may have arrived."""
+        with self.lock:
+            if not incarnation.running or incarnation.process.idle_seconds < REQUEST_LINGER_S:
+                return False
+            self.on_progress(incarnation)
+        return bool(incarnation.socket.is_ready(REQUEST_LINGER_S))
