@@ -314,7 +314,7 @@ class Method(Generic[T_co]):
         """
         router, count = self._handle._router, self._num_returns
         if count is None:
-            count = dict(router.ref.spec.returns).get(self._name, 1)
+            count = dict(returns).get(self._name, 1) if (returns := router.ref.spec.returns) else 1
         if count == 1 or count < 0:  # negative if an upgrade has turned the method into a property or a generator
             return router.submit(self._name, args, kwargs)[0]
         refs = router.submit(self._name, args, kwargs, count)

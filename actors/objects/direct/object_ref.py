@@ -7,7 +7,6 @@ ObjectRef, which receives the same result. Forwarding never repeats the call (ru
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import operator
 import weakref
 from collections.abc import Callable, Generator
@@ -27,8 +26,11 @@ from rayrdma.process_state import per_process
 
 forwarded: WeakValueDictionary[bytes, DirectObjectRef] = per_process(WeakValueDictionary)
 """The references that have been forwarded, by the id of their real ObjectRef."""
-_inboxes: WeakValueDictionary[weakref.ref[asyncio.AbstractEventLoop], LoopInbox] = per_process(WeakValueDictionary)
-"""The results that event loops have yet to take. Only its loop's scheduled callback keeps an inbox alive."""
+_inboxes: dict[weakref.ref[asyncio.AbstractEventLoop], weakref.ref[LoopInbox]] = per_process(dict)
+"""The results that event loops have yet to take. Only its loop's scheduled callback keeps an inbox alive.
+
+Dropping an entry merely costs its loop another wake-up.
+"""
 
 
 class CallbackThread:
@@ -86,13 +88,15 @@ class DirectObjectRef(ray.ObjectRef):  # type: ignore[misc]
         """Return an asyncio future of the result."""
         loop = asyncio.get_event_loop()
         future, key = loop.create_future(), weakref.ref(loop)
-        _inboxes.pop(key, None)  # Ctrl-C may have discarded its callback
+        _inboxes.clear()  # Ctrl-C may have discarded a callback, and other loops may be gone
 
         def wake() -> None:
-            if (inbox := _inboxes.get(key)) is None:
-                inbox = _inboxes[key] = LoopInbox()
-            with contextlib.suppress(RuntimeError):  # the loop is closed
+            if (known := _inboxes.get(key)) is None or (inbox := known()) is None:
+                _inboxes[key] = weakref.ref(inbox := LoopInbox())
+            try:  # noqa: SIM105
                 inbox.post(loop, self._complete, future)
+            except RuntimeError:  # the loop is closed
+                pass
 
         if self.call.outcome is None:
             forks.require_ray()

@@ -23,6 +23,8 @@ from rayrdma.model.errors import UsageError
 
 MIN_POLL_S, MAX_POLL_S = 0.0002, 0.005
 """The bounds on the interval at which ``ray.wait`` checks the real references of a mixed list."""
+FIRST_WAIT_S = 0.02
+"""How long ``ray.get`` waits for a single call before it does the bookkeeping of a long wait."""
 RAY_WAIT_SLICE_S = 1.0
 """How long a task waits inside Ray for one call, before it checks whether another has failed."""
 TIMED_OUT = "Get timed out: some object(s) not ready."
@@ -31,7 +33,9 @@ TIMED_OUT = "Get timed out: some object(s) not ready."
 def get(real: Callable[..., Any], object_refs: Any, *, timeout: float | None = None, **options: Any) -> Any:
     """Implement ``ray.get``. For a list, it raises soon after any of the calls has failed."""
     if type(object_refs) is DirectObjectRef:
-        if object_refs.call.outcome is None:
+        if (call := object_refs.call).outcome is None and timeout is None:
+            _block([call], FIRST_WAIT_S)
+        if call.outcome is None:
             _wait_for_all(real, [object_refs], [], _deadline(timeout))
         return object_refs.value()
     if not _has_direct_refs(object_refs):

@@ -155,7 +155,7 @@ class Pipeline:
         Until a response confirms that the replica is the leader, only the oldest request is due.
         """
         while self._offered or self._unsent:
-            if self._offered is None and self.group_size > 1 and self._leader_confirmed:
+            if self._offered is None and self.group_size > 1 and self._leader_confirmed and len(self._unsent) > 1:
                 self._offered = self._form_group()
             if self._offered is not None:
                 if not offer(self._offered):
