@@ -27,7 +27,7 @@ from rayrdma.actors.objects.node.dialing import Dialer
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.process_state import per_process
-from rayrdma.replication.client.failover import Request
+from rayrdma.replication.client.failover import INITIAL_ATTEMPT_TIMEOUT_S, MIN_LIVENESS_CHECK_S, Request
 from rayrdma.replication.client.pipeline import Call, Pipeline
 from rayrdma.replication.client.session import AbandonedCommands, Session, noop_for
 from rayrdma.replication.consensus.entries import Command, Open
@@ -287,17 +287,17 @@ class LogClient:
         request, data = numbered.request, None
         if len(_waiting_clients) == 1 and pid is not None and type(request) is not WaitCall:
             data = self._spin.until(connection.receive)
+        elif give_up_at == math.inf:  # nearly every reply arrives before the first check, so defer the arithmetic
+            data = connection.receive(min(MIN_LIVENESS_CHECK_S * len(_waiting_clients), INITIAL_ATTEMPT_TIMEOUT_S))
+            if data is None and self._is_replaced(pid, connection):
+                return None
         while True:
             if data is None:
                 now, deadline = time.monotonic(), min(give_up_at, self._failover.deadline(request))
                 # Each check takes CPU time from the other waiting threads.
                 interval_s = self._failover.liveness_interval(request, now) * len(_waiting_clients)
                 data = connection.receive(max(0.0, min(interval_s, deadline - now)))
-                if data is None and (
-                    time.monotonic() >= deadline
-                    or is_lost(pid, connection)
-                    or self._known_leader() != self._last_known_leader
-                ):
+                if data is None and (time.monotonic() >= deadline or self._is_replaced(pid, connection)):
                     return None
             if data:
                 if (reply := decode_reply(data)).number == numbered.number:
@@ -305,6 +305,10 @@ class LogClient:
                 data = None  # a late reply to an earlier request; ignore it
             elif data is not None:
                 return None
+
+    def _is_replaced(self, pid: int | None, connection: Connection) -> bool:
+        """Return whether the replica has died, or this process has learned of another leader."""
+        return is_lost(pid, connection) or self._known_leader() != self._last_known_leader
 
     def close(self) -> None:
         """Close all connections."""

@@ -51,6 +51,7 @@ from rayrdma.replication.client.session import Session
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, UnknownSession
+from rayrdma.replication.serde.values import MSGPACK_TYPES
 from rayrdma.storage.journal import Moved
 
 MIN_PRUNE_THRESHOLD = 64
@@ -471,7 +472,10 @@ def get_result(call: ray.ObjectRef, timeout: float | None = None) -> Any:
 
 def has_object_refs(args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
     """Return whether any top-level argument is an ObjectRef, which Ray has to resolve."""
-    return any(map(_is_reference, (*args, *kwargs.values()) if kwargs else args))
+    for value in (*args, *kwargs.values()) if kwargs else args:
+        if type(value) not in MSGPACK_TYPES and _is_reference(value):
+            return True
+    return False
 
 
 class InFlightMonitor:

@@ -298,7 +298,8 @@ class LogShape(Record, frozen=True):
     @property
     def limit(self) -> int:
         """The maximum size of the state, in bytes. Half of a snapshot is reserved for results and partial commands."""
-        return min(self.state_bytes, self.snapshot_bytes // 2)
+        half = self.snapshot_bytes // 2
+        return self.state_bytes if self.state_bytes < half else half
 
     @property
     def command_bytes(self) -> int:

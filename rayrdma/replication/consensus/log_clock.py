@@ -119,8 +119,10 @@ class LogClock:
             self._sample(now)
         self._waiting_since, self._service, self._is_steady, self._is_leader = None, 0, False, False
         offset = time - now  # an underestimate, by the time that the batch took to arrive
-        self._offset = max(self._offset, offset)
-        self._window_offset = best = offset if self._window_offset is None else max(self._window_offset, offset)
+        if offset > self._offset:
+            self._offset = offset
+        if (best := self._window_offset) is None or offset > best:
+            self._window_offset = best = offset
         first_time, first_heard = self._window_start
         if (passed := time - first_time) >= MAX_FOLLOWER_LAG_NS:
             is_live = passed < 2 * (now - first_heard) < 4 * passed  # false while catching up on old batches

@@ -418,7 +418,7 @@ class Sessions:
         """Return the ids of the least recently used sessions whose results do not fit into the cache."""
         held = {name: sum(map(len, session.answers.values())) for name, session in self._open.items()}
         excess, evicted = sum(held.values()) - self._result_cache_bytes, set()
-        for name in sorted(held, key=lambda name: (self._open[name].used, name)):
+        for name in sorted(held, key=lambda name: (self._open[name].used, name)) if excess > 0 else ():
             if excess > 0:
                 excess -= held[name]
                 evicted.add(name)

@@ -109,7 +109,7 @@ class CoroutineMachine(ActorMachine):
 
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         if (scheduler := self.scheduler) is None or moment is READ_MOMENT or self._is_in_command or method == REFUSE:
-            return super().call(method, arguments, moment)
+            return ActorMachine.call(self, method, arguments, moment)
         if self.tail.is_base_due(scheduler.loop.is_idle):
             self._try_rebase()
         if self._base is None:

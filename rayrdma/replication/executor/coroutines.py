@@ -82,7 +82,7 @@ class CoroutineExecutor(StandAloneExecutor):
         self._on_new_state()
 
     def replay(self, method: str, arguments: bytes, moment: Moment) -> bytes:
-        result = super().replay(method, arguments, moment)
+        result = StandAloneExecutor.replay(self, method, arguments, moment)
         if method == UPGRADE:
             self._on_new_state()
         return result
@@ -105,7 +105,7 @@ class CoroutineExecutor(StandAloneExecutor):
 
     def _apply_command(self, request: Command, slot: int, moment: Moment) -> Any:
         if request.session != OWN_SESSION or self.expired:
-            return super()._apply_command(request, slot, moment)
+            return StandAloneExecutor._apply_command(self, request, slot, moment)
         result = self.execute(request.method, request.arguments, moment)
         if self._outcomes is not None and self.planner is not None and (error := error_in(result)):
             self.planner.on_refusal(error.partition(": ")[2], moment.time_ns)

@@ -104,7 +104,7 @@ class Executor(Auditor):
         return by_state
 
     def needs_own_slot(self, request: Request) -> bool:
-        return isinstance(request, Configure | Expire)
+        return type(request) in (Configure, Expire)
 
     def is_alone(self, request: Request) -> bool:
         if self._logs_large_states and type(request) is Command:

@@ -114,7 +114,7 @@ class Follower(Sessions, ABC):
         self._slot, self._expected = slot, iter(batch.outcomes) if batch.outcomes or batch.key else None
         self._execution.is_replay = True
         try:
-            return super().apply(slot, batch)
+            return Sessions.apply(self, slot, batch)
         finally:
             self._execution.is_replay = False
 
