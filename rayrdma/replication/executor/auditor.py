@@ -138,6 +138,10 @@ class Auditor(Follower):
     def is_user_actor(self, actor: str) -> bool | None:
         """Return whether an actor has a user's class, or None if it does not exist."""
 
+    @abstractmethod
+    def is_quick_to_digest(self, actors: Actors) -> bool:
+        """Return whether the states of some actors have few enough objects for a digest in the foreground."""
+
     def begin_term(self) -> None:
         self._has_verifier, self._digest_began_ns = False, None
 
@@ -161,8 +165,7 @@ class Auditor(Follower):
             digest = state_digest(lambda: self.state_digest(actors, is_transaction))
         elif time >= self._call_digests.available_ns and info.is_user_code:
             with self._call_digests.spending(time):
-                is_new = info.digests < EARLY_DIGESTS
-                if self.is_below(actors, MAX_LOGGED_STATE_BYTES if is_new else MAX_CALL_DIGEST_BYTES):
+                if self._may_digest_call(info, actors):
                     digest = state_digest(lambda: self.state_digest(actors, is_transaction))
         info.digests += bool(digest)
         for actor in actors:
@@ -173,6 +176,18 @@ class Auditor(Follower):
                     COMMANDS_PER_LARGE_AUDIT if is_transaction else 1
                 )
         return digest
+
+    def _may_digest_call(self, info: MethodInfo, actors: Actors) -> bool:
+        if info.digests >= EARLY_DIGESTS:
+            return self.is_below(actors, MAX_CALL_DIGEST_BYTES)
+        if not self.is_below(actors, MAX_LOGGED_STATE_BYTES):
+            return False
+        if self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES):
+            return True
+        if not (is_quick := self.is_quick_to_digest(actors)):  # leave it to an audit in the background
+            info.digests = EARLY_DIGESTS
+            self._unaudited |= dict.fromkeys(actors, COMMANDS_PER_LARGE_AUDIT)
+        return is_quick
 
     def _await_follower(self, actors: Actors) -> None:
         """Hold back the results of the current slot until a follower has reproduced it."""
@@ -191,7 +206,8 @@ class Auditor(Follower):
 
     def _publish_state(self, actors: Actors, needs_snapshot: bool = False) -> bytes | None:
         """Give the followers the state of some actors. Return it if it goes into the log, or None if that failed."""
-        self._deferred_digest = None
+        if any(map(self._is_digesting, actors)):
+            self._deferred_digest = None
         if not needs_snapshot and (actors != ("",) or self.is_below(actors, MAX_LOGGED_STATE_BYTES, is_exact=True)):
             return self._log_state(actors) or None
         self.is_snapshot_due, self._snapshot_slot = True, self._slot
@@ -250,7 +266,7 @@ class Auditor(Follower):
             if request.wants == DIGEST:
                 outcome = self._routine_digest(actor) if actor in self._unaudited else None
             elif request.wants == DIGEST_RESULT:
-                outcome = self._deferred_outcome()
+                outcome = self._deferred_outcome(actor) if self._is_digesting(actor) else None
             elif request.wants == PROOF:
                 outcome = self._audit_digest(actor, self._proofs)
             else:
@@ -261,19 +277,19 @@ class Auditor(Follower):
     def _routine_digest(self, actor: str) -> Outcome | None:
         if self._deferred_digest is not None:
             return None
-        is_due = self.copies_in_background and self.time >= self._audit_digests.available_ns
-        if is_due and not self.is_below((actor,), MAX_AUTOMATIC_STATE_BYTES) and self._begin_background_digest():
+        is_due = self._host.fork is not None and self.time >= self._audit_digests.available_ns
+        if is_due and not self.is_below((actor,), MAX_AUTOMATIC_STATE_BYTES) and self._begin_background_digest(actor):
             del self._unaudited[actor]
             self._digest_began_ns = self.time
             return Outcome(digest_follows=True)
         return self._audit_digest(actor, self._audit_digests)
 
-    def _deferred_outcome(self) -> Outcome | None:
+    def _deferred_outcome(self, actor: str) -> Outcome | None:
         if self._deferred_digest is None or not self._deferred_digest.is_ready:
             return None
         began_ns, self._digest_began_ns = self._digest_began_ns, None
         if not (digest := self._take_deferred_digest()):
-            self._unaudited[""] = COMMANDS_PER_LARGE_AUDIT
+            self._unaudited[actor] = COMMANDS_PER_LARGE_AUDIT
             return None
         if began_ns is not None:
             self._audit_digests.charge(began_ns, self.time - began_ns)
@@ -315,10 +331,10 @@ class Auditor(Follower):
                 self._has_verifier = False
                 audits += [Audit(actor, STATE) for actor in waiting]
         if (deferred := self._deferred_digest) is not None:
-            if "" in self.verifier.differences:  # this replica's digest is not to be trusted
+            if deferred.actor in self.verifier.differences:  # this replica's digest is not to be trusted
                 self._deferred_digest = None
             elif deferred.is_ready:
-                audits.append(Audit("", DIGEST_RESULT))
+                audits.append(Audit(deferred.actor, DIGEST_RESULT))
             return audits
         if now < self._audit_digests.available_ns:
             return audits if self._unaudited or self.unverified else None

@@ -12,8 +12,8 @@ from rayrdma.replication.consensus.interface import BackgroundCall
 class DeferredDigest:
     """One replica's digest for the latest such audit. ``source`` is the call that computes it, or the digest itself."""
 
-    def __init__(self, source: BackgroundCall | int) -> None:
-        self._source = source
+    def __init__(self, source: BackgroundCall | int, actor: str) -> None:
+        self._source, self.actor = source, actor
 
     @property
     def is_ready(self) -> bool:

@@ -13,7 +13,7 @@ import msgspec
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.entries import DIGEST_RESULT, Audit, Batch, Command, Finding, MemorySet, Outcome
-from rayrdma.replication.consensus.interface import Moment
+from rayrdma.replication.consensus.interface import BackgroundCall, Moment
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.executor.commands import Actors, MethodInfo
 from rayrdma.replication.executor.deferred_digest import DeferredDigest
@@ -102,8 +102,9 @@ class Follower(Sessions, ABC):
         """Return the actors that the transactions of the last command have changed."""
         return ()
 
-    def forget_calls(self) -> None:
-        """Make sure that no rollback of a stand-alone actor replays the calls so far."""
+    @abstractmethod
+    def digest_in_background(self, actor: str) -> BackgroundCall | None:
+        """Start a call whose result is an actor's `state_digest` in decimal, or return None if that is impossible."""
 
     def is_deferred(self, actor: str, outcome: Outcome | None = None, is_command: bool = False) -> bool:
         """Return whether this process has deferred an actor's commands. If so, keep the last one's outcome with it."""
@@ -200,22 +201,26 @@ class Follower(Sessions, ABC):
             digest = partial(self.state_digest, (actor,), True)
             if request.wants == DIGEST_RESULT:
                 # A match says nothing about the commands since the digest began, so they remain suspects.
-                if (own := self._take_deferred_digest()) and own != stored.state:
+                if self._is_digesting(actor) and (own := self._take_deferred_digest()) and own != stored.state:
                     self.verifier.check_digest(actor, stored, lambda: own, slot)
             elif stored.digest_follows:
-                if not self._begin_background_digest():
-                    self._deferred_digest = DeferredDigest(state_digest(digest))
+                if self.is_deferred(actor):
+                    self._deferred_digest = None
+                elif not self._begin_background_digest(actor):
+                    self._deferred_digest = DeferredDigest(state_digest(digest), actor)
             elif stored.state and not self.is_deferred(actor):
                 self.verifier.check_digest(actor, stored, digest, slot)
         return b""
 
-    def _begin_background_digest(self) -> bool:
-        """Start a digest of a stand-alone actor in the background. Return False if it must be computed here."""
+    def _is_digesting(self, actor: str) -> bool:
+        return self._deferred_digest is not None and self._deferred_digest.actor == actor
+
+    def _begin_background_digest(self, actor: str) -> bool:
+        """Start a digest of an actor in the background. Return False if it must be computed here."""
         has_failed, self._background_digest_failed = self._background_digest_failed, False
-        call = None if has_failed else self.in_background(lambda: [b"%d" % self.state_digest(("",), True)])
+        call = None if has_failed else self.digest_in_background(actor)
         if call is not None:
-            self.forget_calls()
-            self._deferred_digest = DeferredDigest(call)
+            self._deferred_digest = DeferredDigest(call, actor)
         return call is not None
 
     def _take_deferred_digest(self) -> int:
@@ -238,7 +243,9 @@ class Follower(Sessions, ABC):
             actors = self.import_state(outcome.new_state)
             if any(actor in self.verifier.differences for actor in actors):
                 self._drop_doubtful_results()
-            self._needs_snapshot = self._deferred_digest = None
+            self._needs_snapshot = None
+            if any(map(self._is_digesting, actors)):
+                self._deferred_digest = None
             self.verifier.reset(actors)
             self._unchecked.difference_update(actors)
 

@@ -8,6 +8,7 @@ a call, the leader may log a *refusal*, which returns an error, or a *move*, whi
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -20,6 +21,7 @@ from rayrdma.replication.consensus.interface import (
     CLASS_VERSION,
     REFUSE,
     UPGRADE,
+    BackgroundCall,
     Call,
     CodeUnavailable,
     Moment,
@@ -58,6 +60,7 @@ from rayrdma.replication.pools.pool_machine import (
     Pool,
 )
 from rayrdma.replication.serde.calls import error_in, may_import, pack, pack_exception
+from rayrdma.replication.serde.digest import is_quick_to_digest
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.methods import by_state_methods
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
@@ -66,6 +69,7 @@ from rayrdma.replication.state_machine.outcomes import ReplayDiffers, call_name,
 MAX_DRY_RUN_READ_STATE_BYTES = 1 << 16
 """The size below which a member's reads get occasional dry runs, to check that they do not change its state."""
 MAX_KNOWN_METHODS = 4096
+BACKGROUND_DIGEST_TIMEOUT_S = 60.0
 
 
 class PoolExecutor(Executor):
@@ -91,6 +95,8 @@ class PoolExecutor(Executor):
     def _forget_member(self, origin: str) -> None:
         self.verifier.reset((origin,))
         self._unchecked.discard(origin)
+        if self._is_digesting(origin):
+            self._deferred_digest = None
         for table in self._unaudited, self._probation, self._repaired_at, self._recordings:
             table.pop(origin, None)
 
@@ -191,21 +197,38 @@ class PoolExecutor(Executor):
                 assert member is not None
                 if record.atomic or record.social:  # any other member is pickled when it joins a transaction
                     self._forget_calls(member)
-                digest = self._digest_of(member)
+                digest = self._inspect(member, member.digest)
                 total = digest if len(actors) == 1 else (31 * total + digest) % (1 << 64)
         return total
 
-    def _digest_of(self, member: Member) -> int:
+    def _inspect(self, member: Member, function: Callable[[], int]) -> int:
+        """Call a function that may run a member's pickling code, under the watchdog."""
         self._pool.markers.start_call(member.record.origin, "the pickling of its state", EXECUTE_TIMEOUT_S)
         try:
-            return member.digest()
+            return function()
         finally:
             self._pool.markers.end_call()
 
+    def is_quick_to_digest(self, actors: Actors) -> bool:
+        members = filter(None, map(self._pool.loaded.get, actors))
+        return all(self._inspect(member, partial(is_quick_to_digest, member.value)) for member in members)
+
+    def digest_in_background(self, actor: str) -> BackgroundCall | None:
+        member, fork = self._pool.loaded.get(actor), self._host.fork
+        if member is None or fork is None or member.record.leaves:
+            return None
+        if actor in self._pool.markers.suspects or actor in self._recordings:
+            return None
+        if member.record.atomic or member.record.social:
+            self._forget_calls(member)
+        return fork(lambda: [b"%d" % member.digest()], BACKGROUND_DIGEST_TIMEOUT_S)
+
     def _export_digest(self, origin: str) -> int:
-        """Execute the read `EXPORT_DIGEST`: return the digest of a member's state, or 0 if it is not at hand."""
+        """Execute the read `EXPORT_DIGEST`: return the digest of a member's state, or 0 if a copy is the better way."""
         member = self._pool.loaded.get(origin)
-        return 0 if member is None or origin in self._pool.markers.suspects else self._digest_of(member)
+        if member is None or origin in self._pool.markers.suspects or not self.is_quick_to_digest((origin,)):
+            return 0
+        return self._inspect(member, member.digest)
 
     def _forget_calls(self, member: Member | None) -> None:
         """Pickle a member, so that no rollback replays its calls so far. They may not be repeatable."""

@@ -63,6 +63,7 @@ from rayrdma.replication.serde.calls import (
     raised_in,
     search_large_integer,
 )
+from rayrdma.replication.serde.digest import is_quick_to_digest
 from rayrdma.replication.serde.instance import load_state, pack_loadable_state, pack_state
 from rayrdma.replication.serde.state import is_smaller
 from rayrdma.replication.serde.values import dump, load
@@ -160,8 +161,13 @@ class StandAloneExecutor(Executor):
         self.machine.forget_calls()
         return self.machine.digest()
 
-    def forget_calls(self) -> None:
-        self.machine.forget_calls()
+    def is_quick_to_digest(self, actors: Actors) -> bool:
+        return is_quick_to_digest(self.machine.value)
+
+    def digest_in_background(self, actor: str) -> BackgroundCall | None:
+        if (call := self.in_background(lambda: [b"%d" % self.state_digest(ITSELF, True)])) is not None:
+            self.machine.forget_calls()
+        return call
 
     def sent_digest(self, actors: Actors) -> int:
         return self.machine.outbox.digest()

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from copyreg import dispatch_table
 from functools import cache, cached_property
 from hashlib import blake2b
@@ -39,6 +40,8 @@ MAX_ROUNDS = 100
 
 Two such chains that are longer than this have the same digest.
 """
+MAX_QUICK_PARTS = 20_000
+"""The number of containers and instances up to which a digest is quick enough for callers to wait for it."""
 MARSHAL_VERSION = 2
 """The last marshal version whose output does not depend on whether two equal values are the same object."""
 
@@ -82,6 +85,21 @@ def digest(value: Any, opener: Callable[[Any], tuple[str, Any]] | None = None) -
         if distinct <= distinct_before:
             break
     return hash((colours[0], sum(set(colours)))) & 0xFFFF_FFFF_FFFF_FFFF
+
+
+def is_quick_to_digest(value: Any) -> bool:
+    """Return whether a value has at most `MAX_QUICK_PARTS` parts. With more, a digest is far slower than a pickle."""
+    found, seen = [value], {id(value)}
+    with suppress(Exception):  # the digest fails too
+        for part in found:  # the loop appends to the list
+            content = decompose_part(part)[1]
+            for each in () if MARSHAL_TYPES.issuperset(map(type, content)) else content:
+                if type(each) not in MARSHAL_TYPES and id(each) not in seen:
+                    seen.add(id(each))
+                    found.append(each)
+                    if len(found) > MAX_QUICK_PARTS:
+                        return False
+    return True
 
 
 @cache

@@ -27,8 +27,8 @@ class Large:
     def __init__(self):
         self.ballast, self.count, self.hidden = b"", 0, 0
 
-    def grow(self):
-        self.ballast = bytes(BALLAST_BYTES)
+    def grow(self, part=None):
+        self.ballast, self.part = bytes(BALLAST_BYTES), part
 
     def add(self, argument=b"", diverges=False):
         self.hidden = SOURCES["undeclared"]() if diverges else self.hidden
@@ -80,6 +80,23 @@ def test_a_leader_that_always_has_a_batch_in_flight_renews_its_snapshot_too(monk
         scene = Scene(cluster, monkeypatch, replicas=1)
         cluster.run(*[lambda: [scene.actor.add(ARGUMENT) for _ in range(CALLS_PER_DRAFT * 2 // 3)]] * 4)
         assert scene.events["take"] == 0 < scene.events["_adopt_draft"]
+
+
+@pytest.mark.parametrize("options", [{}, {"pool": "pool"}], ids=["stand-alone", "pooled"])
+@pytest.mark.parametrize("diverges", [False, True])
+def test_a_state_of_many_objects_is_digested_only_in_the_background(monkeypatch, options, diverges):
+    monkeypatch.setattr("rayrdma.replication.serde.digest.MAX_QUICK_PARTS", 0)
+    with SimulatedCluster(storage=False) as cluster:
+        actor = rayrdma.replicated(**options)(Large).remote()
+        actor.grow([])
+        cluster.advance(60)
+        adopt, outcomes = Follower._adopt, []
+        monkeypatch.setattr(Follower, "_adopt", lambda *args: outcomes.append(args[1]) or adopt(*args))
+        actor.add(diverges=diverges)
+        cluster.advance(5)
+        assert not outcomes[0].state
+        assert any(outcome.digest_follows for outcome in outcomes)
+        assert any(outcome.new_state for outcome in outcomes) == diverges
 
 
 class Loaded(list):

@@ -343,6 +343,15 @@ def test_a_stopped_actor_does_not_return_from_a_pool_that_missed_the_end_of_its_
         get("notes")
 
 
+def test_a_state_of_many_objects_is_copied_instead_of_digested(world, monkeypatch):
+    monkeypatch.setattr("rayrdma.replication.serde.digest.MAX_QUICK_PARTS", 50)
+    move, rows = Move(world), [[number] for number in range(100)]
+    move.notes.add(rows)
+    move.notes.sample()
+    assert move.finish() == [rows]
+    assert move.has_copied
+
+
 @pytest.mark.world(nodes=3)
 @pytest.mark.parametrize("scenario", [last_moment, different_read, lost_manager])
 def test_a_move_changes_nothing_on_several_nodes(world, scenario):
