@@ -129,8 +129,8 @@ class Member(ActorMachine):
         """Add the call that has just run to the calls that `undo_call` replays. Without a result, it has raised."""
         if self.record.watched and moment.key:
             self._results[len(self.calls_since_pickle)] = result_to_keep(result)
-        call = method, arguments, moment
-        self.calls_since_pickle.append((*call, *removed_positions(self.outgoing)) if self.outgoing else call)
+        removed = removed_positions(self.outgoing) if self.outgoing else ()
+        self.calls_since_pickle.append((method, arguments, moment, *removed))
 
     def restore_savepoint(self, state: bytes, outgoing: list[Outgoing]) -> None:
         """Roll back to a savepoint in the current transaction: a `pickled` state and the messages sent until then."""
