@@ -10,7 +10,7 @@ import shutil
 import signal
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -54,7 +54,10 @@ def restart_all_on_a_full_dev_shm(shop: Any) -> None:
     pids = healthy(shop)
     for pid in pids.values():  # first, so that no process frees space afterwards
         os.kill(pid, signal.SIGSTOP)
-    with full(SHARED_MEMORY):
+    with full(SHARED_MEMORY), ExitStack() as kept:
+        # A failed start deletes the dead processes' files. Their pages could be enough for one replica, so keep them.
+        for path in filter(Path.is_file, SHARED_MEMORY.glob("rayrdma-*/*")):
+            kept.enter_context(path.open("rb"))
         for pid in pids.values():
             os.kill(pid, signal.SIGKILL)
         wait_for(lambda: len({one.pid for one in shop.status().failures}) == len(pids), "each process to report")
