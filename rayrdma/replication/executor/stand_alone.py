@@ -297,7 +297,7 @@ class StandAloneExecutor(Executor):
         if catch_up.state:
             self._load(SavedState(catch_up.state, catch_up.outbox))
             self.verifier.reset(ITSELF)
-            self._methods = {}
+            self._methods, self._deferred_digest = {}, None
         if catch_up.digest and catch_up.digest != self.machine.digest():
             return CATCH_UP
         different = repeat_calls(self.machine, catch_up.calls, with_reads)
