@@ -28,7 +28,7 @@ class CoreSharing:
         self._rounds += 1
         if self._rounds % ROUNDS_PER_CHECK == 0:
             sleeps, yields = context_switches()
-            # If a thread sleeps, for example in a sync, the kernel chooses its core anew when it wakes up.
+            # Skip a thread that has blocked, for example in fsync: the kernel already picks a core when it wakes it.
             if sleeps == self._sleeps and yields >= self._yields + ROUNDS_PER_CHECK:
                 with contextlib.suppress(OSError, IndexError, ValueError):  # a sandbox may refuse or fake any step
                     _move_if_others_idle()

@@ -175,6 +175,8 @@ class ActorManager(Gateway):
         try:
             if replica is None:
                 raise EnvironmentProblem(self._exclusion_reason or "its manager hosts no replica")
+            # Keep this order. A restore may use the epoch only once it has every call, and a restarted manager may
+            # acknowledge calls only once a restore would find them.
             handover.catch_up(self._client())
             if spec.storage is not None:
                 publish_epoch(spec, spec.storage)

@@ -68,6 +68,7 @@ class PoolHandover:
             self._export(with_state=False)  # if another attempt is needed, the member should keep taking calls
         with contextlib.suppress(NotHere):  # the normal result
             self._call(START_MOVE, self._reason)
+        # Fetch again after the freeze, because the member has served calls until then (rule N2).
         is_repeated = is_repeated and self._repeat_calls(log, math.inf)
         if not (is_repeated and (self._has_same_results or self._has_same_digest(log))):
             record = self._export(with_state=True)
