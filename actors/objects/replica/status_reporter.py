@@ -137,7 +137,7 @@ class StatusReporter:
         supervisor, now = self._supervisor, time.monotonic()
         if isinstance(machine, Pool):  # a pool keeps track of its total size itself
             if member in machine.loaded:
-                machine.pack(machine.loaded[member])
+                machine.pack_soon(machine.loaded[member])
         elif now > self._next_measurement and (sessions.size < MAX_LEADER_MEASURED_BYTES or not supervisor.is_leader):
             if self._may_fork and (call := sessions.in_background(lambda: _measure_and_time(sessions))):
                 self._pending = _Measurement(call, weakref.ref(sessions), sessions.size_mark(), now)

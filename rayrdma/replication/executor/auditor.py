@@ -27,6 +27,7 @@ from rayrdma.replication.consensus.entries import (
 from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.replication.executor.budget import TimeBudget
 from rayrdma.replication.executor.commands import (
+    COSTLY_CHECK_BYTES,
     MAX_AUTOMATIC_STATE_BYTES,
     MAX_LOGGED_STATE_BYTES,
     Actors,
@@ -60,6 +61,8 @@ PROBATION_COMMANDS = 256
 """How many commands each get a digest after a divergence with several suspects, so that the next one has only one."""
 FOLLOWER_WAIT_NS = 250_000_000
 """How long a result waits for a follower, beyond twice its execution time, before the leader logs its state instead."""
+BACKGROUND_TIMEOUT_S, BACKGROUND_BYTES_PER_S = 10.0, 1 << 20
+"""A background call is killed after this timeout, plus the time that the state takes at this speed."""
 SUSPECT_SEPARATOR = " or "
 NO_FINDINGS: tuple[Finding, ...] = ()
 
@@ -104,7 +107,7 @@ class Auditor(Follower):
 
     def __init__(self, machine: Any, most: int, memories: MemorySet, room: int, tidy: int, host: Host) -> None:
         super().__init__(machine, most, memories, room, tidy)
-        self._host, self.key = host, host.key
+        self._host, self.key, self.copies_in_background = host, host.key, host.fork is not None
         self._outcomes: list[Outcome | None] | None = None  # those of the batch that is being executed first
         self._call_digests = TimeBudget(host.clock, DIGEST_TIME_DIVISOR, CALL_DIGEST_BURST_NS)
         self._audit_digests = TimeBudget(host.clock, DIGEST_TIME_DIVISOR, AUDIT_BURST_NS)
@@ -141,6 +144,13 @@ class Auditor(Follower):
     @abstractmethod
     def is_quick_to_digest(self, actors: Actors) -> bool:
         """Return whether the states of some actors have few enough objects for a digest in the foreground."""
+
+    def in_background(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
+        return self._fork(function) if self.size >= COSTLY_CHECK_BYTES else None
+
+    def _fork(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
+        fork = self._host.fork
+        return None if fork is None else fork(function, BACKGROUND_TIMEOUT_S + self.size / BACKGROUND_BYTES_PER_S)
 
     def begin_term(self) -> None:
         self._has_verifier, self._digest_began_ns = False, None
@@ -278,11 +288,16 @@ class Auditor(Follower):
         if self._deferred_digest is not None:
             return None
         is_due = self._host.fork is not None and self.time >= self._audit_digests.available_ns
-        if is_due and not self.is_below((actor,), MAX_AUTOMATIC_STATE_BYTES) and self._begin_background_digest(actor):
+        if is_due and self._is_slow_to_digest((actor,)) and self._begin_background_digest(actor):
             del self._unaudited[actor]
             self._digest_began_ns = self.time
             return Outcome(digest_follows=True)
         return self._audit_digest(actor, self._audit_digests)
+
+    def _is_slow_to_digest(self, actors: Actors) -> bool:
+        if self.is_below(actors, MAX_CALL_DIGEST_BYTES):
+            return False
+        return not (self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES) and self.is_quick_to_digest(actors))
 
     def _deferred_outcome(self, actor: str) -> Outcome | None:
         if self._deferred_digest is None or not self._deferred_digest.is_ready:

@@ -136,7 +136,8 @@ class MemberChecks:
         is_needed = (
             by_state or full or record.since or 2 * (size + member.unsaved_bytes + len(arguments)) > record.state_bytes
         )
-        may_grow = member.may_have_grown or LARGE_GROWTH_BYTES < largest_number(arguments) > info.number
+        number = largest_number(arguments)
+        may_grow = member.may_have_grown or LARGE_GROWTH_BYTES < number > info.number
         is_routine = (
             may_grow
             or is_counted
@@ -146,14 +147,17 @@ class MemberChecks:
         if not (is_needed or is_routine):
             return None
         # A check pickles and loads the state twice while all members wait. A primitive grows only by its arguments.
-        if not is_needed and not info.is_user_code and size > MAX_CHECKED_PRIMITIVE_BYTES:
+        if not is_needed and not info.is_user_code and (size > MAX_CHECKED_PRIMITIVE_BYTES or origin in pool.recorded):
             if may_import(arguments):
                 self._check_arguments(member, info.method, arguments, moment.time_ns)
             return None
-        if size >= COSTLY_CHECK_BYTES and not (is_needed or may_grow):
-            if origin in pool.recorded:
+        if not is_needed and (size >= COSTLY_CHECK_BYTES or origin in pool.recorded):
+            has_room = 2 * (size + number) < MAX_OUTGROWN_BYTES < record.state_bytes
+            is_too_slow = member.is_slow_to_pickle and has_room
+            if origin in pool.recorded and (is_too_slow or not may_grow):
                 return None
-            if info.calls > 1:
+            if is_too_slow or (info.calls > 1 and not may_grow):
+                info.number = max(info.number, 2 * number * may_grow)
                 self._measure(member, moment.time_ns, limit)
                 return None
         return self._begin_check(info, member, command, full, limit)
@@ -203,12 +207,11 @@ class MemberChecks:
         return Savepoint(check, trial)
 
     def _measure(self, member: Member, time_ns: int, limit: int) -> None:
-        """Pickle a member once, to learn its size. That stalls the pool for half as long as a check."""
-        began = self._pool.clock()
-        self._pool.pack(member)
+        """Pickle a member once, to learn its size. Unlike a check, that can happen in the background."""
+        self._pool.pack_soon(member)
         self.must_stop_growing(member.record.origin, member.record.size, limit)
-        member.unchecked_ns = 0
-        self._next_check_ns = time_ns + CHECK_TIME_DIVISOR * (self._pool.clock() - began)
+        member.unchecked_ns, member.may_have_grown = 0, False
+        self._next_check_ns = time_ns + CHECK_TIME_DIVISOR * member.pickle_ns
 
     def _check_arguments(self, member: Member, method: str, arguments: bytes, time_ns: int) -> None:
         """Raise `Replaced` if the state could not be copied once it holds a call's arguments."""

@@ -7,7 +7,7 @@ a call, the leader may log a *refusal*, which returns an error, or a *move*, whi
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -41,6 +41,7 @@ from rayrdma.replication.executor.commands import (
 from rayrdma.replication.executor.executor import Executor, Savepoint
 from rayrdma.replication.executor.member_checks import TOO_LARGE_REASON, MemberChecks, missing_module_refusal
 from rayrdma.replication.executor.recorder import Recorder
+from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord
 from rayrdma.replication.pools.member_table import EXECUTE_TIMEOUT_S, MAX_MEMBER_BYTES
 from rayrdma.replication.pools.members import Member, not_in_pool_error
@@ -69,7 +70,6 @@ from rayrdma.replication.state_machine.outcomes import ReplayDiffers, call_name,
 MAX_DRY_RUN_READ_STATE_BYTES = 1 << 16
 """The size below which a member's reads get occasional dry runs, to check that they do not change its state."""
 MAX_KNOWN_METHODS = 4096
-BACKGROUND_DIGEST_TIMEOUT_S = 60.0
 
 
 class PoolExecutor(Executor):
@@ -85,7 +85,7 @@ class PoolExecutor(Executor):
         self._replayed_moment: Moment | None = None
         self._recorder = recorder = Recorder(pool, lambda: max(self.time, self.clock_ns))
         self._recordings = recorder.recordings
-        pool.on_removed, pool.guard = self._forget_member, self
+        pool.on_removed, pool.guard, pool.in_background = self._forget_member, self, self._fork
         pool.reads |= {
             EXPORT_BASE: recorder.export_base,
             EXPORT_CALLS: recorder.export_calls,
@@ -112,7 +112,25 @@ class PoolExecutor(Executor):
         pool.caller, self.may_verify = request.session, pool.may_verify
         result = Executor._apply_command(self, request, slot, moment)
         self.size = pool.size
+        if self._recordings:  # their members are not pickled, but the choice of a snapshot's method needs their growth
+            self.size += sum(recording.member.unsaved_bytes for recording in self._recordings.values())
         return result
+
+    def prefers_background_copy(self, min_bytes: int) -> bool:
+        return self.copies_in_background and self.size >= min_bytes
+
+    def _fork(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
+        pool = self._pool
+
+        def without_markers() -> Sequence[bytes]:  # they are in shared memory, and describe the parent process
+            markers, pool.markers = pool.markers, ExecutionMarkers()
+            pool.markers.suspects = markers.suspects
+            try:
+                return function()
+            finally:
+                pool.markers = markers
+
+        return super()._fork(without_markers)
 
     # Access to the members
 
@@ -195,7 +213,7 @@ class PoolExecutor(Executor):
             if with_primitives or not pool.classes[record.key].ready_made:
                 member = pool.load_member(record.origin)
                 assert member is not None
-                if record.atomic or record.social:  # any other member is pickled when it joins a transaction
+                if member.rolls_back:  # any other member is pickled when it joins a transaction
                     self._forget_calls(member)
                 digest = self._inspect(member, member.digest)
                 total = digest if len(actors) == 1 else (31 * total + digest) % (1 << 64)
@@ -214,14 +232,11 @@ class PoolExecutor(Executor):
         return all(self._inspect(member, partial(is_quick_to_digest, member.value)) for member in members)
 
     def digest_in_background(self, actor: str) -> BackgroundCall | None:
-        member, fork = self._pool.loaded.get(actor), self._host.fork
-        if member is None or fork is None or member.record.leaves:
+        if (member := self._pool.loaded.get(actor)) is None or member.record.leaves or actor in self._recordings:
             return None
-        if actor in self._pool.markers.suspects or actor in self._recordings:
-            return None
-        if member.record.atomic or member.record.social:
+        if member.rolls_back:
             self._forget_calls(member)
-        return fork(lambda: [b"%d" % member.digest()], BACKGROUND_DIGEST_TIMEOUT_S)
+        return self._pool.serialize_in_background(member, lambda: [b"%d" % member.digest()])
 
     def _export_digest(self, origin: str) -> int:
         """Execute the read `EXPORT_DIGEST`: return the digest of a member's state, or 0 if a copy is the better way."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import NamedTuple
@@ -84,8 +84,6 @@ RECHECK_INTERVAL_NS = 1_000_000_000
 SIZE_MARGIN_BYTES = 1536
 """A call that may bring the state this close to its limit is checked."""
 MAX_KNOWN_METHODS = 1024
-BACKGROUND_TIMEOUT_S, BACKGROUND_BYTES_PER_S = 10.0, 1 << 20
-"""A background call is killed after this timeout, plus the time that the state takes at this speed."""
 
 
 class Growth(MethodInfo):
@@ -129,7 +127,6 @@ class StandAloneExecutor(Executor):
     def __init__(self, machine: ActorMachine, most: int, memories: MemorySet, room: int, tidy: int, host: Host) -> None:
         super().__init__(machine, most, memories, room, tidy, host)
         self._markers, self.may_verify = host.markers or ExecutionMarkers(), host.verify
-        self.copies_in_background = host.fork is not None
         self.initial_state, self.size = host.initial_state, len(host.initial_state)
         self._methods: dict[str, tuple[Growth, Actors]] = {}
         self._read_counts: dict[str, int] = {}
@@ -165,7 +162,7 @@ class StandAloneExecutor(Executor):
         return is_quick_to_digest(self.machine.value)
 
     def digest_in_background(self, actor: str) -> BackgroundCall | None:
-        if (call := self.in_background(lambda: [b"%d" % self.state_digest(ITSELF, True)])) is not None:
+        if (call := self._fork(lambda: [b"%d" % self.state_digest(ITSELF, True)])) is not None:
             self.machine.forget_calls()
         return call
 
@@ -244,11 +241,6 @@ class StandAloneExecutor(Executor):
             yield
         finally:
             self._markers.end_call()
-
-    def in_background(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
-        if self._host.fork is None or self.size < COSTLY_CHECK_BYTES:
-            return None
-        return self._host.fork(function, BACKGROUND_TIMEOUT_S + self.size / BACKGROUND_BYTES_PER_S)
 
     def prefers_background_copy(self, min_bytes: int) -> bool:
         if not self.copies_in_background or self.size < min_bytes:

@@ -14,7 +14,16 @@ from functools import partial
 from itertools import zip_longest
 
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
-from rayrdma.replication.consensus.interface import CLASS_VERSION, READ_MOMENT, REFUSE, UPGRADE, CodeUnavailable, Moment
+from rayrdma.replication.consensus.interface import (
+    CLASS_VERSION,
+    READ_MOMENT,
+    REFUSE,
+    UPGRADE,
+    BackgroundCall,
+    CodeUnavailable,
+    Moment,
+)
+from rayrdma.replication.pools.background_pickles import BackgroundPickles
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, read_class
 from rayrdma.replication.pools.members import (
@@ -49,7 +58,7 @@ BUSY_MEMBER_NS = 5_000_000
 COMMANDS_PER_MAINTENANCE = 16
 """The number of commands between two maintenance checks, each of which may pickle or unload one member."""
 MAX_MEMBER_BYTES = 4 << 20
-"""The size above which a member is moved out of its pool, because pickling it would stall the other members."""
+"""The size above which a member is moved out of its pool, because its rollbacks and transactions would stall others."""
 MAX_OUTGROWN_BYTES = 64 << 20
 """If such a member is found to exceed this size, it takes no more calls until its own processes have started."""
 MAX_UNPICKLED_BYTES = 256 << 20
@@ -83,14 +92,13 @@ class NotHere(RayrdmaError, RuntimeError):
 class MemberTable(MemberGroup):
     """The members of a pool, with their classes and outboxes.
 
-    Args:
-        clock: returns a monotonic time in nanoseconds. It only guides maintenance, so results never depend on it.
     Attributes:
         records: the record of every member, by actor id.
         classes: the class versions that members use, by key.
         outboxes: the outboxes that have pending or failed messages, by actor id.
         outbox_changes: a counter that grows whenever the outbox dispatcher's work changes.
         on_removed: called with the id of each member that is removed.
+        in_background: starts a function on a frozen copy of this process, or returns None.
         may_pickle: whether user code may run to pickle a state. It is False during a restore, which such code could
             crash.
         refused_reads: the number of reads that were refused because they changed the state in a dry run.
@@ -103,8 +111,9 @@ class MemberTable(MemberGroup):
     def __init__(
         self, load: ClassLoader, signalled: Callable[[], bool], notes: ExecutionMarkers, clock: Callable[[], int]
     ) -> None:
-        super().__init__(load, signalled, notes)
-        self.clock, self.may_pickle = clock, True
+        super().__init__(load, signalled, notes, clock)
+        self.may_pickle = True
+        self.in_background: Callable[[Callable[[], Sequence[bytes]]], BackgroundCall | None] = lambda function: None
         self.on_removed: Callable[[str], None] = lambda origin: None
         self.recorded: Collection[str] = ()
         self._nested_ns = 0  # the nanoseconds that the running method has spent in calls to other members
@@ -120,6 +129,7 @@ class MemberTable(MemberGroup):
         self.loaded, self.size = {}, sum(record.size for record in records)
         self.touched: set[str] | None = None
         self.outgrown: set[str] = set()
+        self._pickles = BackgroundPickles(self.serialize_in_background, self.pack)
         self.may_verify = any(record.verify for record in records)
         self.outboxes: dict[str, Outbox] = {}
         self._changed_outboxes: dict[str, None] | None = None  # see `take_changed_outboxes`
@@ -260,6 +270,8 @@ class MemberTable(MemberGroup):
     def call_member(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Execute a command on a member, and return the packed result or exception."""
         self._command_count += 1
+        if self._pickles.waiting:
+            self._pickles.advance()
         if self._command_count % COMMANDS_PER_MAINTENANCE == 0 or len(self.loaded) > MAX_LOADED_MEMBERS:
             self._maintain_next_member(moment.time_ns)
         if record.watched or may_import(arguments):
@@ -337,8 +349,8 @@ class MemberTable(MemberGroup):
             # Near the size limit, pickle sooner. The pickle that reveals an outgrown member is the pool's longest.
             if (due_bytes := member.record.size) < MAX_MEMBER_BYTES:
                 due_bytes = min(due_bytes, MAX_MEMBER_BYTES * 5 // 4 - due_bytes)
-            if member.unsaved_bytes > due_bytes and not self._postpones_pickling(member):
-                self.pack(member)
+            if member.unsaved_bytes > due_bytes and (member.rolls_back or not self._postpones_pickling(member)):
+                self.pack_soon(member)
 
     def _postpones_pickling(self, member: Member) -> bool:
         """Return whether a member is pickled only on demand, because it is large and about to leave the pool."""
@@ -482,6 +494,18 @@ class MemberTable(MemberGroup):
             if self._marked is not None:
                 self.mark_call(*self._marked)
 
+    def pack_soon(self, member: Member) -> None:
+        """Pickle a member, in the background if that is slow. In that case, its record is updated later."""
+        if member.calls_since_pickle and member.is_slow_to_pickle and member.unsaved_bytes < MAX_UNPICKLED_BYTES:
+            self._pickles.request(member)
+        else:
+            self.pack(member)
+
+    def serialize_in_background(self, member: Member, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
+        """Start a function that runs a member's pickling code on a frozen copy of this process, or return None."""
+        may_run = self.may_pickle and member.record.origin not in self.markers.suspects
+        return self.in_background(function) if may_run else None
+
     def _maintain_next_member(self, time: int) -> None:
         """Maintain the next loaded member in turn: pickle it if calls have piled up, and unload it if it is idle."""
         if not self._maintenance_queue:
@@ -489,12 +513,11 @@ class MemberTable(MemberGroup):
         if (member := self.loaded.get(origin := self._maintenance_queue.popitem(last=False)[0])) is None:
             return
         idle = time > member.record.used + UNLOAD_AFTER_IDLE_NS or len(self.loaded) > MAX_LOADED_MEMBERS
-        rolls_back = member.record.atomic or member.record.social  # which replays the calls since the last pickle
-        is_busy = not (idle or rolls_back) and 0 <= time - member.record.used < BUSY_MEMBER_NS
+        is_busy = not (idle or member.rolls_back) and 0 <= time - member.record.used < BUSY_MEMBER_NS
         is_busy = is_busy or (not idle and self._postpones_pickling(member))
         if member.unsaved_bytes > (0 if idle else member.record.size) and not is_busy:
-            self.pack(member)
-        if idle:
+            self.pack_soon(member)
+        if idle and not member.unsaved_bytes:
             del self.loaded[origin]
             self._seen_outbox_changes.pop(origin, None)
         else:

@@ -12,7 +12,7 @@ import pickle
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Protocol, TypeAlias
+from typing import NamedTuple, Protocol, TypeAlias
 
 from msgspec.structs import replace
 
@@ -34,6 +34,8 @@ CALL_OVERHEAD_BYTES = 64
 """The size that each call counts for in addition to its arguments, when deciding whether to pickle a state again."""
 REPICKLE_AFTER_BYTES = 1 << 14
 """A state is pickled again when the calls since its last pickle exceed both this size and the state's own size."""
+SLOW_PICKLE_NS, MIN_SLOW_PICKLE_BYTES = 10_000_000, 1 << 17
+"""A fork pays if a state takes this long to pickle. If the state is below this size, the process was only delayed."""
 POOLED_REF_MODULE = b"rayrdma.actors.objects.refs.pooled_ref"
 """The module name that appears in the pickle of a pooled actor's handle."""
 _OLD_POOLED_REF_MODULE = b"rayrdma.actors.objects.member_info"
@@ -65,6 +67,14 @@ def not_in_pool_error(name: str) -> UsageError:
     )
 
 
+class PickleMark(NamedTuple):
+    """A member's list `calls_since_pickle`, that list's length, and its `unsaved_bytes` when a pickle began."""
+
+    calls: list[PastCall]
+    length: int
+    unsaved_bytes: int
+
+
 class Member(ActorMachine):
     """A member whose instance is loaded in memory.
 
@@ -76,6 +86,7 @@ class Member(ActorMachine):
         slow_calls: the number of consecutive slow calls that this replica has executed as the leader.
         unchecked_ns: the total duration of the calls over 1 ms since the last check. They may have allocated much.
         may_have_grown: whether the last checked call made the state much larger, so that the next one needs a check.
+        pickle_ns: how long it last took to pickle the state or, before that, to load it.
         has_called_others: whether a method has called another member since this flag was last cleared.
     Raises:
         CodeUnavailable: this process cannot load the member's class or state.
@@ -90,7 +101,19 @@ class Member(ActorMachine):
         self.calls_since_pickle: list[PastCall] = pickle.loads(record.since) if record.since else []
         self._results: dict[int, bytes | None] = {}  # of those calls, by position, if this process has executed them
         self.unsaved_bytes, self.running, self._is_replaying = 0, False, False
+        began = group.clock()
         self.undo_call()
+        self.pickle_ns = group.clock() - began
+
+    @property
+    def rolls_back(self) -> bool:
+        """Whether an exception may cause a rollback, which replays the calls since the last pickle."""
+        return self.record.atomic or self.record.social
+
+    @property
+    def is_slow_to_pickle(self) -> bool:
+        """Whether pickling the state in the foreground would stall the pool for longer than a fork does."""
+        return self.pickle_ns >= SLOW_PICKLE_NS and len(self.record.state) >= MIN_SLOW_PICKLE_BYTES
 
     def _load_version(self, version: bytes) -> type:
         return self.group.load((read_class(version) if version else self.pooled).code, True)
@@ -152,15 +175,31 @@ class Member(ActorMachine):
     def pickled(self) -> bytes:
         """Return the current state, pickled. If it cannot be copied, raise a UsageError that names the attribute."""
         self.drop_values_cached_by_reads()
-        if not self.record.watched:
-            return pack_state(self.value)
-        self.use_modules()
-        return pack_loadable_state(self.value)
+        if self.record.watched:
+            self.use_modules()
+        began = self.group.clock()
+        state = pack_loadable_state(self.value) if self.record.watched else pack_state(self.value)
+        self.pickle_ns = self.group.clock() - began
+        return state
 
     def store_state(self, state: bytes) -> None:
         """Store a pickle of the current state in the record, and discard the calls that it now includes."""
         self.group.size += len(state) - len(self.record.state)
         self.record.state, self.record.since, self.calls_since_pickle, self._results = state, b"", [], {}
+
+    def mark(self) -> PickleMark:
+        """Return what `store_earlier_state` needs to know about the current state."""
+        return PickleMark(self.calls_since_pickle, len(self.calls_since_pickle), self.unsaved_bytes)
+
+    def store_earlier_state(self, state: bytes, mark: PickleMark) -> None:
+        """Store a pickle of the state at a `mark` and keep the later calls, unless a newer pickle has been stored."""
+        calls, results = self.calls_since_pickle, self._results
+        if calls is mark.calls:
+            self.store_state(state)
+            self.calls_since_pickle = calls[mark.length :]
+            self._results = {at - mark.length: results[at] for at in range(mark.length, len(calls)) if at in results}
+            # The record still lacks the outbox and those calls.
+            self.unsaved_bytes = max(CALL_OVERHEAD_BYTES, self.unsaved_bytes - mark.unsaved_bytes)
 
     def save_without_pickling(self) -> None:
         """Save the outbox and the calls since the last pickle in the record. This runs no user code."""
@@ -253,6 +292,7 @@ class MemberGroup(ABC):
 
     Args:
         signalled: returns whether a signal, such as Ctrl-C, can interrupt the calling thread.
+        clock: returns a monotonic time in nanoseconds. It only guides maintenance, so results never depend on it.
     Attributes:
         execution: what the running call has done so far, and whether it is a replay.
         loaded: the members that are loaded in memory, by actor id.
@@ -264,8 +304,10 @@ class MemberGroup(ABC):
             not logged, so a command has yet to renew their ttl.
     """
 
-    def __init__(self, load: ClassLoader, signalled: Callable[[], bool], notes: ExecutionMarkers) -> None:
-        self.load, self.is_interruptible, self.markers = load, signalled, notes
+    def __init__(
+        self, load: ClassLoader, signalled: Callable[[], bool], notes: ExecutionMarkers, clock: Callable[[], int]
+    ) -> None:
+        self.load, self.is_interruptible, self.markers, self.clock = load, signalled, notes, clock
         self.execution = Execution()
         self.loaded: dict[str, Member] = {}
         self.transaction: dict[str, Member] = {}
