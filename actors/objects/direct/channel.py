@@ -44,6 +44,9 @@ class Channel:
         self._backlog: deque[tuple[DirectCall, OnResponse]] = deque()
         self._window, self._in_flight, self._in_flight_bytes = MIN_WINDOW, 0, 0
         self._is_reading = self._is_due = False
+        self._departed: dict[
+            str, bytes
+        ] = {}  # the `NotHere` responses that the backlog is due to get, by method suffix
         self._shrunk_at = self._sampled_at = 0.0
         self._latency = call_latency(name)
 
@@ -60,6 +63,10 @@ class Channel:
 
     def _fill_window(self) -> None:
         self._is_due, backlog, now, session = False, self._backlog, time.monotonic(), None
+        if self._departed:
+            if self._in_flight:
+                return
+            self._reject_departed()
         while backlog and self._has_room():
             call, on_response = backlog[0]
             if not call.method and call.outcome is None and self._in_flight:
@@ -83,6 +90,21 @@ class Channel:
         if session is not None:
             session.set_group_size(self._window // GROUPS_PER_WINDOW)
             session.flush()
+
+    def report_departure(self, call: DirectCall, response: bytes) -> None:
+        """Give a command's `NotHere` to the queued calls of the same actor, which the pool would reject too (P2)."""
+        if self._backlog and call.ref.method_suffix:
+            self._departed[call.ref.method_suffix] = response
+
+    def _reject_departed(self) -> None:
+        departed, backlog = self._departed.copy(), self._backlog.copy()
+        self._backlog.clear()
+        rejected: list[tuple[DirectCall, OnResponse]] = []
+        for entry in backlog:
+            (rejected if entry[0].ref.method_suffix in departed else self._backlog).append(entry)
+        for call, on_response in rejected:
+            on_response(call, departed[call.ref.method_suffix] if call.method and call.outcome is None else None)
+        self._departed.clear()
 
     def _has_room(self) -> bool:
         return self._in_flight < self._window and self._in_flight_bytes < MAX_WINDOW_BYTES and not self._is_reading

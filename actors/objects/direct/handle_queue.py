@@ -178,6 +178,8 @@ class HandleQueue:
     def _on_unusual_response(self, call: DirectCall, response: Any) -> None:
         if isinstance(response, self._gone_errors) or (type(response) is bytes and raised_in(response, NotHere)):
             call.is_sent = isinstance(response, Exception)
+            if type(response) is bytes and not call.is_read and self._channel is not None:
+                self._channel.report_departure(call, response)
             return self._bounced.append((call, response if isinstance(response, Exception) else NotHere()))
         self._release(call)
         try:
