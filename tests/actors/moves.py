@@ -1,11 +1,14 @@
 """The longest pauses while an actor outgrows its pool and leaves it: python -m tests.actors.moves [CASE...]"""
 
+import os
+import random
 import sys
 import tempfile
 import threading
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import rayrdma
 from rayrdma.actors.ray_support.cluster import ray_session
@@ -13,7 +16,7 @@ from rayrdma.benchmarks.calls import DURABLE_DIRECTORY
 from tests.actors.leftovers import wait_for
 from tests.actors.object_kills import settled
 
-VALUE_CHARS, BULK_KEYS, AFTER_MOVE_S = 100, 5_000, 2.0
+VALUE_CHARS, BULK_KEYS, AFTER_MOVE_S, CALL_INTERVAL_S = 100, 5_000, 2.0, 0.002
 
 
 class Table:
@@ -27,6 +30,26 @@ class Table:
     def count(self):
         return len(self.rows)
 
+    @rayrdma.read
+    def sample(self):
+        return self.rows.get(random.randint(0, len(self.rows)))
+
+    @rayrdma.read
+    def pid(self):
+        return os.getpid()
+
+
+def text(key):
+    return f"{key:0{VALUE_CHARS}}"
+
+
+def row(key):
+    return [key, str(key), 0.5]
+
+
+def one_large(key):
+    return bytes(30 << 20 if key == 100 else 1)
+
 
 def timed(call, *args):
     """Return when a call began, and how long it took."""
@@ -35,60 +58,56 @@ def timed(call, *args):
     return began, time.perf_counter() - began
 
 
-def measure(is_primitive, keys_per_call, storage_path):
-    """Fill an actor until shortly after it has left its pool, while another thread calls its neighbour."""
+def measure(directory, keys_per_call, value=text, read=None, is_stored=False, **own_options):
+    """Fill an actor until shortly after it has left its pool, while other threads read it and call its neighbour.
+
+    The actor is a `Table` if ``read`` names one of its methods, and otherwise a Dict.
+    """
     name = uuid.uuid4().hex
-    options = {"pool": name, "storage_path": storage_path}
+    options = {"pool": name, "storage_path": directory if is_stored else None}
     neighbour, is_done = rayrdma.Counter(f"{name}-neighbour", **options), threading.Event()
-    table = (
-        rayrdma.Dict(name, **options)
-        if is_primitive
-        else rayrdma.replicated(Table).options(name=name, **options).remote()
-    )
-    handle = table._actor if is_primitive else table
+    if read:
+        table = handle = rayrdma.replicated(**own_options)(Table).options(name=name, **options).remote()
+    else:
+        handle = (table := rayrdma.Dict(name, **options))._actor
     wait_for(lambda: settled(neighbour._actor), "all replicas")
 
-    def call_neighbour():
+    def repeat(call):
         times = []
-        while not is_done.wait(0.002):
-            times.append(timed(neighbour.add, 1))
+        while not is_done.wait(CALL_INTERVAL_S):
+            times.append(timed(call))
         return times
 
-    with ThreadPoolExecutor(1) as threads:
-        others, own, switch = threads.submit(call_neighbour), [], None
+    with ThreadPoolExecutor(2) as threads:
+        reads = threads.submit(repeat, getattr(table, read) if read else partial(len, table))
+        others, writes, end = threads.submit(repeat, neighbour.add), [], None
         try:
-            while switch is None or own[-1][0] < sum(switch) + AFTER_MOVE_S:
-                keys = range(len(own) * keys_per_call, (len(own) + 1) * keys_per_call)
-                own.append(timed(table.update, {key: f"{key:0{VALUE_CHARS}}" for key in keys}))
-                switch = switch or (None if handle._info.method_suffix else own[-1])
+            while end is None or time.perf_counter() < end:
+                keys = range(len(writes) * keys_per_call, (len(writes) + 1) * keys_per_call)
+                writes.append(timed(table.update, {key: value(key) for key in keys}))
+                end = end or (None if handle._info.method_suffix else time.perf_counter() + AFTER_MOVE_S)
         finally:
             is_done.set()
-    assert (len(table) if is_primitive else table.count()) == len(own) * keys_per_call
+    assert (table.count() if read else len(table)) == len(writes) * keys_per_call
     table.stop()
     neighbour.stop()
-    return switch, own, others.result()
-
-
-def longest_ms(times):
-    return max(seconds for _, seconds in times) * 1e3
+    return writes, reads.result(), others.result()
 
 
 CASES = {
-    "dict": (True, 1, False),
-    "dict-bulk": (True, BULK_KEYS, False),
-    "dict-stored": (True, 10, True),
-    "class": (False, 1, False),
-    "class-bulk": (False, BULK_KEYS, False),
+    "dict": {"keys_per_call": 1},
+    "dict-stored": {"keys_per_call": 10, "is_stored": True},
+    "dict-bulk": {"keys_per_call": BULK_KEYS},
+    "dict-30MB": {"keys_per_call": 1, "value": one_large},
+    "class": {"keys_per_call": 1, "read": "count"},
+    "class-bulk": {"keys_per_call": BULK_KEYS, "read": "count"},
+    "atomic": {"keys_per_call": 10, "read": "count", "atomic": True},
+    "sampled": {"keys_per_call": 20, "value": row, "read": "sample"},
+    "unrepeatable": {"keys_per_call": 20, "value": row, "read": "pid"},
 }
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory(dir=DURABLE_DIRECTORY) as directory, ray_session():
         for case in sys.argv[1:] or CASES:
-            is_primitive, keys_per_call, is_stored = CASES[case]
-            switch, own, others = measure(is_primitive, keys_per_call, directory if is_stored else None)
-            position = own.index(switch)
-            print(
-                f"{case}: the call that follows the move takes {switch[1] * 1e3:.0f} ms; the slowest one before it "
-                f"{longest_ms(own[:position]):.0f} ms, after it {longest_ms(own[position + 1 :]):.0f} ms, "
-                f"and of a neighbour {longest_ms(others):.0f} ms"
-            )
+            write, read, other = (max(took for _, took in times) * 1e3 for times in measure(directory, **CASES[case]))
+            print(f"{case}: the slowest write takes {write:.0f} ms, read {read:.0f} ms, neighbour {other:.0f} ms")

@@ -1,4 +1,4 @@
-"""The operating system's randomness inside a command.
+"""The operating system's randomness inside a command, or inside a read that a move will repeat.
 
 Redirecting ``os.urandom`` also covers `secrets`, ``uuid4``, ``SystemRandom`` and NumPy's unseeded generators.
 """
@@ -22,15 +22,15 @@ _MULTICAST_BIT = 1 << 40
 """Marks the node field of a UUID as random, and not a network card's address."""
 
 
-def _command_sources() -> Sources | None:
-    if (context := current_context(None)) is None or not (context.moment.key and RANDOM_CALLERS.is_method_calling()):
+def _keyed_sources() -> Sources | None:
+    if (context := current_context(None)) is None or not (context.moment.key or context.execution.read_key):
         return None
-    return sources_of(context)
+    return sources_of(context) if RANDOM_CALLERS.is_method_calling() else None
 
 
 def _urandom(real: Callable[..., bytes]) -> Callable[..., bytes]:
     def urandom(size: int, /) -> bytes:
-        if (sources := _command_sources()) is None or operator.index(size) < 0:
+        if (sources := _keyed_sources()) is None or operator.index(size) < 0:
             return real(size)
         return sources.entropy(operator.index(size))
 
@@ -47,7 +47,7 @@ def unseeded_generator_patches(_random: ModuleType) -> Iterator[Patch]:
     real = _random.Random.seed
 
     def seed(self: Any, n: Any = None, /) -> None:
-        if n is None and (sources := _command_sources()) is not None:
+        if n is None and (sources := _keyed_sources()) is not None:
             n = int.from_bytes(sources.entropy(KEY_BYTES), "big")
         real(self, n)
 
@@ -60,7 +60,7 @@ def uuid_patches(uuid: ModuleType) -> Iterator[Patch]:
 
     def wrap(real: Callable[..., Any]) -> Callable[..., Any]:
         def replacement(node: int | None, clock_seq: int | None) -> Any:
-            if (sources := _command_sources()) is None:
+            if (sources := _keyed_sources()) is None:
                 return real(node, clock_seq)
             drawn = int.from_bytes(sources.entropy(8), "big")
             node = drawn >> 16 | _MULTICAST_BIT if node is None else node

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import math
 import time
-from typing import Any
+from typing import Any, NamedTuple
 
 import cloudpickle
 
@@ -23,9 +23,16 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import CATCH_UP
 from rayrdma.replication.executor.catch_up import CatchUp
-from rayrdma.replication.pools.member_record import MemberRecord
+from rayrdma.replication.pools.member_record import MemberRecord, PooledClass
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.pool_machine import EXPORT_CALLS, EXPORT_DIGEST, EXPORT_MEMBER, FINISH_MOVE, START_MOVE
+from rayrdma.replication.pools.pool_machine import (
+    EXPORT_BASE,
+    EXPORT_CALLS,
+    EXPORT_MEMBER,
+    EXPORT_STATE,
+    FINISH_MOVE,
+    START_MOVE,
+)
 
 REQUEST_TIMEOUT_S, ANNOUNCE_TIMEOUT_S = 20.0, 1.0
 """The timeout of a request to the pool or to the new actor, and that of reporting the new location to the pool."""
@@ -33,6 +40,34 @@ CATCH_UP_TIMEOUT_S = 20.0
 """How long the new actor tries to catch up before it freezes the member regardless."""
 SHORT_ROUND_S = 0.003
 """The member is frozen once repeating its latest calls takes less than this, or no longer gets faster."""
+PICKLE_POLL_S = 0.005
+
+
+class Base(NamedTuple):
+    """A copy of a member, its class, and the token of the pool's recording of its later calls."""
+
+    record: MemberRecord
+    pooled: PooledClass
+    token: bytes
+
+
+def fetch_base(pool: PoolRef, actor_id: str, used_token: bytes = b"") -> Base | None:
+    """Copy a member while its pool keeps serving. Return None if it is gone, or is frozen and no longer loaded.
+
+    Args:
+        used_token: the token of a base that is too old.
+    """
+    while found := pool.call(EXPORT_BASE, actor_id, used_token, timeout=REQUEST_TIMEOUT_S):
+        token, (record, pooled), state = found[0], read_export(found[1]), bytearray()
+        while exported := pool.call(EXPORT_STATE, actor_id, token, len(state), timeout=REQUEST_TIMEOUT_S):
+            part, is_last = exported
+            state += part
+            if is_last:
+                record.state = bytes(state)
+                return Base(record, pooled, token)
+            if not part:
+                time.sleep(PICKLE_POLL_S)
+    return None
 
 
 class PoolHandover:
@@ -44,9 +79,9 @@ class PoolHandover:
         reason: why the member is moved.
     """
 
-    def __init__(self, pool: PoolRef, base: MemberRecord, token: str, reason: str) -> None:
+    def __init__(self, pool: PoolRef, base: MemberRecord, token: bytes, reason: str) -> None:
         self._pool_ref, self._actor_id, self._class_key = pool.ref, base.origin, base.key
-        self._token, self._reason, self._position, self._has_same_results = token, reason, 0, True
+        self._token, self._reason, self._position = token, reason, 0
 
     @cached_property
     def _pool(self) -> PoolRef:
@@ -57,48 +92,51 @@ class PoolHandover:
 
     def catch_up(self, log: LogClient) -> None:
         """Freeze the member, and give the new actor's log its final state. Raise an error if that is impossible."""
+        if not (is_repeated := self._approach(log)):
+            self._copy_state(log)  # the cause may not recur, so copy the member once more while it takes calls
+            is_repeated = self._approach(log)
+        with contextlib.suppress(NotHere):  # the normal result
+            self._call(START_MOVE, self._reason)
+        # Fetch again after the freeze, because the member has served calls until then (rule N2).
+        is_repeated = is_repeated and self._repeat_calls(log, math.inf)
+        while not is_repeated:
+            is_repeated = self._copy_state(log)
+
+    def _approach(self, log: LogClient) -> bool:
+        """Repeat the member's calls until few are left. Return False if that fails."""
         deadline, previous_s = time.monotonic() + CATCH_UP_TIMEOUT_S, math.inf
         while True:
             began = time.monotonic()
             is_repeated = self._repeat_calls(log, deadline)
             if not (is_repeated and SHORT_ROUND_S < (took_s := time.monotonic() - began) < previous_s):
-                break
+                return is_repeated
             previous_s = took_s
-        if not is_repeated:
-            self._export(with_state=False)  # if another attempt is needed, the member should keep taking calls
-        with contextlib.suppress(NotHere):  # the normal result
-            self._call(START_MOVE, self._reason)
-        # Fetch again after the freeze, because the member has served calls until then (rule N2).
-        is_repeated = is_repeated and self._repeat_calls(log, math.inf)
-        if not (is_repeated and (self._has_same_results or self._has_same_digest(log))):
-            record = self._export(with_state=True)
-            if not _submit(log, ENCODE(CatchUp(record.used, (), record.state, record.mail))):
-                raise EnvironmentProblem("its new process cannot load its state")
 
     def _repeat_calls(self, log: LogClient, deadline: float) -> bool:
         """Repeat the member's calls until none is left or the deadline has passed. Return False if that fails."""
         while exported := self._call(EXPORT_CALLS, self._token, self._position):
-            calls, self._position, remaining, has_all_results = exported
-            if (is_equal := _submit(log, calls)) is None:
+            calls, self._position, remaining = exported
+            if not _submit(log, calls):
                 break
-            self._has_same_results &= is_equal and has_all_results
             if not remaining or time.monotonic() > deadline:
                 return True
         return False
 
-    def _has_same_digest(self, log: LogClient) -> bool:
-        digest = self._call(EXPORT_DIGEST)
-        return bool(digest and _submit(log, ENCODE(CatchUp(0, digest=digest))))
-
-    def _export(self, with_state: bool) -> MemberRecord:
-        if (export := self._call(EXPORT_MEMBER, with_state)) is None:
+    def _copy_state(self, log: LogClient) -> bool:
+        """Replace the new actor's state by a newer copy of the member. Return whether that copy is from its freeze."""
+        if (base := fetch_base(self._pool, self._actor_id, self._token)) is not None:
+            record, self._token, self._position = base.record, base.token, 0
+        elif (export := self._call(EXPORT_MEMBER)) is not None:
+            record, self._token = read_export(export)[0], b""
+        else:
             raise NotHere
-        record, _ = read_export(export)
         if record.key != self._class_key:
             raise EnvironmentProblem("its class was upgraded during the move")
         if record.since or record.deferred:
             raise EnvironmentProblem("its pool cannot pickle its state")
-        return record
+        if not _submit(log, ENCODE(CatchUp(record.used, (), record.state, record.mail))):
+            raise EnvironmentProblem("its new process cannot load its state")
+        return bool(record.leaves)
 
     def announce(self, name: str, spec: ActorSpec, directory_name: str) -> None:
         """Report the new actor's location to the pool, where the member's callers are waiting for it."""

@@ -21,7 +21,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-import uuid
 from dataclasses import replace
 from functools import partial
 
@@ -44,13 +43,13 @@ from rayrdma.actors.objects.refs.actor_ref import create_actor
 from rayrdma.actors.objects.refs.gateway_selector import find_gateways
 from rayrdma.actors.objects.refs.pooled_ref import PoolRef
 from rayrdma.actors.objects.replica.directory_protocol import Directory
-from rayrdma.actors.objects.services.handover import PoolHandover
+from rayrdma.actors.objects.services.handover import PoolHandover, fetch_base
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, OwnedElsewhere
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.regions import ENCODE
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import (
-    EXPORT_BASE,
     EXPORT_MEMBER,
     FINISH_MOVE,
     LOCATE_MEMBER,
@@ -133,11 +132,11 @@ def _prepare_handover(
     directory: Directory, pool: PoolRef, actor_id: str, reason: str
 ) -> tuple[ActorSpec, PoolHandover] | None:
     """Return the spec and the handover for a member that keeps taking calls. Return None if it no longer takes any."""
-    if (found := pool.call(EXPORT_BASE, actor_id, uuid.uuid4().hex)) is None:
+    if (base := fetch_base(pool, actor_id)) is None or base.record.leaves:
         return None
-    token, export = found
+    export = ENCODE((base.record, base.pooled))
     spec = replace(_build_spec(directory, pool, export, _initial_state(pool, export)), moved=reason)
-    return spec, PoolHandover(pool, read_export(export)[0], token, reason)
+    return spec, PoolHandover(pool, base.record, base.token, reason)
 
 
 def _has_own_storage(pool: PoolRef, name: str) -> bool:

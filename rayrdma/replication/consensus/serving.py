@@ -170,10 +170,10 @@ class Server:
 
     def _delay_ms(self, message: ClientRequest) -> float:
         request, delay_ms = message.request, self._sessions.delay_ms
-        if delay_ms is None or not isinstance(request, Command | CommandGroup):
+        if delay_ms is None or not isinstance(request, Command | CommandGroup | ReadCall):
             return 0.0
-        commands = request.commands if isinstance(request, CommandGroup) else (request,)
-        return max((delay_ms(command.method) for command in commands), default=0.0)
+        calls = request.commands if isinstance(request, CommandGroup) else (request,)
+        return max((delay_ms(call.method, call.arguments) for call in calls), default=0.0)
 
     def _submit_group(self, client: int, number: int, group: CommandGroup, more: bool) -> None:
         answers: dict[int, Any] = {}

@@ -1,4 +1,4 @@
-"""Delays the commands that the state machine wants to receive more slowly, while other clients continue."""
+"""Delays the calls that the state machine wants to receive more slowly, while other clients continue."""
 
 from __future__ import annotations
 

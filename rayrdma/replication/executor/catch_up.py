@@ -2,13 +2,14 @@
 
 The new actor starts from a pickle of the member, and repeats the calls that the member has served since. If every
 result and every message is the same, no caller can distinguish the two, even if a method is not deterministic. Reads
-are repeated too for that reason. Otherwise the digests of the two final states must be equal, or else the member's
-final state is installed. Both of those take time in proportion to the state.
+are repeated too for that reason, with their original random numbers and clock readings. If anything differs, a newer
+pickle of the member is installed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from hashlib import sha256
 
 import msgspec
 
@@ -24,15 +25,18 @@ class RecordedCall(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     Attributes:
         moment: the command's log timestamp and seed; None for a read.
-        result: the packed result; empty if it was too large to record.
+        result: the packed result, its `hash_result` if it is large, or None if it need not be compared.
         sent: the digest of the actor's outbox after the call.
+        read_key, read_times_ns: the secret of a read's random numbers, and the times that it has read from the clock.
     """
 
     method: str
     arguments: bytes
     moment: Moment | None
-    result: bytes
+    result: bytes | int | None
     sent: int
+    read_key: bytes = b""
+    read_times_ns: Sequence[int] = ()
 
 
 class CatchUp(Record, frozen=True):
@@ -41,7 +45,6 @@ class CatchUp(Record, frozen=True):
     Attributes:
         time_ns: the pool's log time. No later command of the actor has an earlier one.
         calls: the calls to repeat.
-        digest: the digest that the state must have after the calls; 0 if it is not compared.
         state, outbox: the pickled instance and the outbox to install; empty if calls are repeated instead.
     """
 
@@ -49,7 +52,6 @@ class CatchUp(Record, frozen=True):
     calls: Sequence[RecordedCall] = ()
     state: bytes = b""
     outbox: bytes = b""
-    digest: int = 0
 
 
 read_catch_up: Callable[[bytes], CatchUp] = msgspec.msgpack.Decoder(CatchUp).decode
@@ -59,18 +61,32 @@ def repeat_calls(machine: ActorMachine, calls: Sequence[RecordedCall], with_read
     """Execute recorded calls, and return the methods of those that behave differently.
 
     Args:
-        with_reads: whether to repeat reads. A later replay must not, because a read may depend on the current time.
+        with_reads: whether to repeat reads. A later replay must not, because it may run in another environment.
     """
     execution, different = machine.execution, set()
     with execution.replaying():
         for call in calls:
             if call.moment is not None or with_reads:
                 execution.clock_ns = 0
-                result = machine.call(call.method, call.arguments, call.moment or READ_MOMENT)
+                result = _repeat(machine, call)
                 if not (_is_same(call.result, result) and machine.outbox.digest() == call.sent):
                     different.add(call.method)
     return different
 
 
-def _is_same(recorded: bytes, result: bytes) -> bool:
-    return not recorded or is_equal_result(recorded, result) or "" != error_in(recorded) == error_in(result)
+def _repeat(machine: ActorMachine, call: RecordedCall) -> bytes:
+    if call.moment is not None:
+        return machine.call(call.method, call.arguments, call.moment)
+    with machine.execution.repeatable_read(call.read_key, [*call.read_times_ns]):
+        return machine.call(call.method, call.arguments, READ_MOMENT)
+
+
+def hash_result(result: bytes) -> int:
+    """Return what is recorded of a large packed result. Equal values can have different pickles, and so hashes."""
+    return int.from_bytes(sha256(result).digest()[:8], "big")
+
+
+def _is_same(recorded: bytes | int | None, result: bytes) -> bool:
+    if isinstance(recorded, int):
+        return recorded == hash_result(result)
+    return recorded is None or is_equal_result(recorded, result) or "" != error_in(recorded) == error_in(result)

@@ -32,7 +32,7 @@ from rayrdma.replication.pools.member_table import (
 )
 from rayrdma.replication.pools.members import Member
 from rayrdma.replication.pools.pool_machine import START_MOVE, TRANSACTION, Pool
-from rayrdma.replication.serde.calls import error_in, largest_number, may_import, pack, raised_in
+from rayrdma.replication.serde.calls import error_in, largest_number, may_import, pack, raised_in, small_object_bytes
 from rayrdma.replication.serde.instance import load_state
 from rayrdma.replication.serde.values import check_copyable, load
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -45,7 +45,7 @@ MIN_POOL_LIMIT_FOR_MOVES_BYTES = 256 << 20
 That limit follows the node's free memory, so a lower one means that there is none to spare for another actor.
 """
 MAX_ARGUMENT_BYTES = 2 * MAX_MEMBER_BYTES
-"""A call with larger arguments is executed only after its member has moved out, because it would stall the pool."""
+"""A call with more `small_object_bytes` waits until its member has moved out. Loading them would stall the pool."""
 LARGE_GROWTH_BYTES = 1 << 14
 """The threshold for checking a member more often.
 
@@ -70,12 +70,12 @@ class MemberChecks:
         # The records of the members that the running command has reached, from before it; None if it is not checked.
         self._saved: dict[str, MemberRecord] | None = None
 
-    def must_stop_growing(self, origin: str, size: int, limit: int, argument_bytes: int = 0) -> bool:
+    def must_stop_growing(self, origin: str, size: int, limit: int, arguments: bytes = b"") -> bool:
         """Request a member's move if it is too large. Return whether it is too large even to take calls until then."""
         if size <= MAX_MEMBER_BYTES or limit <= MIN_POOL_LIMIT_FOR_MOVES_BYTES:
             return False
         self._pool.outgrown.add(origin)
-        return size > MAX_OUTGROWN_BYTES or argument_bytes > MAX_ARGUMENT_BYTES
+        return size > MAX_OUTGROWN_BYTES or small_object_bytes(arguments) > MAX_ARGUMENT_BYTES
 
     def check_create(self, full: StateTooLarge | None, data: bytes, given: bytes) -> None:
         """Raise `Replaced` if a new member does not fit into the pool, and `CodeUnavailable` if it cannot be loaded."""

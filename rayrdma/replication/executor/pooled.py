@@ -29,7 +29,6 @@ from rayrdma.replication.consensus.interface import (
 )
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.commands import (
-    COSTLY_CHECK_BYTES,
     Actors,
     MethodInfo,
     Replaced,
@@ -50,7 +49,7 @@ from rayrdma.replication.pools.pool_machine import (
     EXPIRE_MEMBER,
     EXPORT_BASE,
     EXPORT_CALLS,
-    EXPORT_DIGEST,
+    EXPORT_STATE,
     EXPORTS,
     GET_MAINTENANCE,
     LOCATE_MEMBER,
@@ -83,13 +82,13 @@ class PoolExecutor(Executor):
         self._methods: dict[tuple[str, str], MethodInfo] = {}  # by class key and method
         self._read_counts: dict[str, int] = {}
         self._replayed_moment: Moment | None = None
-        self._recorder = recorder = Recorder(pool, lambda: max(self.time, self.clock_ns))
+        self._recorder = recorder = Recorder(pool, lambda: max(self.time, self.clock_ns), host.key)
         self._recordings = recorder.recordings
         pool.on_removed, pool.guard, pool.in_background = self._forget_member, self, self._fork
         pool.reads |= {
             EXPORT_BASE: recorder.export_base,
             EXPORT_CALLS: recorder.export_calls,
-            EXPORT_DIGEST: self._export_digest,
+            EXPORT_STATE: recorder.export_state,
         }
 
     def _forget_member(self, origin: str) -> None:
@@ -207,8 +206,7 @@ class PoolExecutor(Executor):
         for record in self._records(actors):
             if record.leaves or (not self._execution.is_replay and record.origin in pool.markers.suspects):
                 return 0
-            is_moving = record.origin in self._recordings and record.size >= COSTLY_CHECK_BYTES
-            if is_moving and not (record.verify or self._execution.is_replay):
+            if record.origin in self._recordings and not (record.verify or self._execution.is_replay):
                 return 0  # the move compares every result instead
             if with_primitives or not pool.classes[record.key].ready_made:
                 member = pool.load_member(record.origin)
@@ -237,13 +235,6 @@ class PoolExecutor(Executor):
         if member.rolls_back:
             self._forget_calls(member)
         return self._pool.serialize_in_background(member, lambda: [b"%d" % member.digest()])
-
-    def _export_digest(self, origin: str) -> int:
-        """Execute the read `EXPORT_DIGEST`: return the digest of a member's state, or 0 if a copy is the better way."""
-        member = self._pool.loaded.get(origin)
-        if member is None or origin in self._pool.markers.suspects or not self.is_quick_to_digest((origin,)):
-            return 0
-        return self._inspect(member, member.digest)
 
     def _forget_calls(self, member: Member | None) -> None:
         """Pickle a member, so that no rollback replays its calls so far. They may not be repeatable."""
@@ -308,12 +299,13 @@ class PoolExecutor(Executor):
             if method == TRANSACTION:
                 return any([self._admit_call(*each, moment) for each in self._transaction_calls(arguments)])  # noqa: C419
             record = pool.records[call[1][0]]
-            is_declared = self._admit_call(record, call[0].method, arguments, moment)
             if (size := record.size + len(arguments)) > MAX_MEMBER_BYTES:
-                if self._checks.must_stop_growing(record.origin, size, self._limit, len(arguments)):
+                self._check_may_stay(record, moment)
+                if self._checks.must_stop_growing(record.origin, size, self._limit, arguments):
                     raise Replaced(START_MOVE, pack((record.origin, TOO_LARGE_REASON)))
-                if record.origin in pool.outgrown:
-                    self._recorder.start_early(record.origin)
+            is_declared = self._admit_call(record, call[0].method, arguments, moment)
+            if record.origin in pool.outgrown:
+                self._recorder.start_early(record.origin)
             return is_declared
         # A replay would differ in a stand-alone actor too, so this error must not cause a move.
         except ReplayDiffers as error:
@@ -430,10 +422,9 @@ class PoolExecutor(Executor):
         ):
             return pack_exception(fatal_call_error(call_name(record.kind, called), reason, is_pooled=True))
         calls = self._read_counts[record.key + called] = self._read_counts.get(record.key + called, 0) + 1
-        refused_before, began_ns = pool.refused_reads, pool.clock()
-        result = pool.read(method, arguments, is_power_of_two(calls) and record.size < MAX_DRY_RUN_READ_STATE_BYTES)
-        if self._recordings and called != CLASS_VERSION:
-            self._recorder.record(method, arguments, None, result, began_ns)
+        refused_before = pool.refused_reads
+        read = self._recorder.read if self._recordings and called != CLASS_VERSION else pool.read
+        result = read(method, arguments, is_power_of_two(calls) and record.size < MAX_DRY_RUN_READ_STATE_BYTES)
         if self._step_down_error is not None:
             raise self._step_down_error
         # After a refusal, reset the call count so that the next call is checked too.

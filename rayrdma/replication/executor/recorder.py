@@ -1,28 +1,31 @@
 """Records the calls of the members that have outgrown their pool, so that their new actors can `catch_up`.
 
 A recording exists only in the leader, and ends with its term. While it lasts, the pool avoids pickling the member, and
-throttles the member's commands so that the new actor can repeat them faster than they arrive.
+throttles the member's calls so that the new actor can repeat them faster than they arrive.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable
+from hashlib import blake2b
+from itertools import count
 
 from msgspec.structs import replace
 
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.executor.catch_up import CatchUp, RecordedCall
+from rayrdma.replication.consensus.interface import BackgroundCall, Moment
+from rayrdma.replication.executor.catch_up import CatchUp, RecordedCall, hash_result
+from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES
 from rayrdma.replication.pools.member_table import MAX_UNPICKLED_BYTES
 from rayrdma.replication.pools.members import Member
 from rayrdma.replication.pools.pool_machine import Pool
 
 MAX_RECORDING_NS, MAX_UNREQUESTED_NS = 60_000_000_000, 10_000_000_000
 """The age at which a recording is dropped because its move has evidently failed, and because no move has begun."""
-MAX_RECORDED_RESULT_BYTES = 1 << 16
-RECORDED_CALL_BYTES = 200
-"""The memory that a recorded call takes besides its arguments and its result."""
+MAX_RECORDED_RESULT_BYTES, LARGE_CALL_BYTES, STATE_PART_BYTES = 1 << 16, 1 << 16, 1 << 20
+RECORDED_CALL_BYTES, CLOCK_READING_BYTES = 200, 40
+"""The memory that a recorded call takes besides its arguments and its result, and that of each time it reads."""
 THROTTLE_NS_PER_BYTE, THROTTLE_STEP_BYTES = 80, 64 << 20
 """A member may add 12 MB a second to its recording: half of that from the step's size, a third from twice that size."""
 CATCH_UP_SPEEDUP, MAX_SLOWDOWN = 3, 10
@@ -30,9 +33,7 @@ CATCH_UP_SPEEDUP, MAX_SLOWDOWN = 3, 10
 delays are multiplied by up to the second factor.
 """
 MIN_THROTTLE_NS, MAX_THROTTLE_NS = 2_000_000, 25_000_000
-"""The shortest delay of a command, and the longest that several earlier commands can cause together."""
-READ_BURST_NS = 100_000_000
-"""Reads are not throttled. They are recorded until their total cost exceeds the recording's age by this much."""
+"""The shortest delay of a call, and the longest that several earlier calls can cause together."""
 MAX_FETCH_COST_NS = 40_000_000
 """The total cost of the calls in one response to the new actor, unless a single call costs more."""
 
@@ -42,44 +43,57 @@ class Recording:
 
     Attributes:
         base: the member's record when the recording began.
-        token: identifies the recording among those of all leaders; empty until a move has requested it.
+        pickling: the call that produces the state of ``base``; None if ``base`` has it.
+        token: identifies the recording among those of all leaders.
+        is_requested: whether a move has requested the recording.
         costs_ns: for each number of calls, an estimate of how long transferring and repeating them takes.
         size: the memory that the calls take, in bytes.
-        is_repeatable: whether every command so far can be repeated.
-        has_all_results: whether ``calls`` includes every read and every result that has to be compared.
-        next_command_ns: the time before which the member's next command is delayed.
+        is_repeatable: whether every call so far can be repeated.
+        next_call_ns: by `_lane`, the time before which the next call is delayed.
     """
 
-    def __init__(self, member: Member, now_ns: int) -> None:
-        self.member, self.base, self.token = member, replace(member.record), ""
+    def __init__(self, member: Member, token: bytes, pickling: BackgroundCall | None, now_ns: int) -> None:
+        self.member, self.base, self.token, self.pickling = member, replace(member.record), token, pickling
+        if pickling is not None:
+            self.base = replace(self.base, state=b"", since=b"", mail=member.outbox.snapshot())
         self.calls: list[RecordedCall] = []
         self.costs_ns, self.size, self.commands = [0], 0, 0
-        self.began_ns = self.next_command_ns = now_ns
-        # A verified actor may not depend on an unverified replay. An atomic one replays too slowly to catch up.
-        self.is_repeatable = not (self.base.verify or self.base.atomic or self.base.since)
-        self.has_all_results, self._reads_ns = True, 0
+        self.began_ns, self.is_requested = now_ns, False
+        self.next_call_ns: dict[tuple[str, bool], int] = {}
+        self.is_repeatable = not self.base.since
         self._slowdown, self._first_fetch_ns = 1.0, 0
-        member.has_called_others = member.execution.has_read_effect = False
+        member.has_called_others = False
 
     def add(self, call: RecordedCall, began_ns: int, now_ns: int) -> None:
-        """Add a call that ran between the two times, and delay the next command accordingly."""
-        size = RECORDED_CALL_BYTES + len(call.arguments) + len(call.result)
+        """Add a call that ran between the two times, and delay its lane's next call accordingly."""
+        size = RECORDED_CALL_BYTES + len(call.arguments) + (len(call.result) if type(call.result) is bytes else 0)
+        size += CLOCK_READING_BYTES * len(call.read_times_ns)
         transfer_ns = size * THROTTLE_NS_PER_BYTE * (self.size + THROTTLE_STEP_BYTES) // THROTTLE_STEP_BYTES
         cost_ns = max(2 * (now_ns - began_ns), transfer_ns)
-        if call.moment is None:
-            self._reads_ns += cost_ns
-            if self.member.execution.has_read_effect or self._reads_ns > now_ns - self.began_ns + READ_BURST_NS:
-                self.has_all_results = False
-            if not self.has_all_results:
-                return
-        self.size += size
+        self.size, self.commands = self.size + size, self.commands + (call.moment is not None)
+        # A verified actor may not depend on an unverified replay.
+        self.is_repeatable &= not (self.member.has_called_others or self.base.verify)
         if self.is_repeatable:
             self.calls.append(call)
             self.costs_ns.append(self.costs_ns[-1] + cost_ns)
-        if call.moment is not None:
-            self.commands, cost_ns = self.commands + 1, int(cost_ns * self._slowdown)
-            after_earlier_ns = min(self.next_command_ns + cost_ns, now_ns + MAX_THROTTLE_NS)
-            self.next_command_ns = max(began_ns + cost_ns, after_earlier_ns)
+        earlier_ns = self.next_call_ns.pop(lane := _lane(call.method, call.arguments), 0)
+        rivals = sum(each > now_ns + MIN_THROTTLE_NS // 2 for each in self.next_call_ns.values())  # they share the rate
+        cost_ns = int(cost_ns * self._slowdown * (1 + rivals))
+        self.next_call_ns[lane] = max(began_ns + cost_ns, min(earlier_ns + cost_ns, now_ns + MAX_THROTTLE_NS))
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the state of ``base`` could not be pickled in the background."""
+        return self.pickling is not None and self.pickling.poll() == 0
+
+    def read_state(self, start: int) -> tuple[bytes, bool]:
+        """Return a part of the state of ``base``, and whether it is the last. It is empty until the state is ready."""
+        stop = start + STATE_PART_BYTES
+        if self.pickling is None:
+            return self.base.state[start:stop], stop >= len(self.base.state)
+        if not (size := self.pickling.poll()):
+            return b"", False
+        return self.pickling.read(start, min(stop, size)), stop >= size
 
     def fetch(self, position: int, now_ns: int) -> list[RecordedCall]:
         """Return the next calls for a new actor that has repeated ``position`` ones, and adapt the throttle to it."""
@@ -96,10 +110,12 @@ class Recorder:
 
     Args:
         log_time_ns: returns the latest log time that a command has seen.
+        key: a secret of this replica.
     """
 
-    def __init__(self, pool: Pool, log_time_ns: Callable[[], int]) -> None:
+    def __init__(self, pool: Pool, log_time_ns: Callable[[], int], key: bytes) -> None:
         self._pool, self._log_time_ns = pool, log_time_ns
+        self._secrets = (blake2b(b"%d" % each, digest_size=32, key=key, person=b"moves").digest() for each in count())
         self.recordings: dict[str, Recording] = {}
         self._started: set[str] = set()
         pool.recorded = self.recordings.keys()
@@ -109,36 +125,59 @@ class Recorder:
         if origin not in self._started:
             self._start(origin)
 
-    def _start(self, origin: str) -> Recording | None:
-        """Return a member's complete recording, or start a new one. Return None if the member takes no more calls."""
+    def _start(self, origin: str, used_token: bytes = b"") -> Recording | None:
+        """Return a member's complete recording, or start a new one. Return None if the member cannot be loaded."""
         pool = self._pool
         self._started = {origin, *self._started & pool.outgrown}
-        if (member := pool.load_member(origin)) is None:
+        if (member := pool.loaded.get(origin) or pool.load_member(origin)) is None:
             return None
-        if (recording := self.recordings.get(origin)) is None or not self._is_complete(recording):
+        old, pickling = self.recordings.get(origin), None
+        has_failed = old is not None and old.has_failed
+        if old is not None and old.token != used_token and self._is_complete(old) and not has_failed:
+            return old
+        is_large = member.is_slow_to_pickle or member.record.size + member.unsaved_bytes >= COSTLY_CHECK_BYTES
+        if member.calls_since_pickle and is_large and not has_failed:
+            pickling = pool.serialize_in_background(member, lambda: [member.pickled(is_checked=False)])
+        if pickling is None:
             pool.pack(member)
-            recording = self.recordings[origin] = Recording(member, pool.clock())
+        recording = self.recordings[origin] = Recording(member, next(self._secrets), pickling, pool.clock())
         return recording
 
-    def record(self, method: str, arguments: bytes, moment: Moment | None, result: bytes, began_ns: int) -> None:
-        """Add a call that has just run to its member's recording, if it has one. A read has no ``moment``."""
-        called, _, origin = method.rpartition("@")
-        if (recording := self.recordings.get(origin)) is None or recording.member.record.leaves:
-            return
-        member, now_ns = recording.member, self._pool.clock()
-        if member.has_called_others:
-            recording.is_repeatable = False
-        if len(result) > MAX_RECORDED_RESULT_BYTES:
-            result = b""
-            recording.has_all_results &= member.pooled.ready_made
-        if moment is not None or not member.pooled.ready_made:  # a primitive's commands determine all of its state
-            recording.add(RecordedCall(called, arguments, moment, result, member.outbox.digest()), began_ns, now_ns)
-        max_age_ns = MAX_RECORDING_NS if recording.token else MAX_UNREQUESTED_NS
+    def _recording_for(self, method: str) -> Recording | None:
+        recording = self.recordings.get(method.rpartition("@")[2])
+        return None if recording is None or recording.member.record.leaves else recording
+
+    def record(self, method: str, arguments: bytes, moment: Moment, result: bytes, began_ns: int) -> None:
+        """Add a command that has just run to its member's recording, if it has one."""
+        if (recording := self._recording_for(method)) is not None:
+            self._add(recording, _describe(recording.member, method, arguments, moment, result), began_ns)
+
+    def read(self, method: str, arguments: bytes, dry_run: bool) -> bytes:
+        """Execute a member's read, and record it if it might reveal what a recorded command has done."""
+        pool, recording, execution = self._pool, self._recording_for(method), self._pool.execution
+        # A primitive's commands determine all of its state.
+        if (
+            recording is None
+            or recording.member.pooled.ready_made
+            or not (recording.commands and recording.is_repeatable)
+        ):
+            return pool.read(method, arguments, dry_run)
+        key, times_ns, began_ns, execution.has_read_effect = next(self._secrets), list[int](), pool.clock(), False
+        with execution.repeatable_read(key, times_ns):
+            result = pool.read(method, arguments, False)
+        recording.is_repeatable &= not execution.has_read_effect
+        call = _describe(recording.member, method, arguments, None, result)
+        self._add(recording, replace(call, read_key=key, read_times_ns=times_ns), began_ns)
+        return result
+
+    def _add(self, recording: Recording, call: RecordedCall, began_ns: int) -> None:
+        recording.add(call, began_ns, now_ns := self._pool.clock())
+        max_age_ns = MAX_RECORDING_NS if recording.is_requested else MAX_UNREQUESTED_NS
         if recording.size > MAX_UNPICKLED_BYTES or now_ns > recording.began_ns + max_age_ns:
-            del self.recordings[origin]
+            del self.recordings[recording.base.origin]
 
     def require_state(self, origin: str) -> None:
-        """Make a member's move copy its final state, because it has done something that cannot be repeated."""
+        """Make a member's move copy its state again, because it has done something that cannot be repeated."""
         if (recording := self.recordings.get(origin)) is not None:
             recording.is_repeatable = False
 
@@ -151,33 +190,55 @@ class Recorder:
             and (member.record.changes, member.record.key) == (base.changes + recording.commands, base.key)
         )
 
-    def delay_ms(self, method: str) -> float:
-        """Return how long the leader should wait before it accepts a command."""
-        if (recording := self.recordings.get(method.rpartition("@")[2])) is None or recording.member.record.leaves:
+    def delay_ms(self, method: str, arguments: bytes) -> float:
+        """Return how long the leader should wait before it accepts a call."""
+        if (recording := self._recording_for(method)) is None:
             return 0.0
-        delay_ns = recording.next_command_ns - self._pool.clock()
+        delay_ns = recording.next_call_ns.get(_lane(method.rpartition("@")[0], arguments), 0) - self._pool.clock()
         return delay_ns / 1e6 if delay_ns > MIN_THROTTLE_NS else 0.0
 
-    def export_base(self, origin: str, token: str) -> tuple[str, bytes] | None:
-        """Execute the read `EXPORT_BASE`: return the token and the exported base of a member's recording.
+    def export_base(self, origin: str, used_token: bytes) -> tuple[bytes, bytes] | None:
+        """Execute the read `EXPORT_BASE`: return the token of a recording, and its exported base without the state.
 
         Args:
-            token: a unique string, which becomes the recording's token unless it has one.
+            used_token: the token of a recording that is of no more use to the new actor, or empty.
         """
-        if (recording := self._start(origin)) is None:
+        if (recording := self._start(origin, used_token)) is None:
             return None
-        recording.token = recording.token or token
-        return recording.token, ENCODE((recording.base, recording.member.pooled))
+        recording.is_requested = True
+        return recording.token, ENCODE((replace(recording.base, state=b""), recording.member.pooled))
 
-    def export_calls(self, origin: str, token: str, position: int) -> tuple[bytes, int, int, bool] | None:
+    def export_state(self, origin: str, token: bytes, start: int) -> tuple[bytes, bool] | None:
+        """Execute the read `EXPORT_STATE`: return `Recording.read_state`, or None if the state is lost."""
+        if (recording := self._find(origin, token)) is None or recording.has_failed:
+            return None
+        return recording.read_state(start)
+
+    def export_calls(self, origin: str, token: bytes, position: int) -> tuple[bytes, int, int] | None:
         """Execute the read `EXPORT_CALLS`: return some of the calls after the first ``position`` ones.
 
         Returns:
-            The encoded `CatchUp`, the next position, the number of calls after that, and whether the recording has
-            all results. None if it is gone, or lacks a command.
+            The encoded `CatchUp`, the next position, and the number of calls after that. None if the recording is
+            gone, or lacks a call.
         """
-        recording = self.recordings.get(origin)
-        if recording is None or recording.token != token or not self._is_complete(recording):
+        if (recording := self._find(origin, token)) is None or not self._is_complete(recording):
             return None
         end = position + len(calls := recording.fetch(position, self._pool.clock()))
-        return ENCODE(CatchUp(self._log_time_ns(), calls)), end, len(recording.calls) - end, recording.has_all_results
+        return ENCODE(CatchUp(self._log_time_ns(), calls)), end, len(recording.calls) - end
+
+    def _find(self, origin: str, token: bytes) -> Recording | None:
+        recording = self.recordings.get(origin)
+        return recording if recording is not None and recording.token == token else None
+
+
+def _lane(method: str, arguments: bytes) -> tuple[str, bool]:
+    """Return the group of calls that delay each other. A cheap call should not wait because of a costly one."""
+    return method, len(arguments) > LARGE_CALL_BYTES
+
+
+def _describe(member: Member, method: str, arguments: bytes, moment: Moment | None, result: bytes) -> RecordedCall:
+    """Return the record of a call that has just run."""
+    kept: bytes | int | None = result
+    if len(result) > MAX_RECORDED_RESULT_BYTES:
+        kept = None if member.pooled.ready_made else hash_result(result)
+    return RecordedCall(method.rpartition("@")[0], arguments, moment, kept, member.outbox.digest())

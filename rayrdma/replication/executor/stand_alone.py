@@ -290,8 +290,6 @@ class StandAloneExecutor(Executor):
             self._load(SavedState(catch_up.state, catch_up.outbox))
             self.verifier.reset(ITSELF)
             self._methods, self._deferred_digest = {}, None
-        if catch_up.digest and catch_up.digest != self.machine.digest():
-            return CATCH_UP
         different = repeat_calls(self.machine, catch_up.calls, with_reads)
         # Equal results show what the early digests of a large state are for: that a method's results do not vary.
         for method in dict.fromkeys(call.method for call in catch_up.calls):
@@ -312,7 +310,7 @@ class StandAloneExecutor(Executor):
         assert self._expected is not None
         stored = next(self._expected)
         assert stored is not None
-        was_equal = load(stored.result)  # if not, a later command compares or replaces the state
+        was_equal = load(stored.result)  # if not, a later command replaces the state
         if was_equal is not None and (method := self._catch_up(arguments, with_reads=False)) and was_equal:
             names = method_names(type(self.machine.value).__name__, method)
             text = f"replaying {''.join(names) or 'a call'} has another outcome than it had in the actor's pool"

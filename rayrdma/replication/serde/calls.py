@@ -7,6 +7,7 @@ code on its replicas.
 from __future__ import annotations
 
 import pickle
+import pickletools
 import re
 from collections.abc import Sequence
 from contextlib import suppress
@@ -21,6 +22,12 @@ from rayrdma.replication.serde.values import MSGPACK_TYPES, PICKLE_PREFIX, WRITA
 
 NO_ARGUMENTS = ENCODE(((), {}))
 """The packed form of an empty argument list. All arguments that are packed as MessagePack share its first byte."""
+_COUNT_BYTES = {
+    pickletools.TAKEN_FROM_ARGUMENT1: 1,
+    pickletools.TAKEN_FROM_ARGUMENT4U: 4,
+    pickletools.TAKEN_FROM_ARGUMENT8U: 8,
+}
+"""The size of the byte count that precedes each kind of variable-length argument in a pickle."""
 search_large_integer = re.compile(b"[\xcd-\xcf]").search
 """Search bytes for the MessagePack prefix of an integer of 256 or more. Strings can cause false positives."""
 INTEGER_SCAN_BYTES = 100
@@ -125,6 +132,24 @@ def make_portable(error: BaseException, answer: object = None) -> None:
 def may_import(data: bytes) -> bool:
     """Return whether loading ``data`` may import a module, because it is a pickle that may name a class or function."""
     return data[:1] == PICKLE_PREFIX and data.find(pickle.STACK_GLOBAL) >= 0
+
+
+def small_object_bytes(data: bytes) -> int:
+    """Return the size of packed arguments without their large buffers and strings, which are quick to load.
+
+    A pickler writes those between its frames, so they are found without reading any frame.
+    """
+    if data[:1] != PICKLE_PREFIX:
+        return 0
+    size, position = len(data), 0
+    while position < len(data):
+        opcode = pickletools.code2op[chr(data[position])]  # type: ignore[attr-defined]
+        width = 0 if opcode.arg is None else opcode.arg.n
+        count_bytes = 8 if opcode.name == "FRAME" else _COUNT_BYTES.get(width, 0)
+        position += 1 + (count_bytes or max(0, width))
+        position += (length := int.from_bytes(data[position - count_bytes : position], "little"))
+        size -= 0 if opcode.name == "FRAME" else length
+    return size
 
 
 def pack_with_result(arguments: tuple[Sequence[Any], dict[str, Any]], result: Any) -> bytes:

@@ -36,6 +36,13 @@ class Large:
         return self.count
 
 
+def break_forks(world, failure):
+    """Make the replicas' forks fail in the named way, or leave them alone for None."""
+    fork = incarnation.fork_call
+    forks = {None: fork, "no fork": lambda *_: None, "failed child": lambda _, timeout_s: fork(list, timeout_s)}
+    world.linker.patch(incarnation, "fork_call", forks[failure])
+
+
 class Scene:
     """A large actor, and counts of what its replicas do."""
 
@@ -248,9 +255,7 @@ def test_a_follower_that_the_ring_has_overtaken_keeps_its_state(monkeypatch):
 @pytest.mark.parametrize("failure", [None, "no fork", "failed child"])
 def test_a_digest_finds_a_divergence_that_no_result_shows(monkeypatch, failure):
     with SimulatedCluster(storage=False) as cluster:
-        fork = incarnation.fork_call
-        forks = {"no fork": lambda *_: None, "failed child": lambda _, timeout_s: fork(list, timeout_s)}
-        cluster._world.linker.patch(incarnation, "fork_call", forks.get(failure, fork))
+        break_forks(cluster._world, failure)
         scene = Scene(cluster, monkeypatch)
         scene.count = scene.actor.add(diverges=True)
         assert len({each.machine.value.hidden for each in scene.incarnations.values()}) > 1

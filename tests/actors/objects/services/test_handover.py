@@ -2,22 +2,28 @@
 
 import contextlib
 import os
+import random
 import secrets
 import time
 from functools import partial
 from pathlib import Path
 
+import numpy as np
 import pytest
 import ray
+from numpy.random import default_rng
 
 import rayrdma
+from rayrdma.actors.objects.direct.ray_hooks import SWITCH
 from rayrdma.actors.objects.hosting import manager_actor
 from rayrdma.actors.objects.services import handover
 from rayrdma.actors.objects.services.handover import PoolHandover
 from rayrdma.mutants.diff import read_patches
-from rayrdma.replication.executor import member_checks, pooled
+from rayrdma.replication.executor import member_checks, pooled, recorder
 from rayrdma.replication.pools import member_table
+from rayrdma.replication.pools.pool_machine import Pool
 from tests.actors.objects.directory.test_name_races import before, wait_for
+from tests.actors.objects.replica.test_large_states import break_forks
 from tests.mutation import rejecting_missing_names
 from tests.simulated import in_client, restart_cluster
 from tests.simulation.actors import SOURCES
@@ -38,6 +44,9 @@ class Notes:
     def add(self, item):
         self.items.append(item)
         return item
+
+    def add_and_fail(self, item):
+        return self.add(item) / 0
 
     def add_token(self):
         return self.add((secrets.token_hex(), time.time()))
@@ -75,8 +84,9 @@ class Notes:
         return self.items
 
     @rayrdma.read
-    def sample(self):
-        return secrets.token_hex()
+    def sample(self, size=1):
+        drawn = secrets.token_hex(), random.random(), np.random.rand(size), default_rng().random()
+        return *drawn, time.time(), time.monotonic()
 
     @rayrdma.read
     def export(self, path):
@@ -87,16 +97,22 @@ class Notes:
 class Move:
     """A stored member, `notes`, whose move is paused just before a step of its new manager."""
 
-    def __init__(self, world, step=(PoolHandover, "catch_up"), **options):
+    def __init__(self, world, step=(PoolHandover, "catch_up"), atomic=False, **options):
         for module in member_checks, member_table, pooled:
             world.linker.patch(module, "MAX_MEMBER_BYTES", LIMIT)
-        for module in member_checks, pooled:
+        for module in member_checks, recorder:
             world.linker.patch(module, "COSTLY_CHECK_BYTES", LIMIT)
-        self.world, self.manager, self.is_paused, self.has_copied = world, None, True, False
-        create = partial(rayrdma.replicated(Notes).options, pool="pool", storage_path=world.disk.path, **options)
+        self.world, self.manager, self.is_paused = world, None, True
+        self.copies = []  # for each further copy of the state, whether the member was frozen
+        create = partial(
+            rayrdma.replicated(atomic=atomic)(Notes).options, pool="pool", storage_path=world.disk.path, **options
+        )
         self.neighbour, self.notes = create(name="neighbour").remote(), create(name="notes").remote()
         before(world, *step, self._pause)
-        before(world, PoolHandover, "_export", lambda: setattr(self, "has_copied", True))
+        copy = PoolHandover._copy_state
+        world.linker.patch(
+            PoolHandover, "_copy_state", lambda *args: self.copies.append(copy(*args)) or self.copies[-1]
+        )
         self.notes.pad(bytes(LIMIT))
         wait_for(lambda: self.manager)
 
@@ -132,7 +148,7 @@ def repeatable_calls(world):
     move.notes.send(move.neighbour, "later", after=8)
     time.sleep(1)
     assert move.finish() == [*tokens, "received"]
-    assert not move.has_copied
+    assert not move.copies
     time.sleep(10)
     assert move.neighbour.get() == ["sent", "later"]
     os.kill(move.notes.status().leader.pid, 9)
@@ -175,6 +191,7 @@ def different_read(world):
 
 def different_slow_read(world):
     move = without_follower_reports(world)
+    move.notes.add(0)
     for _ in range(5):
         move.notes.get_slowly()
     move.notes.add_pid_quietly()
@@ -184,10 +201,39 @@ def different_slow_read(world):
 def random_read(world):
     move = Move(world)
     move.notes.add(1)
-    move.notes.sample()
+    assert {*move.notes.sample()[:2]}.isdisjoint(move.notes.sample(100_000)[:2])
+    time.sleep(1)
     move.notes.add(2)
     assert move.finish() == move.restored() == [1, 2]
-    assert not move.has_copied
+    assert not move.copies
+
+
+def every_call_differs(world):
+    move, seen = without_follower_reports(world), []
+    while move.notes._info.method_suffix:
+        move.is_paused = len(seen) < 3
+        seen.append(move.notes.add_pid())
+    assert move.finish()[: len(seen) - 1] == seen[:-1]  # the last call ran on the new actor's replicas
+    assert move.copies == [False, True]
+
+
+def atomic(world):
+    move = Move(world, atomic=True)
+    move.notes.add(1)
+    with pytest.raises(ZeroDivisionError):
+        move.notes.add_and_fail(2)
+    move.notes.add(3)
+    assert move.finish() == move.restored() == [1, 3]
+    assert not move.copies
+
+
+def message_before_the_pickle(world):
+    move = Move(world)
+    move.notes.add_declared()
+    move.notes.send(move.neighbour, "later", after=8)
+    move.finish()
+    time.sleep(10)
+    assert move.neighbour.get() == ["later"]
 
 
 def different_nested_read(world):
@@ -200,14 +246,14 @@ def different_message(world):
     move = without_follower_reports(world)
     move.notes.send_pid()
     move.finish()
-    assert move.has_copied
+    assert move.copies == [False]
 
 
 def by_state(world):
     move = Move(world)
     move.notes.add_declared()
     move.finish()
-    assert move.has_copied
+    assert move.copies == [False]
 
 
 def nested_call(world):
@@ -299,6 +345,7 @@ SCENARIOS = {
         *(repeatable_calls, last_moment, different_result, different_read, different_nested_read, different_message),
         *(by_state, nested_call, lost_pool_leader, lost_manager, lost_cluster, early_delivery, clock_set_back),
         *(different_large_result, different_slow_read, random_read, upgrade, throttle),
+        *(every_call_differs, atomic, message_before_the_pickle),
     )
 }
 
@@ -310,6 +357,7 @@ def test_a_move_changes_nothing(world, name):
 
 def test_a_read_that_writes_a_file_is_not_repeated(world, tmp_path):
     move, file = Move(world), tmp_path / "export"
+    move.notes.add(1)
     move.notes.export(str(file))
     written = file.read_text()
     move.finish()
@@ -343,13 +391,46 @@ def test_a_stopped_actor_does_not_return_from_a_pool_that_missed_the_end_of_its_
         get("notes")
 
 
-def test_a_state_of_many_objects_is_copied_instead_of_digested(world, monkeypatch):
-    monkeypatch.setattr("rayrdma.replication.serde.digest.MAX_QUICK_PARTS", 50)
-    move, rows = Move(world), [[number] for number in range(100)]
-    move.notes.add(rows)
-    move.notes.sample()
-    assert move.finish() == [rows]
-    assert move.has_copied
+@pytest.mark.parametrize("failure", [None, "no fork", "failed child"])
+def test_a_state_is_copied_in_parts_while_the_member_takes_calls(world, failure):
+    break_forks(world, failure)
+    world.linker.patch(recorder, "STATE_PART_BYTES", 3_000)
+    move, count = Move(world), 0
+    rayrdma.transaction((move.notes.add, 0), (move.neighbour.add, 0))
+    while move.notes._info.method_suffix:
+        count, move.is_paused = move.notes.add(count + 1), False
+        time.sleep(0.002)
+    assert move.finish() == move.restored() == [*range(count + 1)]
+    assert move.copies == [False]
+
+
+def test_a_large_call_delays_no_small_one(world):
+    move = Move(world)
+    move.notes.pad(np.zeros(member_checks.MAX_ARGUMENT_BYTES + 1, "uint8"))
+    began = time.monotonic()
+    move.notes.pad(b"small")
+    assert move.notes.get() == []
+    assert time.monotonic() < began + 0.1
+    move.finish()
+
+
+def test_a_backlog_of_remote_calls_does_not_pass_through_the_pool_after_the_move(world):
+    world.kernel.process.environ[SWITCH] = "1"
+    move, rejected, reject = Move(world), [], Pool._not_here
+    world.linker.patch(Pool, "_not_here", lambda *args: rejected.append(args) or reject(*args))
+    calls = [
+        each
+        for number in range(300)
+        for each in (
+            move.notes.pad.remote(bytes(50_000)),
+            move.notes.add.remote(number),
+            move.neighbour.add.remote(number),
+        )
+    ]
+    move.is_paused = False
+    ray.get(calls)
+    assert move.finish() == move.neighbour.get() == [*range(300)]
+    assert len(rejected) < 300  # by three replicas
 
 
 @pytest.mark.world(nodes=3)

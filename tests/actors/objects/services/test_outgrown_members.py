@@ -173,8 +173,8 @@ def test_slow_calls_of_a_large_member_are_not_each_followed_by_a_check(world):
     thinker, checks, check = rayrdma.replicated(pool="pool")(Thinker).remote(), [], member_checks.MemberChecks._measure
     thinker.add(2 << 20)
     world.linker.patch(member_checks.MemberChecks, "_measure", lambda *args: checks.append(args) or check(*args))
-    pickled = members.Member.pickled
-    world.linker.patch(members.Member, "pickled", lambda member: time.sleep(0.02) or pickled(member))
+    pickled = members.pack_loadable_state
+    world.linker.patch(members, "pack_loadable_state", lambda value: time.sleep(0.008) or pickled(value))
     for _ in range(200):
         thinker.think()
     assert 10 < len(checks) < 30
