@@ -61,7 +61,7 @@ PROBATION_COMMANDS = 256
 """How many commands each get a digest after a divergence with several suspects, so that the next one has only one."""
 FOLLOWER_WAIT_NS = 250_000_000
 """How long a result waits for a follower, beyond twice its execution time, before the leader logs its state instead."""
-BACKGROUND_TIMEOUT_S, BACKGROUND_BYTES_PER_S = 10.0, 1 << 20
+BACKGROUND_TIMEOUT_S, BACKGROUND_BYTES_PER_S = 30.0, 1 << 20
 """A background call is killed after this timeout, plus the time that the state takes at this speed."""
 SUSPECT_SEPARATOR = " or "
 NO_FINDINGS: tuple[Finding, ...] = ()
@@ -274,7 +274,7 @@ class Auditor(Follower):
         actor, outcome = request.actor_id, None
         if actor not in self.verifier.differences and self.is_user_actor(actor) is not None:
             if request.wants == DIGEST:
-                outcome = self._routine_digest(actor) if actor in self._unaudited else None
+                outcome = self._audit_digest(actor, self._audit_digests) if actor in self._unaudited else None
             elif request.wants == DIGEST_RESULT:
                 outcome = self._deferred_outcome(actor) if self._is_digesting(actor) else None
             elif request.wants == PROOF:
@@ -283,16 +283,6 @@ class Auditor(Follower):
                 outcome = self._repair(request)
         self._outcomes.append(outcome)
         return b""
-
-    def _routine_digest(self, actor: str) -> Outcome | None:
-        if self._deferred_digest is not None:
-            return None
-        is_due = self._host.fork is not None and self.time >= self._audit_digests.available_ns
-        if is_due and self._is_slow_to_digest((actor,)) and self._begin_background_digest(actor):
-            del self._unaudited[actor]
-            self._digest_began_ns = self.time
-            return Outcome(digest_follows=True)
-        return self._audit_digest(actor, self._audit_digests)
 
     def _is_slow_to_digest(self, actors: Actors) -> bool:
         if self.is_below(actors, MAX_CALL_DIGEST_BYTES):
@@ -313,7 +303,13 @@ class Auditor(Follower):
     def _audit_digest(self, actor: str, budget: TimeBudget) -> Outcome | None:
         if self.time < budget.available_ns:
             return None
+        is_slow = self.copies_in_background and self._is_slow_to_digest((actor,))
+        if self._deferred_digest is not None and (is_slow or self._is_digesting(actor)):
+            return None
         self._unaudited.pop(actor, None)
+        if is_slow and self._begin_background_digest(actor):
+            self._digest_began_ns = self.time
+            return Outcome(digest_follows=True)
         with budget.spending(self.time):
             return Outcome(state=state_digest(lambda: self.state_digest((actor,), True)), format=FORMAT)
 
@@ -350,19 +346,20 @@ class Auditor(Follower):
                 self._deferred_digest = None
             elif deferred.is_ready:
                 audits.append(Audit(deferred.actor, DIGEST_RESULT))
-            return audits
         if now < self._audit_digests.available_ns:
-            return audits if self._unaudited or self.unverified else None
+            return audits if deferred or self._unaudited or self.unverified else None
         for actor, count in [*islice(self._unaudited.items(), 16 * MAX_AUDITS_AT_ONCE)]:
             if len(audits) >= MAX_AUDITS_AT_ONCE:
                 break
             if (is_user_actor := self.is_user_actor(actor)) is None or actor in self.verifier.differences:
                 del self._unaudited[actor]
+            elif deferred and (actor == deferred.actor or not self.is_below((actor,), MAX_CALL_DIGEST_BYTES)):
+                continue  # only one digest at a time runs in the background
             elif count >= COMMANDS_PER_LARGE_AUDIT or (
                 is_user_actor and self.is_below((actor,), MAX_AUTOMATIC_STATE_BYTES)
             ):
                 audits.append(Audit(actor))
-        return audits if audits or self.unverified else None
+        return audits if audits or deferred or self.unverified else None
 
     def receive_report(self, arguments: bytes) -> Sequence[Audit]:
         report, audits = read_report(arguments), []

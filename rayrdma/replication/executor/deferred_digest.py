@@ -7,13 +7,19 @@ leader's result. A replica that applies it waits for its own, so that it cannot 
 from __future__ import annotations
 
 from rayrdma.replication.consensus.interface import BackgroundCall
+from rayrdma.replication.state_machine.verifier import Difference
 
 
 class DeferredDigest:
-    """One replica's digest for the latest such audit. ``source`` is the call that computes it, or the digest itself."""
+    """One replica's digest for the latest such audit.
 
-    def __init__(self, source: BackgroundCall | int, actor: str) -> None:
-        self._source, self.actor = source, actor
+    Args:
+        source: the call that computes the digest, or the digest itself.
+        difference: what this replica had not reproduced of the actor when the digest began.
+    """
+
+    def __init__(self, source: BackgroundCall | int, actor: str, difference: Difference | None) -> None:
+        self._source, self.actor, self.difference = source, actor, difference
 
     @property
     def is_ready(self) -> bool:

@@ -200,17 +200,24 @@ class Follower(Sessions, ABC):
             self._adopt(stored)
             digest = partial(self.state_digest, (actor,), True)
             if request.wants == DIGEST_RESULT:
-                # A match says nothing about the commands since the digest began, so they remain suspects.
-                if self._is_digesting(actor) and (own := self._take_deferred_digest()) and own != stored.state:
-                    self.verifier.check_digest(actor, stored, lambda: own, slot)
+                if (deferred := self._deferred_digest) is not None and deferred.actor == actor:
+                    self._check_deferred_digest(deferred, stored, slot)
             elif stored.digest_follows:
                 if self.is_deferred(actor):
                     self._deferred_digest = None
                 elif not self._begin_background_digest(actor):
-                    self._deferred_digest = DeferredDigest(state_digest(digest), actor)
+                    self._deferred_digest = DeferredDigest(
+                        state_digest(digest), actor, self.verifier.differences.get(actor)
+                    )
             elif stored.state and not self.is_deferred(actor):
                 self.verifier.check_digest(actor, stored, digest, slot)
         return b""
+
+    def _check_deferred_digest(self, deferred: DeferredDigest, stored: Outcome, slot: int) -> None:
+        if (own := self._take_deferred_digest()) and own != stored.state:
+            self.verifier.check_digest(deferred.actor, stored, lambda: own, slot)
+        elif own and deferred.difference is not None:
+            self.verifier.confirm_varying(deferred.actor, deferred.difference)
 
     def _is_digesting(self, actor: str) -> bool:
         return self._deferred_digest is not None and self._deferred_digest.actor == actor
@@ -220,7 +227,7 @@ class Follower(Sessions, ABC):
         has_failed, self._background_digest_failed = self._background_digest_failed, False
         call = None if has_failed else self.digest_in_background(actor)
         if call is not None:
-            self._deferred_digest = DeferredDigest(call, actor)
+            self._deferred_digest = DeferredDigest(call, actor, self.verifier.differences.get(actor))
         return call is not None
 
     def _take_deferred_digest(self) -> int:

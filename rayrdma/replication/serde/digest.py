@@ -40,7 +40,7 @@ MAX_ROUNDS = 100
 
 Two such chains that are longer than this have the same digest.
 """
-MAX_QUICK_PARTS = 20_000
+MAX_QUICK_PARTS = 5_000
 """The number of containers and instances up to which a digest is quick enough for callers to wait for it."""
 MARSHAL_VERSION = 2
 """The last marshal version whose output does not depend on whether two equal values are the same object."""

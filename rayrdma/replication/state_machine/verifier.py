@@ -116,6 +116,15 @@ class Verifier:
         suspects = " or ".join([*dict.fromkeys(name for each in self._undigested.get(actor, ()) for name in each)][:5])
         self._add(f"replaying {suspects or 'a call'} produces a different state than it did originally", slot, (actor,))
 
+    def confirm_varying(self, actor: str, earlier: Difference) -> None:
+        """Record that an actor's state matched a digest at a time when its difference was ``earlier``.
+
+        That says nothing about the commands since then. They remain suspects, and what they have added still counts.
+        """
+        self.varying |= dict.fromkeys(earlier.varying)
+        if earlier.varying and self.differences.get(actor) == earlier:
+            del self.differences[actor]
+
     def take_undigested(self) -> list[str]:
         """Return and forget the actors that have changed since they last matched a digest."""
         undigested, self._undigested = self._undigested, {}

@@ -11,7 +11,7 @@ import rayrdma
 from rayrdma.actors.objects.replica import incarnation
 from rayrdma.replication.consensus.snapshots import Snapshots
 from rayrdma.replication.consensus.state import ReplicaState
-from rayrdma.replication.executor.auditor import COMMANDS_PER_LARGE_AUDIT
+from rayrdma.replication.executor.auditor import COMMANDS_PER_LARGE_AUDIT, Auditor
 from rayrdma.replication.executor.follower import Follower
 from rayrdma.replication.executor.stand_alone import StandAloneExecutor
 from rayrdma.testing import SimulatedCluster
@@ -104,6 +104,41 @@ def test_a_state_of_many_objects_is_digested_only_in_the_background(monkeypatch,
         assert not outcomes[0].state
         assert any(outcome.digest_follows for outcome in outcomes)
         assert any(outcome.new_state for outcome in outcomes) == diverges
+
+
+class Varying(Large):
+    def pid(self, keeps=False):
+        self.add(diverges=keeps)
+        return SOURCES["undeclared"]()
+
+    def hidden_value(self):
+        return self.hidden
+
+
+@pytest.mark.parametrize("options", [{}, {"pool": "pool"}], ids=["stand-alone", "pooled"])
+@pytest.mark.parametrize("diverges", [None, "before", "meanwhile"])
+def test_a_varying_result_is_cleared_in_the_background_unless_the_state_differs(monkeypatch, options, diverges):
+    monkeypatch.setattr("rayrdma.replication.serde.digest.MAX_QUICK_PARTS", 0)
+    with SimulatedCluster() as cluster:
+        actor = rayrdma.replicated(**options)(Varying).options(name="large").remote()
+        actor.grow([])
+        cluster.advance(60)
+        monkeypatch.setattr(host, "FORKED_CALL_NS", 10**9)
+        audit, audits = Auditor._audit_digest, []
+        monkeypatch.setattr(Auditor, "_audit_digest", lambda *args: audits.append(audit(*args)) or audits[-1])
+        actor.pid(keeps=diverges == "before")
+        cluster.advance(0.5)
+        actor.add(diverges=diverges == "meanwhile")
+        actor.pid()
+        hidden = actor.hidden_value()
+        for _ in range(50):
+            cluster.advance(0.1)
+        assert {outcome.digest_follows for outcome in audits if outcome} == {True}
+        assert bool(actor.status().nondeterministic) == bool(diverges)
+        cluster.kill_leader(actor)
+        assert actor.hidden_value() == hidden
+        cluster.restart()
+        assert rayrdma.get_actor("large").hidden_value() == hidden
 
 
 class Loaded(list):
