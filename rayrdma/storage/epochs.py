@@ -1,6 +1,6 @@
 """Claims, withdraws and deletes epochs. An epoch is a period in which one cluster owns a stored actor.
 
-Each function is a generator that yields storage operations and receives their results. The rules K1 to K10 are defined
+Each function is a generator that yields storage operations and receives their results. The rules K1 to K11 are defined
 in `rayrdma.storage.journal`.
 """
 
@@ -100,14 +100,27 @@ def withdraw_claim(epoch: int, nonce: str) -> Steps[None]:
     yield Delete(claim_name(epoch, nonce))
 
 
-def end_journal(epoch: int) -> Steps[None]:
-    """Record that the actor was stopped, and delete its files, unless another cluster owns it now. Safe to retry."""
+def end_journal(epoch: int, actor_id: str = "") -> Steps[None]:
+    """Write a stop marker and delete the actor's files, unless another cluster owns it now. Safe to retry.
+
+    Args:
+        actor_id: the id of the actor that was stopped (K11); empty if the actor continues in its pool.
+    """
     marker = stop_marker_name(epoch + 1)
     if (yield from files_of_later_epochs(epoch, (yield Epochs()))) not in ([], [marker]):
         return
-    yield Put(marker, b"")
+    yield Put(marker, actor_id.encode())
     if (yield from files_of_later_epochs(epoch, (yield Epochs()))) == [marker]:
         yield from delete_epochs_before(epoch + 1)
+
+
+def reset_journal(nonce: str) -> Steps[None]:
+    """Replace all files by a stop marker without an actor id, unless an actor is stored.
+
+    The claim and the marker fence any move that another cluster still has in progress.
+    """
+    epoch, stored = yield from claim_epoch(nonce)
+    yield from end_journal(epoch) if stored is None else withdraw_claim(epoch, nonce)
 
 
 def delete_epochs_before(epoch: int, since: float = math.inf) -> Steps[None]:

@@ -3,7 +3,8 @@
 An *epoch* is a period in which one cluster owns the actor. Each has a directory with an eight-digit number, which holds
 the files below. SLOT is a position in the log, with twenty digits, and NONCE identifies the writer::
 
-    claim-NONCE           a cluster's claim of the epoch; ``claim-end`` means that the actor was stopped
+    claim-NONCE           a cluster's claim of the epoch
+    claim-end             the *stop marker*: earlier epochs are void; holds the id of the actor that was stopped, if any
     provisional           the actor is still in its pool, so readers ignore this epoch
     alive-NONCE           one leader's heartbeat
     SLOT.snapshot         the state after that slot

@@ -33,6 +33,8 @@ Rules:
         would kill every restore.
     K10 The first epoch of an actor that is leaving its pool is *provisional* until it has all of the actor's calls.
         Readers treat it as if it had not started, and it deletes no earlier epoch.
+    K11 A stop marker holds the id of the stopped actor. A pool that has missed the end of that actor's move deletes its
+        frozen record instead of moving it again. A move checks the marker after it has claimed its epoch.
 
 This module defines the journal's records and errors. `journal_writer` implements a leader's writes, `journal_reader`
 reads them back, and `epochs` claims and deletes epochs. Their functions are generators of `operations`, so the same

@@ -150,6 +150,22 @@ def read_latest_claim() -> Steps[Claim | None]:
     return None
 
 
+def read_stopped_actor_id() -> Steps[str]:
+    """Return the actor id in the last stop marker (K11); empty if there is none, or an epoch has started since.
+
+    Raises:
+        JournalIncomplete: the marker is damaged.
+    """
+    for epoch in sorted((yield Epochs()), reverse=True):
+        if (yield from read_claim(epoch)) is not None:
+            break
+        if (pieces := (yield Get(stop_marker_name(epoch)))) is not None:
+            if not pieces:
+                raise JournalIncomplete(f"the stop marker of epoch {epoch} is damaged")
+            return str(pieces[0], "utf-8")
+    return ""
+
+
 def _read(name: str) -> Steps[list[bytes]]:
     """Return the intact pieces of a file. Raise `FileVanished` if it does not exist."""
     if (pieces := (yield Get(name))) is None:

@@ -1,7 +1,7 @@
 """A leader's writes to the journal of a stored actor: batches, snapshots, heartbeats and garbage collection.
 
 The functions yield storage operations and receive their results. An epoch is a period in which one cluster owns the
-actor, and a stream is a file to which a leader appends batches. The rules K1 to K10 are defined in
+actor, and a stream is a file to which a leader appends batches. The rules K1 to K11 are defined in
 `rayrdma.storage.journal`.
 """
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterable
 from contextlib import suppress
 from difflib import get_close_matches
 from hashlib import blake2b
@@ -63,6 +64,12 @@ def sibling_actor_path(actor_path: str, name: str) -> str:
     """
     path, mark, options = actor_path.partition("?") if "://" in actor_path else (actor_path, "", "")
     return f"{path.rpartition('/')[0]}/{_directory_name(name)}{mark}{options}"
+
+
+def existing_sibling_paths(actor_path: str, names: Iterable[str]) -> dict[str, str]:
+    """Return the `sibling_actor_path` of each name that has a directory, at the cost of a single listing."""
+    directories = {*(open_storage_files(storage_path_of(actor_path)).list_entries() or ())}
+    return {name: sibling_actor_path(actor_path, name) for name in names if _directory_name(name) in directories}
 
 
 def _directory_name(name: str) -> str:

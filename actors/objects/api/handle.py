@@ -26,7 +26,7 @@ from rayrdma.actors.objects.api.subscriptions import watch
 from rayrdma.actors.objects.api.upgrade import upgrade_actor
 from rayrdma.actors.objects.code.class_inspection import check_method_options
 from rayrdma.actors.objects.directory.call_router import CallRouter
-from rayrdma.actors.objects.directory.lookup import NamedActor, find_or_restore, finish_stored_move
+from rayrdma.actors.objects.directory.lookup import NamedActor, find_or_restore
 from rayrdma.actors.objects.directory.ray_proxy import publish_proxy, withdraw_proxy
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, can_restore
 from rayrdma.actors.objects.node.shared_credentials import share_credentials
@@ -37,7 +37,7 @@ from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.objects.spec.arguments import pack_checked_arguments
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR, check_actor_name
 from rayrdma.actors.objects.spec.ray_options import check_call_options
-from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.state_machine.context import forbid_in_method, in_released_command, in_replicated_method
 from rayrdma.storage.journal import Moved
@@ -177,8 +177,6 @@ class Handle(Generic[T_co]):
             # cluster owns it. After MoveFailed or a timeout, fall back to stopping it at its last known location.
             with contextlib.suppress(*ACTOR_GONE_ERRORS, Moved, MoveFailed, GetTimeoutError):
                 router = router.locate(LOCATE_BEFORE_STOP_TIMEOUT_S)
-            with contextlib.suppress(*ACTOR_GONE_ERRORS, EnvironmentProblem, GetTimeoutError):
-                finish_stored_move(router.ref)
         router.ref.stop()
         withdraw_proxy(router.ref)
 

@@ -182,17 +182,6 @@ def _restore_member(
             prepare_retry(running, error, deadline)
 
 
-def finish_stored_move(ref: ActorRef) -> None:
-    """Make sure that no stored pool still has a record of this stand-alone actor, from which it would recreate it.
-
-    That is so if the cluster ended during the actor's move, and the actor has been restored without its pool.
-    """
-    if (storage := ref.spec.storage) is not None and storage.moved and not (ref.method_suffix or ref.spec.moved):
-        member = _restore_member(ref.name, ref.name, replace(storage, take_over=False))
-        if member is not None and member.spec.origin == ref.spec.origin:
-            member.follow(LOOKUP_RETRY_TIMEOUT_S)
-
-
 def find_pooled(name: str, short_name: str, storage: Storage | None, pool: str = "") -> tuple[PooledRef | None, bool]:
     """Return the pooled actor of this full name, running or stored, or None, and whether a stand-alone one has it.
 

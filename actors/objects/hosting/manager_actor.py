@@ -568,7 +568,7 @@ class ActorManager(Gateway):
     def _delete(self) -> None:
         self._release_resources()
         if self._spec.storage is not None:
-            end_epoch(self._spec.storage)
+            end_epoch(self._spec.storage, "" if self._is_outdated else self._spec.origin)
 
     def stop(self) -> None:
         """Permanently stop the actor's other Ray actors, remove its memories and end its epoch in storage.

@@ -14,6 +14,7 @@ from dataclasses import replace
 
 import msgspec
 
+from rayrdma.actors.objects.persistence.interrupted_moves import reconcile_members, was_stopped
 from rayrdma.actors.objects.persistence.pool_replay import replay_in_subprocess
 from rayrdma.actors.objects.persistence.records import (
     OWNER_HEARTBEAT_TIMEOUT_S,
@@ -84,6 +85,8 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False, is_provi
             "`rayrdma restore --replace` or, if you have none, delete that directory to start from scratch"
         ) from error
     try:
+        if spec.moved and stored is None and was_stopped(storage.place, spec.origin):
+            raise EnvironmentProblem(f"{storage.name!r} was stopped after it had left its pool")
         if is_provisional:
             if stored is not None:
                 raise OwnedElsewhere(f"{storage.name!r} has already left its pool in another cluster")
@@ -201,7 +204,10 @@ def _restore(spec: ActorSpec, storage: Storage, stored: StoredState) -> Snapshot
             f"{storage.name!r} is stored in {storage.display_path} as a {snapshot.kind}, not a {spec.kind}; "
             "use another name"
         )
-    return replay_in_subprocess(storage.name, storage.place, stored)
+    replayed = replay_in_subprocess(storage.name, storage.place, stored)
+    if spec.is_pool:
+        return msgspec.structs.replace(replayed, first=reconcile_members(storage.place, replayed.first))
+    return replayed
 
 
 def _spec_for_epoch(spec: ActorSpec, storage: Storage, epoch: int, first_snapshot: Snapshot) -> ActorSpec:
@@ -241,6 +247,10 @@ def encode_stored_snapshot(spec: ActorSpec, state: bytes) -> bytes:
     )
 
 
-def end_epoch(storage: Storage) -> None:
-    """Mark the actor as stopped and delete its files, so that the next actor of this name starts from scratch."""
-    run_storage_steps(open_storage_files(storage.place), end_journal(storage.epoch))
+def end_epoch(storage: Storage, actor_id: str = "") -> None:
+    """Mark the actor as stopped and delete its files, so that the next actor of this name starts from scratch.
+
+    Args:
+        actor_id: the actor's id, which keeps its former pool from recreating it; empty if it continues in its pool.
+    """
+    run_storage_steps(open_storage_files(storage.place), end_journal(storage.epoch, actor_id))

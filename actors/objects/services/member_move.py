@@ -13,7 +13,8 @@ keeps taking calls, so its move has another order:
 4. The manager commits `START_MOVE`, repeats the last calls, makes the actor visible, and commits `FINISH_MOVE`. The
    member's callers wait only for this step.
 
-Every step is idempotent, so a restarted pool controller or the next cluster can repeat it. There are no locks.
+Every step is idempotent, so a restarted pool controller or the next cluster can repeat it. If the stand-alone actor has
+been stopped by then, only `FINISH_MOVE` is repeated (``persistence/interrupted_moves.py``). There are no locks.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from rayrdma.actors.objects.code.bundle import read_code
 from rayrdma.actors.objects.common.forked_call import fork_call
 from rayrdma.actors.objects.common.subprocess_call import call_in_subprocess
 from rayrdma.actors.objects.node.errors import ActorStopped
+from rayrdma.actors.objects.persistence.interrupted_moves import was_stopped
 from rayrdma.actors.objects.persistence.pool_replay import (
     export_as_stand_alone,
     is_stored,
@@ -39,7 +41,7 @@ from rayrdma.actors.objects.persistence.pool_replay import (
     stand_alone_settings,
 )
 from rayrdma.actors.objects.persistence.records import Description, Snapshot
-from rayrdma.actors.objects.refs.actor_ref import create_actor
+from rayrdma.actors.objects.refs.actor_ref import ActorRef, create_actor
 from rayrdma.actors.objects.refs.gateway_selector import find_gateways
 from rayrdma.actors.objects.refs.pooled_ref import PoolRef
 from rayrdma.actors.objects.replica.directory_protocol import Directory
@@ -174,6 +176,11 @@ def move_out(
     try:
         ref = create_actor(name, spec, directory, True, meant_to_end=True, handover=handover)
     except (ActorDiedError, EnvironmentProblem) as error:
+        if handover is None and storage is not None and was_stopped(storage.place, actor_id):
+            # Callers follow this reference, and find that the actor was stopped.
+            gone = ActorRef(record.name, spec, spec.shared_memory_name(record.name, spec.machines[0]))
+            pool.call(FINISH_MOVE, actor_id, cloudpickle.dumps(gone))
+            return
         died = error if isinstance(error, ActorDiedError) else error.__cause__  # the error may name a lost node
         overrides = isinstance(error, OwnedElsewhere) and storage is not None and storage.take_over
         if not (retries and (overrides or (isinstance(died, ActorDiedError) and not died.actor_init_failed))):

@@ -1,0 +1,70 @@
+"""Reconciles a stored pool with what interrupted moves have left in its members' own directories.
+
+A move writes to two journals: it freezes the member's record in the pool's, starts the actor's own, and then deletes
+the record. If the cluster ends in between, the actor can be restored, and stopped, without its pool. Its stop marker
+then shows that the frozen record is obsolete (rule K11 in `rayrdma.storage.journal`).
+
+The marker stays until another actor takes the name. By then the record is gone, because taking a name restores any
+pool that has it. This module needs no Ray.
+"""
+
+from __future__ import annotations
+
+import logging
+import uuid
+
+from rayrdma.actors.objects.code.importer import BundleImporter, make_pool_class_loader
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.pools.member_record import MemberRecord
+from rayrdma.replication.pools.pool_machine import Pool
+from rayrdma.storage.epochs import reset_journal
+from rayrdma.storage.files import open_storage_files, run_storage_steps
+from rayrdma.storage.journal import JournalIncomplete
+from rayrdma.storage.journal_reader import read_stopped_actor_id
+from rayrdma.storage.paths import display_path, existing_sibling_paths
+
+logger = logging.getLogger(__name__)
+
+
+def was_stopped(path: str, actor_id: str) -> bool:
+    """Return whether this actor was the last one to be stored at a path, and has been stopped or has expired.
+
+    Raises:
+        EnvironmentProblem: the storage fails, or the stop marker is damaged.
+    """
+    try:
+        return run_storage_steps(open_storage_files(path), read_stopped_actor_id()) == actor_id
+    except JournalIncomplete as error:
+        raise EnvironmentProblem(
+            f"{error}, so the actor may have been stopped; stop it, or delete {display_path(path)} to keep it"
+        ) from error
+
+
+def reconcile_members(pool_path: str, state: bytes) -> bytes:
+    """Return a pool's state without the actors that were stopped outside it, and clean up the others' directories.
+
+    The caller must have claimed the pool. No member's code runs.
+    """
+    pool, stopped = Pool(make_pool_class_loader(BundleImporter())), []
+    pool.restore(state)
+    records = {record.name: record for record in pool.records.values()}
+    for name, path in existing_sibling_paths(pool_path, records).items():
+        record = records[name]
+        try:
+            if record.leaves and was_stopped(path, record.origin):
+                logger.warning("%r is not restored with its pool: it has left the pool, and was then stopped", name)
+                stopped.append(record.origin)
+            else:
+                _clean_up(path, record)
+        except EnvironmentProblem as error:  # one member must not block the others, and its move checks again
+            logger.warning("could not check the files of %r outside its pool: %s", name, error)
+    for actor_id in stopped:
+        pool.remove(actor_id)
+    return pool.snapshot() if stopped else state
+
+
+def _clean_up(path: str, record: MemberRecord) -> None:
+    files = open_storage_files(path)
+    # A stopped actor whose record is not frozen comes from a backup of the pool. Its next move must not delete it.
+    if not record.leaves and was_stopped(path, record.origin):
+        run_storage_steps(files, reset_journal(uuid.uuid4().hex))

@@ -1,0 +1,148 @@
+"""A move out of a pool writes to two journals. An interruption neither revives a stopped actor nor loses a live one."""
+
+import time
+from pathlib import Path
+
+import pytest
+import ray
+
+import rayrdma
+from rayrdma.actors.objects.hosting import manager_actor
+from rayrdma.actors.objects.persistence import backups
+from rayrdma.actors.objects.refs.pooled_ref import MoveFailed
+from rayrdma.actors.objects.services import member_move
+from rayrdma.actors.objects.services.handover import PoolHandover
+from rayrdma.actors.ray_support.nodes import actor_names
+from rayrdma.mutants.diff import read_patches
+from rayrdma.storage.files import open_storage_files
+from rayrdma.storage.operations import Epochs, List
+from rayrdma.storage.paths import actor_path_of
+from tests.actors.objects.directory.test_name_races import before, start_move, wait_for
+from tests.actors.objects.services.test_handover import Move, Notes
+from tests.mutation import rejecting_missing_names
+from tests.simulated import in_client, restart_cluster
+from tests.simulation.mutants.mutant import Mutant
+from tests.simulation.test_execution_rules import install
+
+PATCHES = read_patches(Path(__file__).with_name("interrupted_moves.diff"))
+POOL = "rayrdma.pool.pool"
+
+
+def get(world, name="notes"):
+    return rayrdma.get_actor(name, storage_path=world.disk.path)
+
+
+def create(world, name="notes", pool="pool"):
+    return rayrdma.replicated(Notes).options(name=name, pool=pool, storage_path=world.disk.path).remote()
+
+
+def items(world):
+    """Return the state of the actor "notes", or None if a lookup does not find it."""
+    try:
+        return get(world).get()
+    except ValueError:
+        return None
+    except ray.exceptions.ActorDiedError:
+        return "found, but stopped"
+
+
+def own_files(world):
+    files = open_storage_files(actor_path_of(world.disk.path, "notes"))
+    return [name for epoch in files.execute(Epochs()) for name in files.execute(List(epoch))]
+
+
+def interrupt_after_publication(world, **options):
+    """Leave a frozen record in the stored pool, and return the stand-alone actor, restored without that pool."""
+    Move(world, (PoolHandover, "announce"), **options).restored()
+    (notes := get(world)).add("outside")
+    return notes
+
+
+def move_out(world):
+    start_move(get(world))
+    time.sleep(10)
+
+
+def expiry(world):
+    interrupt_after_publication(world, ttl=15)
+    time.sleep(20)
+    assert "notes" not in actor_names()
+    restart_cluster(world)
+    assert items(world) is None
+    assert get(world, "neighbour").get() == []
+
+
+def stop_during_the_repeated_move(world):
+    notes, waiting = interrupt_after_publication(world), []
+    before(world, member_move, "create_actor", lambda: (waiting.append(True), wait_for(lambda: not waiting)))
+    world.start_another_cluster([node := world.kernel.add_node()])
+    in_client(world, lambda: get(world, "neighbour").get(), node=node).result()
+    wait_for(lambda: waiting)
+    caller = in_client(world, lambda: items(world), node=node)
+    time.sleep(2)
+    notes.stop()
+    waiting.clear()
+    assert caller.result() == "found, but stopped"
+    assert in_client(world, lambda: items(world), node=node).result() is None
+
+
+def reused_name(world):
+    interrupt_after_publication(world).stop()
+    create(world).add("new")
+    move_out(world)
+    assert items(world) == ["new"]
+    get(world).stop()
+    restart_cluster(world)
+    assert items(world) is None
+
+
+def failed_handover(world):
+    def fail():
+        raise OSError("a test")
+
+    move = Move(world)
+    move.notes.add(1)
+    before(world, manager_actor, "record_handover", fail)
+    move.is_paused = False
+    time.sleep(15)
+    assert items(world) == [1]
+
+
+def pool_from_a_backup(world):
+    create(world).add(1)
+    backup = backups._stand_alone_backup(world.disk.path, POOL, None)
+    move_out(world)
+    get(world).stop()
+    restart_cluster(world)
+    backups._write_new_epoch(actor_path_of(world.disk.path, POOL), backup.about, backup)
+    assert items(world) == [1]
+    move_out(world)
+    assert items(world) == [1]
+
+
+SCENARIOS = {
+    each.__name__: each
+    for each in (expiry, stop_during_the_repeated_move, reused_name, failed_handover, pool_from_a_backup)
+}
+
+
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_an_actor_exists_until_it_is_stopped(world, name):
+    SCENARIOS[name](world)
+
+
+@pytest.mark.parametrize("patch", PATCHES, ids=lambda patch: patch.name)
+def test_a_mutant_is_caught(world, patch, monkeypatch):
+    install(Mutant(patch.name, "", patch.edits), monkeypatch)
+    with rejecting_missing_names(), pytest.raises(AssertionError):
+        SCENARIOS[patch.told_by](world)
+
+
+def test_a_damaged_stop_marker_neither_revives_nor_deletes_the_actor(world):
+    interrupt_after_publication(world).stop()
+    (marker,) = own_files(world)
+    path = actor_path_of(world.disk.path, "notes")
+    open_storage_files(path)._put(Path(path, marker), b"damaged")
+    assert get(world, "neighbour").get() == []
+    with pytest.raises(MoveFailed, match=r"stop marker.*is damaged"):
+        get(world).get()
