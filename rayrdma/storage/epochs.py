@@ -13,6 +13,7 @@ from contextlib import suppress
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE
 from rayrdma.storage.file_names import (
+    CLAIM_FILE,
     SNAPSHOT_FILE,
     claim_name,
     files_by_slot,
@@ -23,6 +24,7 @@ from rayrdma.storage.file_names import (
 from rayrdma.storage.journal import NO_CLAIM, Claim, Moved, StoredState
 from rayrdma.storage.journal_reader import (
     read_claim,
+    read_latest_claim,
     read_latest_state,
 )
 from rayrdma.storage.operations import Delete, Epochs, List, Put, Steps, Sync
@@ -112,6 +114,14 @@ def end_journal(epoch: int, actor_id: str = "") -> Steps[None]:
     yield Put(marker, actor_id.encode())
     if (yield from files_of_later_epochs(epoch, (yield Epochs()))) == [marker]:
         yield from delete_epochs_before(epoch + 1)
+
+
+def has_leftovers() -> Steps[bool]:
+    """Return whether there is data although no actor is stored, such as the snapshot of a provisional epoch."""
+    for epoch in (yield Epochs()):
+        if not all(map(CLAIM_FILE.fullmatch, finished_files((yield List(epoch))))):
+            return (yield from read_latest_claim()) is None
+    return False
 
 
 def reset_journal(nonce: str) -> Steps[None]:

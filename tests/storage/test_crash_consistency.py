@@ -38,6 +38,7 @@ SCENARIOS = {
     "stop": "restore call stop restore call",
     "backups": "restore call back_up call back_up",
     "move": "leave_pool call restore call",
+    "abandoned move": "abandoned_move reset leave_pool call reset restore call",
 }
 STEPS_CHECKED_AFTER_FAULT = 3
 SYNC_CALLS = "os.fsync", "os.fdatasync", "_sync_directory", "Sync"
@@ -172,6 +173,19 @@ class Actor:
         self._decide()
         self._retry(move)
         self._acknowledged = len(self._log)
+
+    def abandoned_move(self) -> None:
+        def move() -> None:
+            run = partial(run_storage_steps, self._folder())
+            epoch, _ = run(self._epochs.claim_epoch(f"n{next(self._numbers)}"))
+            run(self._epochs.mark_provisional(epoch))
+            run(self._epochs.write_snapshot(epoch, 0, b"outdated"))
+
+        self._attempt(move)
+
+    def reset(self) -> None:
+        """The actor's pool is restored. It may delete a provisional epoch, but not a published one."""
+        self._attempt(lambda: run_storage_steps(self._folder(), self._epochs.reset_journal(f"n{next(self._numbers)}")))
 
     def abandoned_restore(self) -> None:
         """Another cluster starts a restore that fails at the end, if not earlier. The owner continues."""
@@ -388,6 +402,7 @@ def without_each_sync(module: ModuleType) -> Iterator[Any]:
 
 SYNC_MUTANTS = [mutant for module in (storage_folder, *JOURNAL_MODULES) for mutant in without_each_sync(module)]
 OTHER_MUTANTS = [
+    pytest.param(epochs, "(epoch) if stored is None", "(epoch) if True", id="K10: a reset deletes a published epoch"),
     pytest.param(journal_writer, "min(last, max(slot, durable))", "last", id="K7: inherited batches are not rewritten"),
     pytest.param(storage_folder, " or directory not in self._durable", "", id="K7: an inherited directory is trusted"),
 ]

@@ -17,7 +17,7 @@ from rayrdma.actors.objects.code.importer import BundleImporter, make_pool_class
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.pools.member_record import MemberRecord
 from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.storage.epochs import reset_journal
+from rayrdma.storage.epochs import has_leftovers, reset_journal
 from rayrdma.storage.files import open_storage_files, run_storage_steps
 from rayrdma.storage.journal import JournalIncomplete
 from rayrdma.storage.journal_reader import read_stopped_actor_id
@@ -64,7 +64,9 @@ def reconcile_members(pool_path: str, state: bytes) -> bytes:
 
 
 def _clean_up(path: str, record: MemberRecord) -> None:
+    """Delete the provisional epoch of an abandoned move, and a stop marker that no longer applies."""
     files = open_storage_files(path)
     # A stopped actor whose record is not frozen comes from a backup of the pool. Its next move must not delete it.
-    if not record.leaves and was_stopped(path, record.origin):
+    is_revived = not record.leaves and was_stopped(path, record.origin)
+    if is_revived or run_storage_steps(files, has_leftovers()):
         run_storage_steps(files, reset_journal(uuid.uuid4().hex))

@@ -146,3 +146,21 @@ def test_a_damaged_stop_marker_neither_revives_nor_deletes_the_actor(world):
     assert get(world, "neighbour").get() == []
     with pytest.raises(MoveFailed, match=r"stop marker.*is damaged"):
         get(world).get()
+
+
+@pytest.mark.parametrize("step", [(PoolHandover, "catch_up"), (manager_actor, "publish_epoch")], ids=["live", "frozen"])
+def test_a_restored_pool_deletes_an_abandoned_provisional_epoch(world, step):
+    Move(world, step)
+    restart_cluster(world)
+    abandoned = {*own_files(world)}
+    assert any(name.endswith(".snapshot") for name in abandoned)
+    get(world, "neighbour")
+    assert not abandoned & {*own_files(world)}
+    assert items(world) == []
+
+
+def test_a_restored_pool_keeps_a_published_epoch(world):
+    interrupt_after_publication(world)
+    restart_cluster(world)
+    get(world, "neighbour")
+    assert items(world) == ["outside"]
