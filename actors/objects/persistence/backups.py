@@ -18,6 +18,7 @@ from pathlib import Path
 
 import msgspec
 
+from rayrdma.actors.objects.persistence.interrupted_moves import read_current_members, was_stopped
 from rayrdma.actors.objects.persistence.pool_replay import (
     POOL_NAME_PATTERN,
     POOL_NAME_PREFIX,
@@ -142,9 +143,9 @@ def _check_members(path: str, stored: StoredState) -> dict[str, tuple[str, str]]
     If the pool as a whole cannot be opened, its error is under the empty name.
     """
     try:
-        return call_on_stored_pool(path, stored, member_load_errors)
+        return read_current_members(path, stored, member_load_errors)
     except EnvironmentProblem as error:
-        names = call_on_stored_pool(path, stored, member_classes, verify=False)
+        names = read_current_members(path, stored, member_classes, verify=False)
         return {
             "": (POOL_KIND, str(error)),
             **{name: (kind, "its pool cannot be opened") for name, kind in names.items()},
@@ -157,8 +158,13 @@ def stored_actor_names(storage_path: str) -> list[str]:
     for path in list_actor_paths(storage_path):
         with suppress(EnvironmentProblem):  # skip a damaged actor, which `rayrdma ls` reports
             if (description := read_description(path)) is not None:
-                names += [description.name, *(read_member_classes(path) if description.kind == POOL_KIND else ())]
+                names += [description.name, *(_current_member_names(path) if description.kind == POOL_KIND else ())]
     return names
+
+
+def _current_member_names(path: str) -> list[str]:
+    stored = read_stored_state(path)
+    return [] if stored is None else [*read_current_members(path, stored, member_classes, verify=False)]
 
 
 def back_up(storage_path: str, name: str, file: Path, at: float | None = None, force: bool = False) -> None:
@@ -228,7 +234,11 @@ def _pooled_backup(storage_path: str, name: str, at: float | None) -> Backup | N
     for path in stored_pools(storage_path).values():
         if (description := read_description(path)) is not None and (stored := _read_state(path, at)) is not None:
             found = call_on_stored_pool(path, stored, partial(as_stand_alone, name=name, settings=description.settings))
-            if found is not None:
+            if found is None:
+                continue
+            # A stopped actor's record is obsolete only if it is frozen, which takes a second replay to find out.
+            is_stopped = was_stopped(actor_path_of(storage_path, name), found[1].origin)
+            if not is_stopped or name in read_current_members(path, stored, member_classes, verify=False):
                 return Backup(msgspec.structs.replace(found[0], hash_seed=description.hash_seed), 0, found[1])
     return None
 
@@ -258,7 +268,9 @@ def restore(storage_path: str, name: str, file: Path, replace: bool = False) -> 
     if backup.about.kind == POOL_KIND:
         _check_pool_names_unused(storage_path, name, backup)
     pools = [pool for pool in stored_pools(storage_path).values() if name in read_member_classes(pool)]
-    if not replace and (pools or read_description(path) is not None):
+    if not replace and (
+        any(name in _current_member_names(pool) for pool in pools) or read_description(path) is not None
+    ):
         where = display_path(storage_path)
         raise UsageError(f"{name!r} is already stored in {where}; back it up, then pass --replace to overwrite it")
     for each in path, *pools:

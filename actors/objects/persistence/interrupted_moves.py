@@ -12,16 +12,24 @@ from __future__ import annotations
 
 import logging
 import uuid
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
 
 from rayrdma.actors.objects.code.importer import BundleImporter, make_pool_class_loader
+from rayrdma.actors.objects.persistence.pool_replay import call_on_stored_pool
+from rayrdma.actors.objects.persistence.records import read_description
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.pools.member_record import MemberRecord
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.storage.epochs import has_leftovers, reset_journal
 from rayrdma.storage.files import open_storage_files, run_storage_steps
-from rayrdma.storage.journal import JournalIncomplete
+from rayrdma.storage.journal import JournalIncomplete, StoredState
 from rayrdma.storage.journal_reader import read_stopped_actor_id
-from rayrdma.storage.paths import display_path, existing_sibling_paths
+from rayrdma.storage.paths import display_path, existing_sibling_paths, sibling_actor_path
+
+T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
@@ -70,3 +78,20 @@ def _clean_up(path: str, record: MemberRecord) -> None:
     is_revived = not record.leaves and was_stopped(path, record.origin)
     if is_revived or run_storage_steps(files, has_leftovers()):
         run_storage_steps(files, reset_journal(uuid.uuid4().hex))
+
+
+def read_current_members(
+    pool_path: str, stored: StoredState, read: Callable[[Pool], dict[str, T]], verify: bool = True
+) -> dict[str, T]:
+    """Call `call_on_stored_pool` for a result by actor name, and omit the actors that have already left the pool."""
+    frozen, members = call_on_stored_pool(pool_path, stored, partial(_with_frozen_ids, read), verify)
+    for name in sorted(frozen.keys() & members.keys()):
+        path = sibling_actor_path(pool_path, name)
+        with suppress(EnvironmentProblem):  # without proof that the actor has left, its record counts
+            if read_description(path) is not None or was_stopped(path, frozen[name]):
+                del members[name]
+    return members
+
+
+def _with_frozen_ids(read: Callable[[Pool], T], pool: Pool) -> tuple[dict[str, str], T]:
+    return {record.name: record.origin for record in pool.records.values() if record.leaves}, read(pool)

@@ -16,7 +16,7 @@ from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.mutants.diff import read_patches
 from rayrdma.storage.files import open_storage_files
 from rayrdma.storage.operations import Epochs, List
-from rayrdma.storage.paths import actor_path_of
+from rayrdma.storage.paths import actor_path_of, list_actor_paths
 from tests.actors.objects.directory.test_name_races import before, start_move, wait_for
 from tests.actors.objects.services.test_handover import Move, Notes
 from tests.mutation import rejecting_missing_names
@@ -164,3 +164,23 @@ def test_a_restored_pool_keeps_a_published_epoch(world):
     restart_cluster(world)
     get(world, "neighbour")
     assert items(world) == ["outside"]
+
+
+def listed(world):
+    """Return the names that ``rayrdma ls`` prints, without its thread pool."""
+    names = [each.name for path in list_actor_paths(world.disk.path) for each in backups._check_stored_actor(path)]
+    assert sorted(names) == sorted(backups.stored_actor_names(world.disk.path))
+    return sorted(names)
+
+
+@pytest.mark.parametrize("step", [(manager_actor, "publish_epoch"), (PoolHandover, "announce")], ids=lambda s: s[1])
+def test_a_moving_actor_is_listed_once(world, step):
+    Move(world, step)
+    assert listed(world) == ["neighbour", "notes", POOL]
+
+
+def test_a_stopped_actor_is_neither_listed_nor_backed_up_from_its_frozen_record(world, tmp_path):
+    interrupt_after_publication(world).stop()
+    assert listed(world) == ["neighbour", POOL]
+    with pytest.raises(rayrdma.UsageError, match="there is no actor 'notes'"):
+        backups.back_up(world.disk.path, "notes", tmp_path / "backup")
