@@ -26,7 +26,7 @@ from rayrdma.actors.objects.api.subscriptions import watch
 from rayrdma.actors.objects.api.upgrade import upgrade_actor
 from rayrdma.actors.objects.code.class_inspection import check_method_options
 from rayrdma.actors.objects.directory.call_router import CallRouter
-from rayrdma.actors.objects.directory.lookup import NamedActor, find_or_restore
+from rayrdma.actors.objects.directory.lookup import NamedActor, find_or_restore, stop_stand_alone_copy
 from rayrdma.actors.objects.directory.ray_proxy import publish_proxy, withdraw_proxy
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, can_restore
 from rayrdma.actors.objects.node.shared_credentials import share_credentials
@@ -168,16 +168,22 @@ class Handle(Generic[T_co]):
 
         Raises:
             UsageError: called from a replicated method.
+            EnvironmentProblem: the actor's stored state cannot be deleted now.
         """
         forbid_in_method("stop an actor")
-        router = self._router
+        router, is_moving = self._router, False
         # Only an actor's own processes delete its stored data, so a stored actor that is not running is restored first.
         if can_restore(self._info):
             # Ignore a failed lookup. ACTOR_GONE_ERRORS mean that the actor was already stopped, and Moved that another
             # cluster owns it. After MoveFailed or a timeout, fall back to stopping it at its last known location.
-            with contextlib.suppress(*ACTOR_GONE_ERRORS, Moved, MoveFailed, GetTimeoutError):
-                router = router.locate(LOCATE_BEFORE_STOP_TIMEOUT_S)
+            try:
+                with contextlib.suppress(*ACTOR_GONE_ERRORS, Moved):
+                    router = router.locate(LOCATE_BEFORE_STOP_TIMEOUT_S)
+            except (MoveFailed, GetTimeoutError):
+                is_moving = bool(router.ref.method_suffix)
         router.ref.stop()
+        if is_moving:
+            stop_stand_alone_copy(router.ref)
         withdraw_proxy(router.ref)
 
 

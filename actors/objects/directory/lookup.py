@@ -39,6 +39,7 @@ from rayrdma.actors.objects.directory.ray_client import run_in_cluster
 from rayrdma.actors.objects.hosting.placement import choose_nodes
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.transport import AUTO
+from rayrdma.actors.objects.persistence.interrupted_moves import delete_stored_copy
 from rayrdma.actors.objects.persistence.pool_replay import (
     DEFAULT_SETTINGS,
     POOL_NAME_PREFIX,
@@ -180,6 +181,17 @@ def _restore_member(
             return None
         except POOL_GONE_ERRORS as error:
             prepare_retry(running, error, deadline)
+
+
+def stop_stand_alone_copy(ref: ActorRef) -> None:
+    """Stop what a failed move has created of a pooled actor that was stopped. A lookup would otherwise restore it."""
+    running = None
+    with contextlib.suppress(ValueError, *POOL_GONE_ERRORS):  # the move is retried, and may just have succeeded
+        running = find_running_actor(ref.name)
+    if running is not None and running.spec.origin == ref.spec.origin:
+        running.stop()
+    elif ref.spec.storage is not None:
+        run_in_cluster(delete_stored_copy, ref.name, ref.spec.storage.place, ref.spec.origin)
 
 
 def find_pooled(name: str, short_name: str, storage: Storage | None, pool: str = "") -> tuple[PooledRef | None, bool]:

@@ -18,12 +18,12 @@ from functools import partial
 from typing import TypeVar
 
 from rayrdma.actors.objects.code.importer import BundleImporter, make_pool_class_loader
-from rayrdma.actors.objects.persistence.pool_replay import call_on_stored_pool
-from rayrdma.actors.objects.persistence.records import read_description
+from rayrdma.actors.objects.persistence.pool_replay import call_on_stored_pool, read_stored_state
+from rayrdma.actors.objects.persistence.records import check_no_live_owner, read_description, read_snapshot
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.pools.member_record import MemberRecord
 from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.storage.epochs import has_leftovers, reset_journal
+from rayrdma.storage.epochs import claim_epoch, end_journal, has_leftovers, reset_journal, withdraw_claim
 from rayrdma.storage.files import open_storage_files, run_storage_steps
 from rayrdma.storage.journal import JournalIncomplete, StoredState
 from rayrdma.storage.journal_reader import read_stopped_actor_id
@@ -78,6 +78,23 @@ def _clean_up(path: str, record: MemberRecord) -> None:
     is_revived = not record.leaves and was_stopped(path, record.origin)
     if is_revived or run_storage_steps(files, has_leftovers()):
         run_storage_steps(files, reset_journal(uuid.uuid4().hex))
+
+
+def delete_stored_copy(name: str, path: str, actor_id: str) -> None:
+    """Delete what a failed move has stored of an actor, without restoring it. Leave any other actor at that path alone.
+
+    Raises:
+        OwnedElsewhere: another cluster is running the actor from that copy.
+    """
+
+    def is_copy(stored: StoredState | None) -> bool:
+        return stored is not None and read_snapshot(stored.state).origin == actor_id
+
+    if is_copy(read_stored_state(path)):  # check first, because even a withdrawn claim can fence another actor
+        files, nonce = open_storage_files(path), uuid.uuid4().hex
+        check_no_live_owner(name, files, "stop it there")
+        epoch, stored = run_storage_steps(files, claim_epoch(nonce))
+        run_storage_steps(files, end_journal(epoch, actor_id) if is_copy(stored) else withdraw_claim(epoch, nonce))
 
 
 def read_current_members(

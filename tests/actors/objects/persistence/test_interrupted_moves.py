@@ -184,3 +184,31 @@ def test_a_stopped_actor_is_neither_listed_nor_backed_up_from_its_frozen_record(
     assert listed(world) == ["neighbour", POOL]
     with pytest.raises(rayrdma.UsageError, match="there is no actor 'notes'"):
         backups.back_up(world.disk.path, "notes", tmp_path / "backup")
+
+
+def test_stopping_an_actor_whose_move_fails_deletes_what_the_move_has_stored(world):
+    def fail_until_stopped(spec):
+        if not stopped:
+            raise OSError("a test")
+
+    notes, _, stopped = create(world), create(world, "neighbour"), False
+    world.linker.patch(manager_actor, "write_first_heartbeat", fail_until_stopped)
+    move_out(world)
+    with pytest.raises(MoveFailed):
+        notes.get()
+    notes.stop()
+    stopped = True
+    assert items(world) is None
+
+
+def test_stopping_a_frozen_record_reports_that_another_cluster_runs_the_actor(world):
+    def stop():
+        get(world, "neighbour")
+        with pytest.raises(rayrdma.EnvironmentProblem, match="stop it there"):
+            get(world).stop()
+
+    notes = interrupt_after_publication(world)
+    world.start_another_cluster([node := world.kernel.add_node()])
+    in_client(world, stop, node=node).result()
+    notes.add("later")
+    assert notes.get() == ["outside", "later"]
