@@ -247,7 +247,7 @@ def encode_stored_snapshot(spec: ActorSpec, state: bytes) -> bytes:
     )
 
 
-def end_epoch(storage: Storage, actor_id: str = "") -> None:
+def end_epoch(storage: Storage, actor_id: str) -> None:
     """Mark the actor as stopped and delete its files, so that the next actor of this name starts from scratch.
 
     Args:

@@ -299,7 +299,7 @@ class ActorRef:
             stop_helper_actors(self.name, manager)
             delete_spec(self.spec)
             if (storage := self.gateways.spec.storage) is not None:
-                end_epoch(storage)
+                end_epoch(storage, self.spec.origin)
         except RayTaskError as error:  # raise the manager's one-line error without Ray's traceback
             raise error.cause from None
         ray.kill(manager)

@@ -212,3 +212,11 @@ def test_stopping_a_frozen_record_reports_that_another_cluster_runs_the_actor(wo
     in_client(world, stop, node=node).result()
     notes.add("later")
     assert notes.get() == ["outside", "later"]
+
+
+def test_a_stop_without_a_response_from_the_manager_is_final(world):
+    notes = interrupt_after_publication(world)
+    before(world, manager_actor.ActorManager, "_delete", lambda: time.sleep(600))
+    notes.stop()
+    restart_cluster(world)
+    assert items(world) is None

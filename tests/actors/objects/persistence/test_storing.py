@@ -109,7 +109,7 @@ def test_the_next_cluster_has_what_was_answered_until_the_object_is_stopped(tmp_
     third, sold = begin(spec_of(tmp_path))
     assert sold == 8
     assert third.storage is not None
-    end_epoch(third.storage)
+    end_epoch(third.storage, third.origin)
     assert begin(spec_of(tmp_path))[1] == 0
 
 
