@@ -64,7 +64,10 @@ def reconcile_members(pool_path: str, state: bytes) -> bytes:
                 stopped.append(record.origin)
             else:
                 _clean_up(path, record)
-        except EnvironmentProblem as error:  # one member must not block the others, and its move checks again
+        except EnvironmentProblem as error:
+            # One member should not block the others. But an intact marker that stays could later delete this one.
+            if not (record.leaves or isinstance(error.__cause__, JournalIncomplete)):
+                raise
             logger.warning("could not check the files of %r outside its pool: %s", name, error)
     for actor_id in stopped:
         pool.remove(actor_id)

@@ -8,11 +8,12 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.hosting import manager_actor
-from rayrdma.actors.objects.persistence import backups
+from rayrdma.actors.objects.persistence import backups, interrupted_moves
 from rayrdma.actors.objects.refs.pooled_ref import MoveFailed
 from rayrdma.actors.objects.services import member_move
 from rayrdma.actors.objects.services.handover import PoolHandover
 from rayrdma.actors.ray_support.nodes import actor_names
+from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.mutants.diff import read_patches
 from rayrdma.storage.files import open_storage_files
 from rayrdma.storage.operations import Epochs, List
@@ -136,6 +137,17 @@ def test_a_mutant_is_caught(world, patch, monkeypatch):
     install(Mutant(patch.name, "", patch.edits), monkeypatch)
     with rejecting_missing_names(), pytest.raises(AssertionError):
         SCENARIOS[patch.told_by](world)
+
+
+def test_a_pool_is_not_restored_until_an_obsolete_stop_marker_is_gone(world):
+    def fail():
+        raise EnvironmentProblem("the disk is full")
+
+    before(world, interrupted_moves, "reset_journal", fail)
+    with pytest.raises(EnvironmentProblem, match="the disk is full"):
+        pool_from_a_backup(world)
+    move_out(world)
+    assert items(world) == [1]
 
 
 def test_a_damaged_stop_marker_neither_revives_nor_deletes_the_actor(world):
