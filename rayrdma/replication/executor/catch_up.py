@@ -25,7 +25,7 @@ class RecordedCall(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     Attributes:
         moment: the command's log timestamp and seed; None for a read.
-        result: the packed result, its `hash_result` if it is large, or None if it need not be compared.
+        result: the packed result, its `hash_result` if it is large, or empty if it need not be compared.
         sent: the digest of the actor's outbox after the call.
         read_key, read_times_ns: the secret of a read's random numbers, and the times that it has read from the clock.
     """
@@ -33,7 +33,7 @@ class RecordedCall(msgspec.Struct, array_like=True, frozen=True, gc=False):
     method: str
     arguments: bytes
     moment: Moment | None
-    result: bytes | int | None
+    result: bytes | int
     sent: int
     read_key: bytes = b""
     read_times_ns: Sequence[int] = ()
@@ -86,7 +86,7 @@ def hash_result(result: bytes) -> int:
     return int.from_bytes(sha256(result).digest()[:8], "big")
 
 
-def _is_same(recorded: bytes | int | None, result: bytes) -> bool:
+def _is_same(recorded: bytes | int, result: bytes) -> bool:
     if isinstance(recorded, int):
         return recorded == hash_result(result)
-    return recorded is None or is_equal_result(recorded, result) or "" != error_in(recorded) == error_in(result)
+    return not recorded or is_equal_result(recorded, result) or "" != error_in(recorded) == error_in(result)

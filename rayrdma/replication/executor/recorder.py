@@ -238,7 +238,7 @@ def _lane(method: str, arguments: bytes) -> tuple[str, bool]:
 
 def _describe(member: Member, method: str, arguments: bytes, moment: Moment | None, result: bytes) -> RecordedCall:
     """Return the record of a call that has just run."""
-    kept: bytes | int | None = result
+    kept: bytes | int = result
     if len(result) > MAX_RECORDED_RESULT_BYTES:
-        kept = None if member.pooled.ready_made else hash_result(result)
+        kept = b"" if member.pooled.ready_made else hash_result(result)
     return RecordedCall(method.rpartition("@")[0], arguments, moment, kept, member.outbox.digest())
