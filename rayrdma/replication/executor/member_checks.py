@@ -151,7 +151,7 @@ class MemberChecks:
             if may_import(arguments):
                 self._check_arguments(member, info.method, arguments, moment.time_ns)
             return None
-        if not is_needed and (size >= COSTLY_CHECK_BYTES or origin in pool.recorded):
+        if not is_needed and size >= COSTLY_CHECK_BYTES:
             has_room = 2 * (size + number) < MAX_OUTGROWN_BYTES < record.state_bytes
             is_too_slow = member.is_slow_to_pickle and has_room
             if origin in pool.recorded and (is_too_slow or not may_grow):

@@ -29,6 +29,7 @@ from rayrdma.replication.consensus.interface import (
 )
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.commands import (
+    COSTLY_CHECK_BYTES,
     Actors,
     MethodInfo,
     Replaced,
@@ -206,7 +207,8 @@ class PoolExecutor(Executor):
         for record in self._records(actors):
             if record.leaves or (not self._execution.is_replay and record.origin in pool.markers.suspects):
                 return 0
-            if record.origin in self._recordings and not (record.verify or self._execution.is_replay):
+            is_moving = record.origin in self._recordings and record.size >= COSTLY_CHECK_BYTES
+            if is_moving and not (record.verify or self._execution.is_replay):
                 return 0  # the move compares every result instead
             if with_primitives or not pool.classes[record.key].ready_made:
                 member = pool.load_member(record.origin)

@@ -100,7 +100,7 @@ class Move:
     def __init__(self, world, step=(PoolHandover, "catch_up"), atomic=False, **options):
         for module in member_checks, member_table, pooled:
             world.linker.patch(module, "MAX_MEMBER_BYTES", LIMIT)
-        for module in member_checks, recorder:
+        for module in member_checks, pooled, recorder:
             world.linker.patch(module, "COSTLY_CHECK_BYTES", LIMIT)
         self.world, self.manager, self.is_paused = world, None, True
         self.copies = []  # for each further copy of the state, whether the member was frozen
