@@ -14,7 +14,7 @@ from rayrdma.actors.objects.direct.ray_hooks import SWITCH
 from rayrdma.actors.objects.hosting import manager_actor
 from rayrdma.replication.coroutines import planner, tail
 from rayrdma.replication.executor import member_checks, pooled
-from rayrdma.replication.pools import member_table
+from rayrdma.replication.pools import member_table, members
 from rayrdma.testing.world.kernel import WaitQueue
 from rayrdma.testing.world.world import World
 from tests.simulation.auditor import Auditor
@@ -78,6 +78,7 @@ class Run:
         """Run the workload, and raise `Violation` if a guarantee is broken."""
         for module in member_checks, member_table, pooled:
             self.world.linker.patch(module, "MAX_MEMBER_BYTES", MAX_MEMBER_BYTES)
+        self.world.linker.patch(members, "SLOW_PICKLE_NS", 0)  # pickling takes no virtual time
         if self.configuration.max_tail:
             self.world.linker.patch(tail, "MAX_TAIL_COMMANDS", self.configuration.max_tail)
             self.world.linker.patch(planner, "SILENT_NS", SILENT_NS)

@@ -1,0 +1,82 @@
+"""A background pickle changes no member, whenever it finishes or fails."""
+
+import random
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from rayrdma.mutants.diff import read_patches
+from rayrdma.replication.consensus.interface import Moment
+from rayrdma.replication.pools import member_table, members
+from rayrdma.replication.pools.pool_machine import TRANSACTION
+from rayrdma.replication.serde.calls import pack, unpack
+from tests.mutation import rejecting_missing_names
+from tests.replication.pool_members import Led, replica
+from tests.replication.pools.test_pool import Account, money, step
+from tests.simulation.mutants.mutant import Mutant
+from tests.simulation.test_execution_rules import install
+
+SEEDS, STEPS = 20, 150
+
+
+class Fork:
+    def __init__(self, function, rng):
+        self._result, self._polls_left = b"".join(function()) * (rng.random() < 0.9), rng.randrange(8)
+
+    def poll(self):
+        self._polls_left -= 1
+        return len(self._result) if self._polls_left < 0 else None
+
+    def read(self, start, stop):
+        return self._result[start:stop]
+
+
+@pytest.fixture(autouse=True)
+def every_member_is_slow(monkeypatch):
+    monkeypatch.setattr(members.Member, "is_slow_to_pickle", True)
+    monkeypatch.setattr(member_table, "COMMANDS_PER_MAINTENANCE", 3)
+
+
+def run(seed):
+    led, rng = Led(), random.Random(seed)
+    pool, origins = led.pool, [led.make(Account(), atomic=True) for _ in range(3)]
+    pool.in_background, balances = lambda function: Fork(function, rng), dict.fromkeys(origins, 0)
+
+    def call(method, *args):  # bypasses the leader's checks, which would pickle in the foreground
+        return unpack(pool.call(method, pack(args), Moment(led.time, 1, key=b"key")))
+
+    for _ in range(STEPS):
+        origin, action = rng.choice(origins), rng.randrange(10)
+        if action == 0:
+            with suppress(ValueError):
+                call(f"take@{origin}", STEPS)
+        elif action == 1:
+            call(TRANSACTION, step((origin, "put", 1)))
+            balances[origin] += 1
+        elif action == 2:
+            led.time += 2 * member_table.UNLOAD_AFTER_IDLE_NS * (rng.random() < 0.3)
+        elif action == 3:
+            (copy := replica()).machine.restore(pool.snapshot())
+            assert money(copy, *origins) == [*balances.values()], "the balance"
+        else:
+            balances[origin] += 1
+            assert call(f"put@{origin}", 1) == balances[origin], "the balance"
+            if action < 7:
+                pool.pack_soon(pool.loaded[origin])
+        assert not pool.execution.unreproduced, "the balance"
+        assert pool.size == sum(record.size for record in pool.records.values())
+
+
+def test_rollbacks_snapshots_and_reloads_keep_every_call():
+    for seed in range(SEEDS):
+        run(seed)
+
+
+@pytest.mark.parametrize(
+    "patch", read_patches(Path(__file__).with_name("background_pickles.diff")), ids=lambda each: each.name
+)
+def test_a_mutant_is_caught(patch, monkeypatch):
+    install(Mutant(patch.name, "", patch.edits), monkeypatch)
+    with rejecting_missing_names(), pytest.raises(AssertionError, match=patch.told_by):
+        test_rollbacks_snapshots_and_reloads_keep_every_call()
