@@ -114,10 +114,15 @@ class PoolHandover:
 
     def _repeat_calls(self, log: LogClient, deadline: float) -> bool:
         """Repeat the member's calls until none is left or the deadline has passed. Return False if that fails."""
-        while exported := self._call(EXPORT_CALLS, self._token, self._position):
-            calls, self._position, remaining = exported
-            if not _submit(log, calls):
+        calls = bytearray()
+        while exported := self._call(EXPORT_CALLS, self._token, self._position, len(calls)):
+            part, is_last, end, remaining = exported
+            calls += part
+            if not is_last:
+                continue
+            if not _submit(log, bytes(calls)):
                 break
+            self._position, calls = end, bytearray()
             if not remaining or time.monotonic() > deadline:
                 return True
         return False

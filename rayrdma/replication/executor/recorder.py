@@ -23,7 +23,7 @@ from rayrdma.replication.pools.pool_machine import Pool
 
 MAX_RECORDING_NS, MAX_UNREQUESTED_NS = 60_000_000_000, 10_000_000_000
 """The age at which a recording is dropped because its move has evidently failed, and because no move has begun."""
-MAX_RECORDED_RESULT_BYTES, LARGE_CALL_BYTES, STATE_PART_BYTES = 1 << 16, 1 << 16, 1 << 20
+MAX_RECORDED_RESULT_BYTES, LARGE_CALL_BYTES, EXPORT_PART_BYTES = 1 << 16, 1 << 16, 1 << 20
 RECORDED_CALL_BYTES, CLOCK_READING_BYTES = 200, 40
 """The memory that a recorded call takes besides its arguments and its result, and that of each time it reads."""
 THROTTLE_NS_PER_BYTE, THROTTLE_STEP_BYTES = 80, 64 << 20
@@ -49,6 +49,7 @@ class Recording:
         costs_ns: for each number of calls, an estimate of how long transferring and repeating them takes.
         size: the memory that the calls take, in bytes.
         is_repeatable: whether every call so far can be repeated.
+        exported: the range of calls that the new actor has fetched last, and their encoded `CatchUp`.
         next_call_ns: by `_lane`, the time before which the next call is delayed.
     """
 
@@ -58,7 +59,7 @@ class Recording:
             self.base = replace(self.base, state=b"", since=b"", mail=member.outbox.snapshot())
         self.calls: list[RecordedCall] = []
         self.costs_ns, self.size, self.commands = [0], 0, 0
-        self.began_ns, self.is_requested = now_ns, False
+        self.began_ns, self.is_requested, self.exported = now_ns, False, (0, 0, b"")
         self.next_call_ns: dict[tuple[str, bool], int] = {}
         self.is_repeatable = not self.base.since
         self._slowdown, self._first_fetch_ns = 1.0, 0
@@ -88,7 +89,7 @@ class Recording:
 
     def read_state(self, start: int) -> tuple[bytes, bool]:
         """Return a part of the state of ``base``, and whether it is the last. It is empty until the state is ready."""
-        stop = start + STATE_PART_BYTES
+        stop = start + EXPORT_PART_BYTES
         if self.pickling is None:
             return self.base.state[start:stop], stop >= len(self.base.state)
         if not (size := self.pickling.poll()):
@@ -126,14 +127,18 @@ class Recorder:
             self._start(origin)
 
     def _start(self, origin: str, used_token: bytes = b"") -> Recording | None:
-        """Return a member's complete recording, or start a new one. Return None if the member cannot be loaded."""
+        """Return a member's unused, complete recording, or start one. Return None if the member cannot be loaded."""
         pool = self._pool
         self._started = {origin, *self._started & pool.outgrown}
         if (member := pool.loaded.get(origin) or pool.load_member(origin)) is None:
             return None
         old, pickling = self.recordings.get(origin), None
         has_failed = old is not None and old.has_failed
-        if old is not None and old.token != used_token and self._is_complete(old) and not has_failed:
+        if (
+            old is not None
+            and not (has_failed or old.token == used_token or old.exported[1])
+            and self._is_complete(old)
+        ):
             return old
         is_large = member.is_slow_to_pickle or member.record.size + member.unsaved_bytes >= COSTLY_CHECK_BYTES
         if member.calls_since_pickle and is_large and not has_failed:
@@ -214,17 +219,24 @@ class Recorder:
             return None
         return recording.read_state(start)
 
-    def export_calls(self, origin: str, token: bytes, position: int) -> tuple[bytes, int, int] | None:
+    def export_calls(self, origin: str, token: bytes, position: int, start: int) -> tuple[bytes, bool, int, int] | None:
         """Execute the read `EXPORT_CALLS`: return some of the calls after the first ``position`` ones.
 
         Returns:
-            The encoded `CatchUp`, the next position, and the number of calls after that. None if the recording is
-            gone, or lacks a call.
+            The part of an encoded `CatchUp` that begins at ``start``, whether it is the last part, the next position,
+            and the number of calls after that. None if the recording is gone, or lacks a call.
         """
         if (recording := self._find(origin, token)) is None or not self._is_complete(recording):
             return None
-        end = position + len(calls := recording.fetch(position, self._pool.clock()))
-        return ENCODE(CatchUp(self._log_time_ns(), calls)), end, len(recording.calls) - end
+        first, end, data = recording.exported
+        if position < first:  # a delayed duplicate must not replace what the new actor is reading
+            return None
+        if position == end:
+            calls = recording.fetch(position, self._pool.clock())
+            end, data = position + len(calls), ENCODE(CatchUp(self._log_time_ns(), calls))
+            recording.exported = position, end, data
+        stop = start + EXPORT_PART_BYTES
+        return data[start:stop], stop >= len(data), end, len(recording.calls) - end
 
     def _find(self, origin: str, token: bytes) -> Recording | None:
         recording = self.recordings.get(origin)

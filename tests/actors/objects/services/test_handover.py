@@ -394,7 +394,7 @@ def test_a_stopped_actor_does_not_return_from_a_pool_that_missed_the_end_of_its_
 @pytest.mark.parametrize("failure", [None, "no fork", "failed child"])
 def test_a_state_is_copied_in_parts_while_the_member_takes_calls(world, failure):
     break_forks(world, failure)
-    world.linker.patch(recorder, "STATE_PART_BYTES", 3_000)
+    world.linker.patch(recorder, "EXPORT_PART_BYTES", 3_000)
     move, count = Move(world), 0
     rayrdma.transaction((move.notes.add, 0), (move.neighbour.add, 0))
     while move.notes._info.method_suffix:
@@ -412,6 +412,7 @@ def test_a_large_call_delays_no_small_one(world):
     assert move.notes.get() == []
     assert time.monotonic() < began + 0.1
     move.finish()
+    assert not move.copies
 
 
 def test_a_backlog_of_remote_calls_does_not_pass_through_the_pool_after_the_move(world):
