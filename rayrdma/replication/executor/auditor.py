@@ -84,7 +84,7 @@ class Host(NamedTuple):
         warn: logs one line about a method that cannot be replayed.
         fork: starts a function on a frozen copy of this process, with a timeout in seconds. It returns None if it
             cannot.
-        initial_state: the snapshot from which every replica of a stand-alone actor starts; empty if it is unknown.
+        initial_state: the snapshot from which every replica starts; empty if it is unknown.
     """
 
     key: bytes = b"\0"
@@ -107,7 +107,8 @@ class Auditor(Follower):
 
     def __init__(self, machine: Any, most: int, memories: MemorySet, room: int, tidy: int, host: Host) -> None:
         super().__init__(machine, most, memories, room, tidy)
-        self._host, self.key, self.copies_in_background = host, host.key, host.fork is not None
+        self._host, self.key = host, host.key
+        self.initial_state, self.copies_in_background = host.initial_state, host.fork is not None
         self._outcomes: list[Outcome | None] | None = None  # those of the batch that is being executed first
         self._call_digests = TimeBudget(host.clock, DIGEST_TIME_DIVISOR, CALL_DIGEST_BURST_NS)
         self._audit_digests = TimeBudget(host.clock, DIGEST_TIME_DIVISOR, AUDIT_BURST_NS)

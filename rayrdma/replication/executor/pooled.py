@@ -112,8 +112,8 @@ class PoolExecutor(Executor):
         pool.caller, self.may_verify = request.session, pool.may_verify
         result = Executor._apply_command(self, request, slot, moment)
         self.size = pool.size
-        if self._recordings:  # their members are not pickled, but the choice of a snapshot's method needs their growth
-            self.size += sum(recording.member.unsaved_bytes for recording in self._recordings.values())
+        if pool.postponed:  # whether a snapshot is taken in the background depends on their growth too
+            self.size += sum(member.unsaved_bytes for member in pool.postponed.values())
         return result
 
     def prefers_background_copy(self, min_bytes: int) -> bool:

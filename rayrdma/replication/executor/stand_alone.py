@@ -127,7 +127,7 @@ class StandAloneExecutor(Executor):
     def __init__(self, machine: ActorMachine, most: int, memories: MemorySet, room: int, tidy: int, host: Host) -> None:
         super().__init__(machine, most, memories, room, tidy, host)
         self._markers, self.may_verify = host.markers or ExecutionMarkers(), host.verify
-        self.initial_state, self.size = host.initial_state, len(host.initial_state)
+        self.size = len(host.initial_state)
         self._methods: dict[str, tuple[Growth, Actors]] = {}
         self._read_counts: dict[str, int] = {}
         self._saved: SavedState | None = None  # the current state, if it was pickled for the log after the last command

@@ -104,6 +104,7 @@ class MemberTable(MemberGroup):
         refused_reads: the number of reads that were refused because they changed the state in a dry run.
         outgrown: the members that this replica, as the leader, has found to exceed `MAX_MEMBER_BYTES`.
         recorded: the members whose calls this replica, as the leader, is recording for their move.
+        postponed: by actor id, the members that are not pickled as they grow, because they are about to leave.
         may_verify: False if no member has ``verify=True``.
         touched: the ids of the members that changed since this set was last reset; None if any member may have changed.
     """
@@ -129,6 +130,7 @@ class MemberTable(MemberGroup):
         self.loaded, self.size = {}, sum(record.size for record in records)
         self.touched: set[str] | None = None
         self.outgrown: set[str] = set()
+        self.postponed: dict[str, Member] = {}
         self._pickles = BackgroundPickles(self.serialize_in_background, self.pack)
         self.may_verify = any(record.verify for record in records)
         self.outboxes: dict[str, Outbox] = {}
@@ -181,7 +183,7 @@ class MemberTable(MemberGroup):
     def _unload(self, origin: str) -> None:
         self._touch(origin)
         self._index_outbox(origin, None)
-        for table in self.loaded, self._seen_outbox_changes, self._replay_differences:
+        for table in self.loaded, self.postponed, self._seen_outbox_changes, self._replay_differences:
             table.pop(origin, None)
 
     def replace_record(self, record: MemberRecord) -> None:
@@ -349,7 +351,9 @@ class MemberTable(MemberGroup):
             # Near the size limit, pickle sooner. The pickle that reveals an outgrown member is the pool's longest.
             if (due_bytes := member.record.size) < MAX_MEMBER_BYTES:
                 due_bytes = min(due_bytes, MAX_MEMBER_BYTES * 5 // 4 - due_bytes)
-            if member.unsaved_bytes > due_bytes and (member.rolls_back or not self._postpones_pickling(member)):
+            if not member.rolls_back and self._postpones_pickling(member):
+                self.postponed[member.record.origin] = member
+            elif member.unsaved_bytes > due_bytes:
                 self.pack_soon(member)
 
     def _postpones_pickling(self, member: Member) -> bool:
@@ -519,6 +523,7 @@ class MemberTable(MemberGroup):
             self.pack_soon(member)
         if idle and not member.unsaved_bytes:
             del self.loaded[origin]
+            self.postponed.pop(origin, None)
             self._seen_outbox_changes.pop(origin, None)
         else:
             self._maintenance_queue[origin] = None
