@@ -7,9 +7,9 @@
 The leader commits `START_MOVE` in place of a call if a member harms the pool. A member that has only outgrown the pool
 keeps taking calls, so its move has another order:
 
-1. The leader pickles the member once, and records its calls from then on (``executor/recorder.py``).
+1. The leader pickles the member in a fork, and records its calls from then on (``executor/recorder.py``).
 2. A stand-alone actor is created from that pickle. Neither lookups nor restores see it yet.
-3. Its manager repeats the recorded calls until few are left (``handover.py``).
+3. Its manager repeats the recorded calls until few are left (``handover.py``). If one differs, it takes a new pickle.
 4. The manager commits `START_MOVE`, repeats the last calls, makes the actor visible, and commits `FINISH_MOVE`. The
    member's callers wait only for this step.
 
