@@ -6,12 +6,14 @@ from typing import Any
 
 from rayrdma.replication.consensus.entries import MemorySet
 from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.executor.auditor import Host
+from rayrdma.replication.executor.atomic import AtomicExecutor
+from rayrdma.replication.executor.auditor import BACKGROUND_BYTES_PER_S, BACKGROUND_TIMEOUT_S, Host
 from rayrdma.replication.executor.coroutines import CoroutineExecutor
 from rayrdma.replication.executor.executor import Executor
 from rayrdma.replication.executor.pooled import PoolExecutor
 from rayrdma.replication.executor.stand_alone import StandAloneExecutor
 from rayrdma.replication.pools.pool_machine import Pool
+from rayrdma.replication.state_machine.atomic import AtomicMachine
 
 NO_HOST = Host()
 
@@ -20,8 +22,13 @@ def create_sessions(
     machine: Any, most: int, memories: MemorySet, room: int, tidy: int, host: Host = NO_HOST
 ) -> Executor:
     """Return new sessions for a pool or for an `ActorMachine`. The other parameters are those of `Sessions`."""
+    if isinstance(machine, Pool):
+        return PoolExecutor(machine, most, memories, room, tidy, host)
+    if (fork := host.fork) is not None:
+        machine.fork = lambda function, size: fork(function, BACKGROUND_TIMEOUT_S + size / BACKGROUND_BYTES_PER_S)
     if isinstance(machine, CoroutineMachine):
         return CoroutineExecutor(machine, most, memories, room, tidy, host)
-    return (PoolExecutor if isinstance(machine, Pool) else StandAloneExecutor)(
-        machine, most, memories, room, tidy, host
-    )
+    if isinstance(machine, AtomicMachine):
+        machine.clock = host.clock
+        return AtomicExecutor(machine, most, memories, room, tidy, host)
+    return StandAloneExecutor(machine, most, memories, room, tidy, host)

@@ -41,6 +41,7 @@ from rayrdma.replication.serde.calls import (
 )
 from rayrdma.replication.serde.digest import cached_property_names, decompose_part, digest
 from rayrdma.replication.serde.values import check_copyable, dump, load, load_snapshot
+from rayrdma.replication.state_machine.background_copy import Fork
 from rayrdma.replication.state_machine.context import enter_context, forbidden_call_error, leave_context
 from rayrdma.replication.state_machine.dry_run import dry_run_read, pack_refusal
 from rayrdma.replication.state_machine.execution import Execution
@@ -88,9 +89,12 @@ class ActorMachine:
         outbox: the actor's outbox.
         pending_at_start: the number of messages that were in the outbox when the running method started.
         outgoing: the messages that the running method has sent or cancelled so far.
+        fork: lets a subclass copy the state in the background; None if this process never forks.
     Raises:
         UsageError: part of ``value`` cannot be copied to other replicas. The message names the attribute.
     """
+
+    fork: Fork | None = None
 
     def __init__(
         self,

@@ -1,0 +1,68 @@
+"""Pickles a large state in the background, for the state machines that keep a copy and the commands since then.
+
+Such a state machine keeps its old copy and all commands until the new copy has arrived, so a failure loses nothing.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple, TypeAlias
+
+from rayrdma.replication.consensus.interface import BackgroundCall
+from rayrdma.replication.serde.state import is_smaller
+
+MIN_BACKGROUND_BYTES = 1 << 20
+"""The state size from which a fork takes less time than pickling."""
+Fork: TypeAlias = Callable[[Callable[[], Sequence[bytes]], int], BackgroundCall | None]
+"""Starts a function on a frozen copy of the process, given the state's approximate size. Returns None if it cannot."""
+_HEADER_SIZE = struct.Struct("Q")
+
+
+class BackgroundCopy(NamedTuple):
+    """A copy that has been started. Its result can be read once ``call`` has succeeded.
+
+    Attributes:
+        position: how many of the commands since the previous copy this one includes.
+    """
+
+    call: BackgroundCall
+    position: int
+
+    def header(self) -> bytes:
+        """Return the data that accompanies the state."""
+        return self.call.read(_HEADER_SIZE.size, self._state_offset())
+
+    def state(self) -> bytes:
+        """Return the pickled state."""
+        return self.call.read(self._state_offset(), self.call.wait())
+
+    def _state_offset(self) -> int:
+        size: int = _HEADER_SIZE.unpack(self.call.read(0, _HEADER_SIZE.size))[0]
+        return _HEADER_SIZE.size + size
+
+
+def begin_copy(
+    fork: Fork, capture: Callable[[], tuple[bytes, bytes]], size: int, position: int
+) -> BackgroundCopy | None:
+    """Start a copy, or return None if the process cannot fork.
+
+    Args:
+        capture: returns the header and the pickled state. It must change nothing, because a simulated fork runs it in
+            the parent.
+        size: the approximate size of the state in bytes.
+    """
+
+    def pieces() -> Sequence[bytes]:
+        header, state = capture()
+        return _HEADER_SIZE.pack(len(header)), header, state
+
+    return None if (call := fork(pieces, size)) is None else BackgroundCopy(call, position)
+
+
+def is_worth_a_fork(value: Any, previous_bytes: int) -> bool:
+    """Return whether to copy a state in the background, given the size of its previous copy."""
+    try:
+        return previous_bytes >= MIN_BACKGROUND_BYTES or not is_smaller(value, MIN_BACKGROUND_BYTES)
+    except Exception:  # a copy in the foreground reports why the state cannot be pickled
+        return False

@@ -1,0 +1,151 @@
+"""An atomic actor with a large state takes its checkpoints in the background, and still rolls back correctly."""
+
+import math
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+import rayrdma
+from rayrdma.mutants.diff import read_patches
+from rayrdma.replication.consensus.entries import MemorySet
+from rayrdma.replication.consensus.interface import NO_STATE, Moment
+from rayrdma.replication.executor.auditor import COMMANDS_PER_LARGE_AUDIT, Host
+from rayrdma.replication.executor.deferred_digest import DeferredDigest
+from rayrdma.replication.executor.factory import create_sessions
+from rayrdma.replication.serde.calls import pack, unpack
+from rayrdma.replication.state_machine import atomic
+from rayrdma.replication.state_machine.atomic import COMMANDS_PER_CHECKPOINT, AtomicMachine
+from rayrdma.testing import SimulatedCluster
+from tests.mutation import rejecting_missing_names
+from tests.replication.forks import Ballast, Forks
+from tests.simulation.mutants.mutant import Mutant
+from tests.simulation.test_execution_rules import install
+
+pytestmark = [pytest.mark.live, pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")]
+OUTSIDE = count()
+ARGUMENT = bytes(20_000)
+"""Large enough to make a checkpoint due every `COMMANDS_PER_CHECKPOINT` calls."""
+
+
+class Ledger:
+    def __init__(self):
+        self.ballast, self.count, self.drawn = Ballast(), 0, None
+
+    def add(self, argument=b""):
+        self.count += 1
+        return self.count
+
+    def draw(self):
+        self.drawn = next(OUTSIDE)
+
+    def fail(self):
+        self.count = -1
+        raise KeyError
+
+
+class Replica:
+    def __init__(self, forks, clock=int):
+        first, self.machine = AtomicMachine(Ledger()).snapshot(), AtomicMachine(None, bool, lambda _: Ledger, NO_STATE)
+        self.machine.restore(first)
+        host = Host(clock=clock, fork=forks, initial_state=first)
+        self.executor = create_sessions(self.machine, 9, MemorySet(0, (0,)), 1 << 20, 1 << 20, host)
+        self.seeds, Ballast.pickles = count(), 0
+
+    def call(self, method, *args, times=1):
+        for _ in range(times):
+            unpack(self.machine.call(method, pack(args), Moment(1, next(self.seeds), key=b"key")))
+
+    def check_rollback(self):
+        before = self.machine.value.count, self.machine.value.drawn
+        with pytest.raises(KeyError):
+            self.call("fail")
+        assert (self.machine.value.count, self.machine.value.drawn) == before
+        assert not self.machine.execution.unreproduced
+
+    def begin_digest(self):
+        return DeferredDigest(self.executor.digest_in_background(""), "", None)
+
+
+@pytest.mark.parametrize("failure", [None, "no fork", "failed child"])
+@pytest.mark.parametrize("calls", [3, 50])
+def test_rollbacks_are_exact_before_during_and_after_a_checkpoint(failure, calls):
+    replica = Replica(Forks(failure=failure))
+    for _ in range(300 // calls):
+        replica.call("add", ARGUMENT, times=calls)
+        replica.check_rollback()
+        assert len(replica.machine._history.commands) < 2 * COMMANDS_PER_CHECKPOINT
+    assert Ballast.pickles == (4 if failure else 0)
+
+
+@pytest.mark.parametrize(("call_ns", "checkpoints"), [(0, 0), (10**6, 3)])
+def test_only_slow_calls_get_frequent_checkpoints(call_ns, checkpoints):
+    Replica(forks := Forks(), count(0, call_ns).__next__).call("add", times=200)
+    assert forks.count == checkpoints
+
+
+def test_calls_wait_for_a_checkpoint_that_they_have_outrun(monkeypatch):
+    monkeypatch.setattr(atomic, "MAX_BACKLOG_BYTES", 10 * len(ARGUMENT))
+    (replica := Replica(Forks(math.inf))).call("add", ARGUMENT, times=300)
+    assert len(replica.machine._history.commands) <= COMMANDS_PER_CHECKPOINT + 10
+
+
+def test_no_rollback_replays_a_call_that_a_background_digest_covers():
+    for calls in 0, 2, 10:
+        (replica := Replica(Forks())).call("draw")
+        expected, Ballast.pickles = replica.machine.digest(), 0
+        digest = replica.begin_digest()
+        replica.call("add", times=calls)
+        assert digest.is_ready == (calls == 10)
+        replica.check_rollback()
+        assert (digest.result(), Ballast.pickles) == (expected, 0)
+
+
+def test_a_failed_checkpoint_yields_no_digest_and_keeps_the_previous_one():
+    (replica := Replica(forks := Forks())).call("draw")
+    assert replica.begin_digest().result()
+    forks.failure = "failed child"
+    digest = replica.begin_digest()
+    replica.call("add")
+    replica.check_rollback()
+    assert digest.result() == 0
+
+
+def test_a_digest_in_the_foreground_supersedes_a_pending_checkpoint():
+    (replica := Replica(Forks(1))).begin_digest()
+    replica.call("draw")
+    replica.executor.state_digest(("",), True)
+    replica.call("add", times=10)
+    replica.check_rollback()
+
+
+@pytest.mark.world
+def test_replicas_agree_through_rollbacks_audits_and_failovers():
+    with SimulatedCluster() as cluster:
+        actor = rayrdma.replicated(atomic=True)(Ledger).options(name="ledger").remote()
+        for number in range(1, COMMANDS_PER_LARGE_AUDIT + 400):
+            assert actor.add(ARGUMENT[:2000]) == number
+            cluster.advance(0.001)
+            if number % 40 == 0:
+                with pytest.raises(KeyError):
+                    actor.fail()
+            if number == COMMANDS_PER_LARGE_AUDIT + 300:
+                cluster.kill_leader(actor)
+        assert not actor.status().nondeterministic
+        cluster.restart()
+        assert actor.add() == number + 1
+
+
+def check_all_rollbacks():
+    test_no_rollback_replays_a_call_that_a_background_digest_covers()
+    test_a_failed_checkpoint_yields_no_digest_and_keeps_the_previous_one()
+    test_a_digest_in_the_foreground_supersedes_a_pending_checkpoint()
+
+
+@pytest.mark.parametrize(
+    "patch", read_patches(Path(__file__).with_name("checkpoints.diff")), ids=lambda each: each.name
+)
+def test_a_mutant_is_caught(patch, monkeypatch):
+    install(Mutant(patch.name, "", patch.edits), monkeypatch)
+    with rejecting_missing_names(), pytest.raises(AssertionError):
+        check_all_rollbacks()
