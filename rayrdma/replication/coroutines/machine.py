@@ -7,6 +7,7 @@ Rules:
     W3  A coroutine cannot be pickled. A *base* is the state without its waiters, and the list of the calls and tasks,
         which a restore runs again from their first lines. A base is valid only if a copy that was restored from it
         equals the live actor. A snapshot is the last valid base, and the *tail* of commands since then.
+        The routine bases of a large state are taken and checked in the background.
     W4  The tail is limited. At the limit the leader holds new calls back, so that running ones can finish. It then
         cancels the calls, and restarts the background tasks, that still *block* a new base. See `planner`.
     W5  Awaiting anything outside the actor is refused.
@@ -50,6 +51,7 @@ from rayrdma.replication.serde.instance import load_state, pack_state
 from rayrdma.replication.serde.state import portable_pieces
 from rayrdma.replication.serde.values import check_copyable, dump, load_snapshot
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.background_copy import BackgroundCopy, begin_copy, is_worth_a_fork
 from rayrdma.replication.state_machine.dry_run import dry_run_read, pack_refusal
 from rayrdma.replication.state_machine.methods import async_method, offers_async_methods, uses_event_loop
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -110,7 +112,10 @@ class CoroutineMachine(ActorMachine):
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         if (scheduler := self.scheduler) is None or moment is READ_MOMENT or self._is_in_command or method == REFUSE:
             return ActorMachine.call(self, method, arguments, moment)
-        if self.tail.is_base_due(scheduler.loop.is_idle):
+        if self.tail.pending is not None:
+            self._collect_base(self.tail.pending)
+        is_promising = scheduler.loop.is_idle
+        if self.tail.is_base_due(is_promising) and not self._begin_base(is_promising):
             self._try_rebase()
         if self._base is None:
             self._adopt(self._capture([]))
@@ -196,12 +201,46 @@ class CoroutineMachine(ActorMachine):
         if is_blocked:
             self.tail.postpone()
 
+    def _begin_base(self, is_promising: bool) -> bool:
+        """Start a base in the background. Return False if the state is small, or this process cannot fork."""
+        assert self._base is not None
+        if self.fork is None or not is_worth_a_fork(self.value, size := len(self._base.state)):
+            return False
+        self.tail.set_pending(begin_copy(self.fork, self._packed_base, size, len(self.tail.commands)), is_promising)
+        return self.tail.pending is not None
+
+    def _packed_base(self) -> tuple[bytes, bytes]:
+        """Return a new base without its state, and that state. Both are empty if no base is valid."""
+        found = self._find_base()
+        return (ENCODE(replace(found, state=b"")), found.state) if isinstance(found, Image) else (b"", b"")
+
+    def _collect_base(self, pending: BackgroundCopy) -> None:
+        """Adopt the pending base if it has arrived and is valid. If it has failed or is overdue, try a base here."""
+        tail = self.tail
+        if (size := pending.call.poll()) is None and not tail.is_pending_overdue:
+            return
+        if not size:
+            self._try_rebase()
+        elif header := pending.header():
+            self._adopt(replace(read_image(header), state=pending.state()))
+            self.tail.inherit(tail)
+        else:
+            tail.postpone()
+
     def _rebase(self) -> list[Task]:
-        if (scheduler := self.scheduler) is None or not self.tail.commands:
+        if self.scheduler is None or not self.tail.commands:
             return []
+        if isinstance(found := self._find_base(), Image):
+            self._adopt(found)
+            return []
+        return found
+
+    def _find_base(self) -> Image | list[Task]:
+        """Return a valid base of the current state, or else the roots that prevent one."""
+        scheduler = self.scheduler
+        assert scheduler is not None
         if scheduler.loop.is_idle:
-            self._adopt(self._capture([]))
-            return []
+            return self._capture([])
         roots = [family[0] for family in scheduler.roots().values()]
         try:
             base = self._capture(roots)
@@ -209,11 +248,7 @@ class CoroutineMachine(ActorMachine):
             check_copyable(self.value)
             return [task for task in roots if not can_restart(self.value, task)] or roots
         undoes_changes = self._base is not None and self._base.loop.undoes_changes
-        found = validate(base, self.value, scheduler, self._restored_copy, undoes_changes)
-        if isinstance(found, Image):
-            self._adopt(found)
-            return []
-        return found
+        return validate(base, self.value, scheduler, self._restored_copy, undoes_changes)
 
     def _capture(self, roots: Sequence[Task]) -> Image:
         assert self.scheduler is not None
@@ -311,6 +346,8 @@ class CoroutineMachine(ActorMachine):
             self.restore_parts(version, state, outbox)
         if image is not None and (image.loop.roots or image.tail):
             self._finish_install(replace(image, state=state, outbox=outbox))
+        elif (scheduler := self.scheduler) is not None and scheduler.loop.is_idle:
+            self._adopt(Image(record_loop(scheduler.loop, scheduler.table, ()), bytes(state), outbox))
 
     def install(self, image: Image | None, load_value: Callable[[], Any] | None = None, outbox: bytes = b"") -> None:
         """Replace the state, and keep the class version. The other arguments apply if the image has no state."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from rayrdma.replication.consensus.interface import Call
+from rayrdma.replication.state_machine.background_copy import BackgroundCopy
 
 MAX_TAIL_COMMANDS, MAX_TAIL_BYTES = 50_000, 64 << 20
 """The limits on a tail: its commands, and the size of their arguments."""
@@ -22,11 +23,14 @@ class Tail:
         state_bytes, roots: the size of that base.
     Attributes:
         length: the number of commands, plus allowances for their arguments and their steps.
+        pending: the next base, while it is being taken in the background.
     """
 
     def __init__(self, state_bytes: int = 0, roots: int = 0) -> None:
         self.commands: list[Call] = []
-        self.length = 0.0
+        self.length = self._length_before_pending = 0.0
+        self.pending: BackgroundCopy | None = None
+        self._is_pending_promising = False
         half = MAX_TAIL_COMMANDS // 2
         self._idle_interval = min(half, max(MIN_COMMANDS_PER_BASE, state_bytes // STATE_BYTES_PER_COMMAND))
         self._interval = min(half, CHECK_COST_FACTOR * max(self._idle_interval, 4 * roots))
@@ -37,13 +41,30 @@ class Tail:
         self.commands.append(command)
         self.length += 1 + steps // STEPS_PER_COMMAND + len(command[1]) * MAX_TAIL_COMMANDS / MAX_TAIL_BYTES
 
-    def is_base_due(self, is_idle: bool) -> bool:
-        """Return whether to try a new base now, given whether the event loop is idle."""
-        return self.length >= (self._idle_due if is_idle else self._due)
+    def set_pending(self, pending: BackgroundCopy | None, is_promising: bool) -> None:
+        """Record that a base of the current state has been started in the background."""
+        self.pending, self._length_before_pending, self._is_pending_promising = pending, self.length, is_promising
+
+    @property
+    def is_pending_overdue(self) -> bool:
+        """Whether the pending base would have a full tail already."""
+        return self.length - self._length_before_pending >= MAX_TAIL_COMMANDS
+
+    def inherit(self, previous: Tail) -> None:
+        """Take over the commands that another tail has received since its pending base was started."""
+        assert previous.pending is not None
+        self.commands = previous.commands[previous.pending.position :]
+        self.length = previous.length - previous._length_before_pending
+
+    def is_base_due(self, is_promising: bool) -> bool:
+        """Return whether to try a new base now, given whether it is likely to be valid, as that of an idle loop is."""
+        if self.pending is not None:  # such a chance may not come again, so it replaces a doubtful attempt
+            return is_promising and not self._is_pending_promising
+        return self.length >= (self._idle_due if is_promising else self._due)
 
     def postpone(self) -> None:
         """Record that a new base was not valid. One is still taken as soon as the loop is idle."""
-        self._due = self.length + self._interval
+        self._due, self.pending = self.length + self._interval, None
 
     @property
     def is_full(self) -> bool:

@@ -1,0 +1,109 @@
+"""The bases of a large state are taken and checked in the background (rules W3 and W4)."""
+
+import asyncio
+import math
+from pathlib import Path
+
+import pytest
+
+from rayrdma.mutants.diff import read_patches
+from rayrdma.replication.coroutines import machine, tail
+from tests.mutation import rejecting_missing_names
+from tests.replication.coroutines.driver import Driven
+from tests.replication.forks import Ballast, Forks
+from tests.simulation.mutants.mutant import Mutant
+from tests.simulation.test_execution_rules import install
+
+pytestmark = [pytest.mark.live, pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")]
+LIMIT = 40
+
+
+class Large:
+    def __init__(self):
+        self.ballast, self.count, self.opened = Ballast(), 0, asyncio.Event()
+
+    async def add(self):
+        self.count += 1
+
+    async def wait(self):
+        await self.opened.wait()
+        return self.count
+
+    async def block(self, seconds=1):
+        before = self.count
+        await asyncio.sleep(seconds)
+        return self.count - before
+
+    def open(self):
+        self.opened.set()
+
+
+@pytest.fixture(autouse=True)
+def short_tails(monkeypatch):
+    monkeypatch.setattr(tail, "MAX_TAIL_COMMANDS", LIMIT)
+    monkeypatch.setattr(machine, "MAX_TASKS_FOR_EAGER_BASE", 0)  # so that a snapshot has the routine base
+
+
+def large_actor(forks):
+    actor = Driven(Large)
+    actor.machine.fork, Ballast.pickles = forks, 0
+    return actor
+
+
+def add(actor, calls):
+    """Make calls, and return the length of the longest tail."""
+    return max(actor.call("add") or len(actor.machine.tail.commands) for _ in range(calls))
+
+
+@pytest.mark.parametrize("failure", [None, "no fork", "failed child"])
+@pytest.mark.parametrize("is_idle", [False, True])
+@pytest.mark.parametrize("calls", [62, 70], ids=["pending", "adopted"])
+def test_only_a_failed_fork_leads_to_a_copy_in_the_foreground(failure, is_idle, calls):
+    actor = large_actor(Forks(failure=failure))
+    ticket = None if is_idle else actor.start("wait")
+    assert add(actor, calls) < LIMIT
+    assert bool(Ballast.pickles) == bool(failure)
+    ticket = ticket or actor.start("wait")
+    actor.restore()
+    actor.call("open")
+    assert (actor.result(ticket), actor.machine.execution.unreproduced) == (calls, [])
+
+
+def test_a_blocked_base_is_neither_used_nor_retried_at_once():
+    actor = large_actor(forks := Forks())
+    ticket = actor.start("block")
+    add(actor, 35)
+    assert (forks.count, Ballast.pickles) == (1, 0)
+    actor.restore()
+    actor.sleep(2)
+    assert actor.result(ticket) == 35
+
+
+def test_an_idle_moment_is_not_missed_for_a_doubtful_attempt():
+    actor = large_actor(Forks())
+    actor.start("block")
+    add(actor, 21)
+    actor.sleep(2)
+    actor.start("block")
+    add(actor, 10)
+    assert (len(actor.machine.tail.commands), Ballast.pickles) == (11, 0)
+
+
+def test_a_hung_child_does_not_let_the_tail_grow():
+    assert add(large_actor(Forks(math.inf)), 200) < 2 * LIMIT
+
+
+@pytest.mark.parametrize("calls", [1, 21, 23, 27])
+def test_a_command_can_be_undone_at_any_stage_of_a_base(calls):
+    add(actor := large_actor(Forks()), calls)
+    actor.machine.undo_last_command()
+    add(actor, 10)
+    actor.machine.undo_last_command()
+    assert actor.value.count == calls + 8
+
+
+@pytest.mark.parametrize("patch", read_patches(Path(__file__).with_name("bases.diff")), ids=lambda patch: patch.name)
+def test_a_mutant_is_caught(patch, monkeypatch):
+    install(Mutant(patch.name, "", patch.edits), monkeypatch)
+    with rejecting_missing_names(), pytest.raises(AssertionError):
+        test_only_a_failed_fork_leads_to_a_copy_in_the_foreground(None, False, 70)
