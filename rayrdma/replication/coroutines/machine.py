@@ -23,12 +23,13 @@ from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import CLASS_VERSION, READ_MOMENT, REFUSE, TICK, UPGRADE, Call, Moment
-from rayrdma.replication.coroutines.call_table import CallTable
+from rayrdma.replication.coroutines.call_table import CallOrigin, CallTable
 from rayrdma.replication.coroutines.image import (
     Image,
     LoopRecord,
@@ -51,7 +52,12 @@ from rayrdma.replication.serde.instance import load_state, pack_state
 from rayrdma.replication.serde.state import portable_pieces
 from rayrdma.replication.serde.values import check_copyable, dump, load_snapshot
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.background_copy import BackgroundCopy, begin_copy, is_worth_a_fork
+from rayrdma.replication.state_machine.background_copy import (
+    MIN_BACKGROUND_BYTES,
+    BackgroundCopy,
+    begin_copy,
+    is_worth_a_fork,
+)
 from rayrdma.replication.state_machine.dry_run import dry_run_read, pack_refusal
 from rayrdma.replication.state_machine.methods import async_method, offers_async_methods, uses_event_loop
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -114,7 +120,7 @@ class CoroutineMachine(ActorMachine):
             return ActorMachine.call(self, method, arguments, moment)
         if self.tail.pending is not None:
             self._collect_base(self.tail.pending)
-        is_promising = scheduler.loop.is_idle
+        is_promising = scheduler.loop.is_idle or self._has_drained()
         if self.tail.is_base_due(is_promising) and not self._begin_base(is_promising):
             self._try_rebase()
         if self._base is None:
@@ -210,9 +216,10 @@ class CoroutineMachine(ActorMachine):
         return self.tail.pending is not None
 
     def _packed_base(self) -> tuple[bytes, bytes]:
-        """Return a new base without its state, and that state. Both are empty if no base is valid."""
-        found = self._find_base()
-        return (ENCODE(replace(found, state=b"")), found.state) if isinstance(found, Image) else (b"", b"")
+        """Return a new base without its state, and that state. If none is valid, return the suspects and no state."""
+        if isinstance(found := self._find_base(), Image):
+            return ENCODE(replace(found, state=b"")), found.state
+        return ENCODE(_called_methods(found)), b""
 
     def _collect_base(self, pending: BackgroundCopy) -> None:
         """Adopt the pending base if it has arrived and is valid. If it has failed or is overdue, try a base here."""
@@ -221,18 +228,32 @@ class CoroutineMachine(ActorMachine):
             return
         if not size:
             self._try_rebase()
-        elif header := pending.header():
-            self._adopt(replace(read_image(header), state=pending.state()))
+        elif state := pending.state():
+            self._adopt(replace(read_image(pending.header()), state=state))
             self.tail.inherit(tail)
         else:
+            tail.suspects = msgpack.decode(pending.header())
             tail.postpone()
+
+    def has_suspect_calls(self) -> bool:
+        """Return whether a call of one of `Tail.suspects` is suspended, so that a base would probably be blocked."""
+        assert self.scheduler is not None
+        suspects = self.tail.suspects
+        return bool(suspects) and any(task.label in suspects for task in self.scheduler.calls.values())
+
+    def _has_drained(self) -> bool:
+        """Return whether the suspect calls have ended at the tail's limit, where the leader holds new calls back."""
+        return bool(self.tail.suspects) and self.tail.is_full and not self.has_suspect_calls()
 
     def _rebase(self) -> list[Task]:
         if self.scheduler is None or not self.tail.commands:
             return []
+        self.tail.suspects = []
         if isinstance(found := self._find_base(), Image):
             self._adopt(found)
             return []
+        if self._base is not None and len(self._base.state) >= MIN_BACKGROUND_BYTES:
+            self.tail.suspects = _called_methods(found)
         return found
 
     def _find_base(self) -> Image | list[Task]:
@@ -429,6 +450,10 @@ class CoroutineMachine(ActorMachine):
         state = b"".join(portable_pieces(WithTasks(value, origins)))
         self.version = version
         return self.install(Image(replace(record, undoes_changes=True), state, self.outbox.snapshot()))
+
+
+def _called_methods(tasks: list[Task]) -> list[str]:
+    return sorted({task.label for task in tasks if isinstance(task.origin, CallOrigin)})
 
 
 def _not_upgraded(name: str) -> UsageError:

@@ -202,19 +202,23 @@ class Planner:
         machine, since_ns = self._machine, self._draining_since_ns
         if now_ns > self.state_needed_ns + DRAIN_NS * 3 // 4:  # the follower would have asked again by now
             self.state_needed_ns = 0
-        if not ((machine.tail.is_full or self.state_needed_ns) and machine.blockers()):
+        is_early = not since_ns or now_ns < since_ns + DRAIN_NS
+        is_needed = machine.tail.is_full or self.state_needed_ns
+        # Checking a large state would use up the time in which the calls could finish.
+        if not (is_needed and ((is_early and machine.has_suspect_calls()) or machine.blockers())):
             self.holds_until_ns = self.state_needed_ns = self._draining_since_ns = 0
             self._evicted = set()
             return None
         if not since_ns:
             self._draining_since_ns, self.holds_until_ns = now_ns, now_ns + DRAIN_NS + CLEANUP_NS + DRAIN_POLL_NS
+        if is_early:
             return None
         limit = f"{tail.MAX_TAIL_COMMANDS:,} commands or {tail.MAX_TAIL_BYTES >> 20} MB"
         reason = f"no snapshot of the actor was possible for {limit} while it waited; {REMEDY}"
         reason = reason if machine.tail.is_full else STATE_NEEDED
         force = bool(self._evicted) and now_ns >= self._force_ns
         is_new = any(task not in self._evicted for task in machine.blockers())
-        if now_ns < since_ns + DRAIN_NS or not (is_new or (force and now_ns >= self._evicted_ns + DRAIN_POLL_NS)):
+        if not (is_new or (force and now_ns >= self._evicted_ns + DRAIN_POLL_NS)):
             return None
         if not self._evicted:  # count from now, because the leader may have been paused since it began to drain
             self._force_ns = now_ns + CLEANUP_NS

@@ -24,6 +24,7 @@ class Tail:
     Attributes:
         length: the number of commands, plus allowances for their arguments and their steps.
         pending: the next base, while it is being taken in the background.
+        suspects: the methods whose calls have blocked the latest attempt at a base; empty if the state is small.
     """
 
     def __init__(self, state_bytes: int = 0, roots: int = 0) -> None:
@@ -31,6 +32,7 @@ class Tail:
         self.length = self._length_before_pending = 0.0
         self.pending: BackgroundCopy | None = None
         self._is_pending_promising = False
+        self.suspects: list[str] = []
         half = MAX_TAIL_COMMANDS // 2
         self._idle_interval = min(half, max(MIN_COMMANDS_PER_BASE, state_bytes // STATE_BYTES_PER_COMMAND))
         self._interval = min(half, CHECK_COST_FACTOR * max(self._idle_interval, 4 * roots))

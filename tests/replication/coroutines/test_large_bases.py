@@ -8,6 +8,7 @@ import pytest
 
 from rayrdma.mutants.diff import read_patches
 from rayrdma.replication.coroutines import machine, tail
+from rayrdma.replication.coroutines.planner import DRAIN_NS, Planner
 from tests.mutation import rejecting_missing_names
 from tests.replication.coroutines.driver import Driven
 from tests.replication.forks import Ballast, Forks
@@ -83,6 +84,42 @@ def test_an_idle_moment_is_not_missed_for_a_doubtful_attempt():
     actor = large_actor(Forks())
     actor.start("block")
     add(actor, 21)
+    actor.sleep(2)
+    actor.start("block")
+    add(actor, 10)
+    assert (len(actor.machine.tail.commands), Ballast.pickles) == (11, 0)
+
+
+def blocked_actor(seconds):
+    """Return an actor with a full tail, a harmless waiter, and a blocker for each of these durations."""
+    actor = large_actor(Forks())
+    actor.start("wait")
+    for each in seconds:
+        actor.start("block", each)
+    add(actor, LIMIT)
+    return actor
+
+
+def test_the_leader_checks_a_full_tail_only_after_the_blockers_have_finished():
+    actor = blocked_actor([0.1, 0.3, 0.5])
+    planner = Planner(actor.machine)
+    for _ in range(3):
+        assert planner.plan(actor.now_ns) is None
+        assert (planner.holds_until_ns > actor.now_ns, Ballast.pickles) == (True, 0)
+        actor.sleep(0.2)
+    assert planner.plan(actor.now_ns) is None
+    assert (planner.holds_until_ns, actor.machine.tail.commands) == (0, [])
+
+
+def test_a_blocker_that_does_not_finish_is_still_evicted():
+    actor = blocked_actor([100])
+    planner = Planner(actor.machine)
+    assert planner.plan(actor.now_ns) is None
+    assert len(planner.plan(actor.now_ns + DRAIN_NS).abort) == 1
+
+
+def test_a_follower_takes_a_base_when_the_blockers_have_drained():
+    actor = blocked_actor([1])
     actor.sleep(2)
     actor.start("block")
     add(actor, 10)
