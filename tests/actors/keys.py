@@ -1,5 +1,7 @@
-"""Time and memory per call as a Dict and a Queue grow, with the longest pause: python -m tests.actors.keys"""
+"""Time and memory per call as a state grows, with the longest pause: python -m tests.actors.keys [CASE ...]"""
 
+import asyncio
+import sys
 import time
 from statistics import median
 
@@ -14,6 +16,38 @@ WARM_UP_CALLS = 1_000
 """The calls that are reported separately, because the followers are still catching up with the bulk load."""
 
 
+class Table:
+    def __init__(self):
+        self.entries = {}
+
+    def update(self, entries):
+        self.entries.update(entries)
+
+    def put(self, key, value):
+        self.entries[key] = value
+
+
+class AsyncTable(Table):
+    async def put(self, key, value):
+        self.entries[key] = value
+
+    async def start_task(self):
+        self.task = asyncio.create_task(self._wait())
+
+    async def _wait(self):
+        await asyncio.Event().wait()
+
+
+def table_calls(table, size):
+    dict_calls(table, size)
+    return lambda number: table.put(number % size, -number)
+
+
+def calls_beside_a_task(table, size):
+    table.start_task()
+    return table_calls(table, size)
+
+
 def dict_calls(entries, size):
     for start in range(0, size, FILL_BATCH):
         entries.update({key: key for key in range(start, start + FILL_BATCH)})
@@ -26,18 +60,29 @@ def queue_calls(items, size):
     return lambda number: items.get() if number % 2 else items.put(number)
 
 
-def measure(kind, fill, size):
-    primitive = kind(pool=None)
-    pids = [replica.pid for replica in wait_for(lambda: settled(primitive._actor), "all replicas")]
-    empty, call = memory(pids), fill(primitive, size)
+CASES = {
+    "Dict": (lambda: rayrdma.Dict(pool=None), dict_calls),
+    "Queue": (lambda: rayrdma.Queue(pool=None), queue_calls),
+    "atomic": (lambda: rayrdma.replicated(pool=None, atomic=True)(Table).remote(), table_calls),
+    "async": (lambda: rayrdma.replicated(AsyncTable).remote(), table_calls),
+    "async with a task": (lambda: rayrdma.replicated(AsyncTable).remote(), calls_beside_a_task),
+}
+
+
+def measure(name, size):
+    create, fill = CASES[name]
+    actor = create()
+    handle = actor._actor if isinstance(actor, rayrdma.Dict | rayrdma.Queue) else actor
+    pids = [replica.pid for replica in wait_for(lambda: settled(handle), "all replicas")]
+    empty, call = memory(pids), fill(actor, size)
     times = [timed(call, number) for number in range(CALLS)]
     per_item = (memory(pids) - empty) / size
     print(
-        f"{kind.__name__}, {size:,} items: {median(times) * 1e6:.0f} us a call, "
+        f"{name}, {size:,} items: {median(times) * 1e6:.0f} us a call, "
         f"{max(times[WARM_UP_CALLS:]) * 1e3:.0f} ms at most, {max(times[:WARM_UP_CALLS]) * 1e3:.0f} ms after the load, "
         f"{per_item:,.0f} bytes an item"
     )
-    primitive._actor.stop()
+    handle.stop()
 
 
 def timed(call, *args):
@@ -48,6 +93,6 @@ def timed(call, *args):
 
 if __name__ == "__main__":
     with ray_session():
-        for kind, fill in (rayrdma.Dict, dict_calls), (rayrdma.Queue, queue_calls):
+        for name in sys.argv[1:] or CASES:
             for size in SIZES:
-                measure(kind, fill, size)
+                measure(name, size)
