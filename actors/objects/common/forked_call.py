@@ -24,6 +24,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
+from rayrdma.actors.objects.common.scheduler import NEVER, Job
 from rayrdma.clusters.capacity import bytes_available
 
 FREE_MEMORY_FACTOR = 4
@@ -32,6 +33,8 @@ child copies the pages that it touches.
 """
 MAX_READ_BYTES = 1 << 30
 WAIT_POLL_S = 0.001
+REAP_INTERVAL_S = 1.0
+"""How often a job checks for the child's exit. An idle actor does not poll, and would leave a zombie."""
 MFD_CLOEXEC, PR_SET_PDEATHSIG, PROT_NONE = 1, 1, 0
 _RESULT_SIZE = struct.Struct("Q")  # precedes the result, and is written last
 _libc = ctypes.CDLL(None)
@@ -43,6 +46,7 @@ class ForkedCall:
     def __init__(self, pid: int, result_file: int) -> None:
         self._running, self._file = [pid], result_file
         weakref.finalize(self, _discard, self._running, result_file)
+        _reap_later(self._running)
 
     def poll(self) -> int | None:
         """Return the size of the result in bytes, 0 if the function has failed, or None if it is still running."""
@@ -125,16 +129,23 @@ def _isolate(file: int, parent: int, timeout_s: float) -> None:
 def _is_running(running: list[int]) -> bool:
     """Return whether the child in the list still runs. If not, reap it and empty the list."""
     try:
-        if running and os.waitpid(running[0], os.WNOHANG)[0]:
+        if any(os.waitpid(pid, os.WNOHANG)[0] for pid in running):  # another thread may empty the list
             running.clear()
-    except ChildProcessError:  # this process ignores SIGCHLD, or is itself a fork of the one that started the child
+    except ChildProcessError:  # the child is already reaped, or this process is a fork of the one that started it
         running.clear()
     return bool(running)
 
 
+def _reap_later(running: list[int]) -> None:
+    job = Job("", "reaping a forked child", lambda: None if _is_running(running) else NEVER, REAP_INTERVAL_S)
+    with suppress(RuntimeError):  # no thread can be started, so the next poll has to do it
+        job.run_in(REAP_INTERVAL_S)
+
+
 def _discard(running: list[int], file: int) -> None:
-    if _is_running(running):
+    for pid in running if _is_running(running) else ():
         with suppress(ProcessLookupError, ChildProcessError):
-            os.kill(running[0], signal.SIGKILL)
-            os.waitpid(running[0], 0)
+            os.kill(pid, signal.SIGKILL)
+            os.waitpid(pid, 0)
+    running.clear()
     os.close(file)

@@ -31,6 +31,13 @@ def is_running(pid):
         return False
 
 
+def test_a_child_that_nobody_polls_leaves_no_zombie():
+    call = fork_call(lambda: [b"result"], 30)
+    process = Path(f"/proc/{call._running[0]}")
+    wait_for(lambda: not process.exists(), "the child to be reaped")
+    assert call.read(0, call.poll()) == b"result"
+
+
 def test_the_child_sees_the_state_at_the_fork():
     items = [b"first", bytes(1 << 20)]
     call = fork_call(lambda: time.sleep(0.1) or items, 30)
