@@ -46,9 +46,11 @@ MAX_CALL_DIGEST_BYTES = 1 << 16
 EARLY_DIGESTS = 4
 """How many of a method's first calls get digests of a larger state too. They show whether its results only vary."""
 DIGEST_TIME_DIVISOR = 200
-"""The digests in outcomes, and those in audits, each take at most one part in this many of a leader's time."""
+"""The digests in outcomes, in audits and in the background each take at most one part in this many of the time."""
 CALL_DIGEST_BURST_NS, AUDIT_BURST_NS = 20_000_000, 200_000_000
 """How much unused time can accumulate for each. It lets every call of a short burst get a digest."""
+AUDIT_POLL_NS, MIN_BACKGROUND_DIGEST_NS = 100_000_000, 25_000_000
+"""A background digest is charged its duration without the wait for the last poll, but at least this minimum."""
 COMMANDS_PER_LARGE_AUDIT = 1024
 """How many commands change a large state or a primitive before it gets an audit."""
 MAX_AUDITS_AT_ONCE = 16
@@ -112,9 +114,11 @@ class Auditor(Follower):
         self._outcomes: list[Outcome | None] | None = None  # those of the batch that is being executed first
         self._call_digests = TimeBudget(host.clock, DIGEST_TIME_DIVISOR, CALL_DIGEST_BURST_NS)
         self._audit_digests = TimeBudget(host.clock, DIGEST_TIME_DIVISOR, AUDIT_BURST_NS)
+        self._background_digests = TimeBudget(host.clock, DIGEST_TIME_DIVISOR, AUDIT_BURST_NS)
         self._repairs = TimeBudget(host.clock, REPAIR_TIME_DIVISOR, REPAIR_BURST_NS)
         self._proofs = TimeBudget(host.clock, REPAIR_TIME_DIVISOR, REPAIR_BURST_NS)
         self._unaudited: dict[str, int] = {}  # how many commands have changed each actor since its last digest
+        self._slow_to_digest: set[str] = set()  # the actors whose last audit needed a background digest
         self._probation: dict[str, int] = {}  # how many more of an actor's commands get a digest
         self._repaired_at: dict[str, int] = {}  # the slot of each actor's last repair
         self._states_in_flight: list[str] = []  # the actors whose state the uncommitted batch carries
@@ -298,14 +302,16 @@ class Auditor(Follower):
             self._unaudited[actor] = COMMANDS_PER_LARGE_AUDIT
             return None
         if began_ns is not None:
-            self._audit_digests.charge(began_ns, self.time - began_ns)
+            duration_ns = max(MIN_BACKGROUND_DIGEST_NS, self.time - began_ns - AUDIT_POLL_NS)
+            self._background_digests.charge(began_ns, duration_ns)
         return Outcome(state=digest, format=FORMAT)
 
     def _audit_digest(self, actor: str, budget: TimeBudget) -> Outcome | None:
         if self.time < budget.available_ns:
             return None
         is_slow = self.copies_in_background and self._is_slow_to_digest((actor,))
-        if self._deferred_digest is not None and (is_slow or self._is_digesting(actor)):
+        (self._slow_to_digest.add if is_slow else self._slow_to_digest.discard)(actor)
+        if self._must_postpone_digest(actor, self.time, is_routine=budget is self._audit_digests):
             return None
         self._unaudited.pop(actor, None)
         if is_slow and self._begin_background_digest(actor):
@@ -313,6 +319,12 @@ class Auditor(Follower):
             return Outcome(digest_follows=True)
         with budget.spending(self.time):
             return Outcome(state=state_digest(lambda: self.state_digest((actor,), True)), format=FORMAT)
+
+    def _must_postpone_digest(self, actor: str, time_ns: int, is_routine: bool = True) -> bool:
+        """Return whether a digest has to wait. Only one at a time runs in the background, within a budget."""
+        if actor not in self._slow_to_digest:
+            return self._is_digesting(actor)
+        return self._deferred_digest is not None or (is_routine and time_ns < self._background_digests.available_ns)
 
     def _repair(self, request: Audit) -> Outcome:
         actors = (request.actor_id,)
@@ -349,18 +361,19 @@ class Auditor(Follower):
                 audits.append(Audit(deferred.actor, DIGEST_RESULT))
         if now < self._audit_digests.available_ns:
             return audits if deferred or self._unaudited or self.unverified else None
+        has_postponed = False
         for actor, count in [*islice(self._unaudited.items(), 16 * MAX_AUDITS_AT_ONCE)]:
             if len(audits) >= MAX_AUDITS_AT_ONCE:
                 break
             if (is_user_actor := self.is_user_actor(actor)) is None or actor in self.verifier.differences:
                 del self._unaudited[actor]
-            elif deferred and (actor == deferred.actor or not self.is_below((actor,), MAX_CALL_DIGEST_BYTES)):
-                continue  # only one digest at a time runs in the background
+            elif self._must_postpone_digest(actor, now):
+                has_postponed = True
             elif count >= COMMANDS_PER_LARGE_AUDIT or (
                 is_user_actor and self.is_below((actor,), MAX_AUTOMATIC_STATE_BYTES)
             ):
                 audits.append(Audit(actor))
-        return audits if audits or deferred or self.unverified else None
+        return audits if audits or deferred or has_postponed or self.unverified else None
 
     def receive_report(self, arguments: bytes) -> Sequence[Audit]:
         report, audits = read_report(arguments), []

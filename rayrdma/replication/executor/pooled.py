@@ -95,6 +95,7 @@ class PoolExecutor(Executor):
     def _forget_member(self, origin: str) -> None:
         self.verifier.reset((origin,))
         self._unchecked.discard(origin)
+        self._slow_to_digest.discard(origin)
         if self._is_digesting(origin):
             self._deferred_digest = None
         for table in self._unaudited, self._probation, self._repaired_at, self._recordings:
