@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 from rayrdma.replication.consensus.interface import BackgroundCall
+from rayrdma.replication.executor.commands import Actors
 from rayrdma.replication.executor.stand_alone import StandAloneExecutor
 from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.background_copy import BackgroundCopy
+from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES, BackgroundCopy
 
 
 class AtomicExecutor(StandAloneExecutor):
     """The sessions of an `AtomicMachine`."""
 
     machine: AtomicMachine
+
+    def exempt_from_rollbacks(self, actors: Actors) -> None:
+        if self.is_below(actors, MIN_BACKGROUND_BYTES) or self.machine.begin_checkpoint(self.size) is None:
+            self.machine.forget_calls()
 
     def digest_in_background(self, actor: str) -> BackgroundCall | None:
         """Compute the digest as part of a checkpoint, because no rollback may replay the calls that a digest covers.

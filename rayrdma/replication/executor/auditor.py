@@ -38,7 +38,7 @@ from rayrdma.replication.executor.follower import Follower, read_report
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.outcomes import state_digest
-from rayrdma.replication.state_machine.verifier import Difference
+from rayrdma.replication.state_machine.verifier import Difference, MethodNames
 from rayrdma.version import FORMAT
 
 MAX_CALL_DIGEST_BYTES = 1 << 16
@@ -119,6 +119,7 @@ class Auditor(Follower):
         self._proofs = TimeBudget(host.clock, REPAIR_TIME_DIVISOR, REPAIR_BURST_NS)
         self._unaudited: dict[str, int] = {}  # how many commands have changed each actor since its last digest
         self._slow_to_digest: set[str] = set()  # the actors whose last audit needed a background digest
+        self._may_vary: set[MethodNames] = set()  # the methods whose results differ, until a digest shows why
         self._probation: dict[str, int] = {}  # how many more of an actor's commands get a digest
         self._repaired_at: dict[str, int] = {}  # the slot of each actor's last repair
         self._states_in_flight: list[str] = []  # the actors whose state the uncommitted batch carries
@@ -150,6 +151,9 @@ class Auditor(Follower):
     def is_quick_to_digest(self, actors: Actors) -> bool:
         """Return whether the states of some actors have few enough objects for a digest in the foreground."""
 
+    def exempt_from_rollbacks(self, actors: Actors) -> None:
+        """Make sure that no rollback replays the calls that some actors have executed so far."""
+
     def in_background(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
         return self._fork(function) if self.size >= COSTLY_CHECK_BYTES else None
 
@@ -158,7 +162,7 @@ class Auditor(Follower):
         return None if fork is None else fork(function, BACKGROUND_TIMEOUT_S + self.size / BACKGROUND_BYTES_PER_S)
 
     def begin_term(self) -> None:
-        self._has_verifier, self._digest_began_ns = False, None
+        self._has_verifier, self._digest_began_ns, self._may_vary = False, None, set()
 
     def apply(self, slot: int, batch: Batch) -> list[Any]:
         # Another leader that executes a command has reproduced those slots. One that has diverged only logs refusals.
@@ -183,6 +187,11 @@ class Auditor(Follower):
                 if self._may_digest_call(info, actors):
                     digest = state_digest(lambda: self.state_digest(actors, is_transaction))
         info.digests += bool(digest)
+        # A rollback takes a different result for a divergence, unless the method is known to vary by then.
+        if info.is_user_code and (info.exemptions < EARLY_DIGESTS or info.names in self._may_vary):
+            info.exemptions += 1
+            if not digest:
+                self.exempt_from_rollbacks(actors)
         for actor in actors:
             if digest:
                 self._unaudited.pop(actor, None)
@@ -378,6 +387,7 @@ class Auditor(Follower):
     def receive_report(self, arguments: bytes) -> Sequence[Audit]:
         report, audits = read_report(arguments), []
         self.verifier.varying |= dict.fromkeys(report.varying)
+        self._may_vary = {names for each in report.differences.values() for names in each.varying}
         if not report.differences and report.slot:
             self._has_verifier = True
             self._confirm(report.slot)

@@ -36,6 +36,7 @@ class MethodInfo:
         checks: how many calls the leader has checked against a savepoint.
         changes_globals: whether the last checked call changed a global, which a trial would change again.
         digests: how many calls have had a digest in their outcome.
+        exemptions: how many calls the leader has exempted from the replay in a rollback.
         number: the largest integer argument that needs no further check. A larger one might be a size to allocate.
     """
 
@@ -44,6 +45,7 @@ class MethodInfo:
         "changes_globals",
         "checks",
         "digests",
+        "exemptions",
         "is_read",
         "is_user_code",
         "method",
@@ -53,7 +55,7 @@ class MethodInfo:
 
     def __init__(self, method: str, names: MethodNames, is_user_code: bool, is_read: bool = False) -> None:
         self.method, self.names, self.is_read, self.calls, self.checks = method, names, is_read, 0, 0
-        self.changes_globals, self.digests, self.number = False, 0, 0
+        self.changes_globals, self.digests, self.exemptions, self.number = False, 0, 0, 0
         self.is_user_code = is_user_code and bool(names)
 
 

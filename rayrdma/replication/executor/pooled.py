@@ -214,8 +214,7 @@ class PoolExecutor(Executor):
             if with_primitives or not pool.classes[record.key].ready_made:
                 member = pool.load_member(record.origin)
                 assert member is not None
-                if member.rolls_back:  # any other member is pickled when it joins a transaction
-                    self._forget_calls(member)
+                self.exempt_from_rollbacks((record.origin,))
                 digest = self._inspect(member, member.digest)
                 total = digest if len(actors) == 1 else (31 * total + digest) % (1 << 64)
         return total
@@ -233,11 +232,17 @@ class PoolExecutor(Executor):
         return all(self._inspect(member, partial(is_quick_to_digest, member.value)) for member in members)
 
     def digest_in_background(self, actor: str) -> BackgroundCall | None:
-        if (member := self._pool.loaded.get(actor)) is None or member.record.leaves or actor in self._recordings:
+        if (member := self._pool.loaded.get(actor)) is None or member.record.leaves:
             return None
-        if member.rolls_back:
-            self._forget_calls(member)
+        if actor in self._recordings and not self._may_vary:  # the move compares every result instead
+            return None
+        self.exempt_from_rollbacks((actor,))
         return self._pool.serialize_in_background(member, lambda: [b"%d" % member.digest()])
+
+    def exempt_from_rollbacks(self, actors: Actors) -> None:
+        for member in filter(None, map(self._pool.loaded.get, actors)):
+            if member.rolls_back:  # any other member is pickled when it joins a transaction
+                self._forget_calls(member)
 
     def _forget_calls(self, member: Member | None) -> None:
         """Pickle a member, so that no rollback replays its calls so far. They may not be repeatable."""

@@ -52,3 +52,35 @@ def test_background_digests_do_not_delay_the_audits_of_a_neighbour(world):
     time.sleep(2)
     os.kill(slow.status().leader.pid, 9)
     assert neighbour.get_secret() == secret
+
+
+@pytest.mark.parametrize("pool", [None, "pool"])
+def test_a_rollback_does_not_take_a_varying_result_for_a_divergence(world, pool):
+    world.linker.patch(host, "FORKED_CALL_NS", 2_000_000_000)
+    actor = rayrdma.replicated(atomic=True, pool=pool)(Rows).remote()
+    actor.grow(1500, 6000)
+    assert actor.add() == 1
+    time.sleep(5)
+    leader = actor.status().leader.pid
+    for _ in range(12):
+        actor.vary()
+        with pytest.raises(ZeroDivisionError):
+            actor.add(0)
+        time.sleep(0.1)
+    time.sleep(10)
+    assert (actor.status().leader.pid, bool(actor.status().nondeterministic)) == (leader, False)
+    os.kill(leader, 9)
+    assert actor.add() == 2
+
+
+def test_a_result_that_varies_during_a_move_does_not_fail_a_failover(world):
+    actor, paused = rayrdma.replicated(Rows).options(name="rows", pool="pool").remote(), []
+    test_name_races.before(world, test_handover.PoolHandover, "catch_up", lambda: (paused.append(1), time.sleep(8)))
+    actor.grow(5000, 0)
+    assert actor.add() == 1
+    test_name_races.wait_for(lambda: paused)
+    actor.vary()
+    time.sleep(6)
+    os.kill(actor.status().leader.pid, 9)
+    time.sleep(30)
+    assert actor.add() == 2
