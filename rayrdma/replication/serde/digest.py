@@ -40,8 +40,8 @@ MAX_ROUNDS = 100
 
 Two such chains that are longer than this have the same digest.
 """
-MAX_QUICK_PARTS = 5_000
-"""The number of containers and instances up to which a digest is quick enough for callers to wait for it."""
+MAX_QUICK_PARTS, MAX_QUICK_ITEMS = 5_000, 200_000
+"""The number of containers and instances, and of the values in them, up to which callers can wait for a digest."""
 MARSHAL_VERSION = 2
 """The last marshal version whose output does not depend on whether two equal values are the same object."""
 
@@ -88,11 +88,15 @@ def digest(value: Any, opener: Callable[[Any], tuple[str, Any]] | None = None) -
 
 
 def is_quick_to_digest(value: Any) -> bool:
-    """Return whether a value has at most `MAX_QUICK_PARTS` parts. With more, a digest is far slower than a pickle."""
-    found, seen = [value], {id(value)}
+    """Return whether a value has at most `MAX_QUICK_PARTS` parts, with at most `MAX_QUICK_ITEMS` values in them."""
+    found, seen, items = [value], {id(value)}, 0
     with suppress(Exception):  # the digest fails too
         for part in found:  # the loop appends to the list
+            if isinstance(part, dict | set | frozenset) and len(part) > MAX_QUICK_ITEMS:  # too slow even to decompose
+                return False
             content = decompose_part(part)[1]
+            if (items := items + len(content)) > MAX_QUICK_ITEMS:
+                return False
             for each in () if MARSHAL_TYPES.issuperset(map(type, content)) else content:
                 if type(each) not in MARSHAL_TYPES and id(each) not in seen:
                     seen.add(id(each))

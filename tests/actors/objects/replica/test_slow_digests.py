@@ -6,6 +6,7 @@ import time
 import pytest
 
 import rayrdma
+from rayrdma.replication.serde.digest import MAX_QUICK_ITEMS, is_quick_to_digest
 from rayrdma.testing.world import host
 from tests.actors.objects.directory import test_name_races
 from tests.actors.objects.services import test_handover
@@ -84,3 +85,9 @@ def test_a_result_that_varies_during_a_move_does_not_fail_a_failover(world):
     os.kill(actor.status().leader.pid, 9)
     time.sleep(30)
     assert actor.add() == 2
+
+
+@pytest.mark.parametrize("container", [list, set, dict.fromkeys])
+def test_a_flat_container_of_many_values_is_slow_to_digest(container):
+    assert is_quick_to_digest([container(range(1000))])
+    assert not is_quick_to_digest([container(range(MAX_QUICK_ITEMS + 1))])
