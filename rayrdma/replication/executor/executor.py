@@ -180,6 +180,7 @@ class Executor(Auditor):
             savepoint.check(result)
             info.checks += 1
             is_sampled = info.is_user_code and not effect and is_power_of_two(info.checks)
+            is_sampled = is_sampled and (info.checks == 1 or not self._is_slow_to_digest(addressed))
             if (
                 is_sampled
                 and is_quick

@@ -57,6 +57,8 @@ MAX_CHECKED_PRIMITIVE_BYTES = 1 << 18
 """The size above which a primitive, such as a Dict, has only its arguments checked routinely."""
 UNCHECKED_NS_PER_BYTE = 25
 """A member is checked once its slow calls have taken this long per byte of its state, which a check pickles twice."""
+EARLY_CHECKS = 4
+"""How many of a method's first calls can be checked if the member is small, but slow to pickle."""
 CHECK_TIME_DIVISOR = 50
 """A leader spends about 1 / `CHECK_TIME_DIVISOR` of its time on routine checks."""
 
@@ -151,12 +153,12 @@ class MemberChecks:
             if may_import(arguments):
                 self._check_arguments(member, info.method, arguments, moment.time_ns)
             return None
-        if not is_needed and size >= COSTLY_CHECK_BYTES:
+        if not is_needed and (size >= COSTLY_CHECK_BYTES or (member.is_slow_to_pickle and info.calls > EARLY_CHECKS)):
             has_room = 2 * (size + number) < MAX_OUTGROWN_BYTES < record.state_bytes
             is_too_slow = member.is_slow_to_pickle and has_room
             if origin in pool.recorded and (is_too_slow or not may_grow):
                 return None
-            if is_too_slow or (info.calls > 1 and not may_grow):
+            if info.calls > 1 and (is_too_slow or not may_grow):
                 info.number = max(info.number, 2 * number * may_grow)
                 self._measure(member, moment.time_ns, limit)
                 return None

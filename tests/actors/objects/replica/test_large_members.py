@@ -28,6 +28,9 @@ class Large:
         self.count += 1
         return self.count // divisor
 
+    def keep_generator(self):
+        self.letters = (letter for letter in "abc")
+
 
 class Scene:
     """Two members that count as slow to pickle, and for each pickle of them whether a fork made it."""
@@ -90,3 +93,10 @@ def test_no_large_member_or_snapshot_is_pickled_in_the_foreground(world):
     assert adopted
     assert {*scene.forked} == {True}
     scene.check_recovery()
+
+
+def test_a_first_call_that_makes_a_slow_member_unpicklable_is_rolled_back(world):
+    scene = Scene(world)
+    with pytest.raises(rayrdma.UsageError, match="letters"):
+        scene.actors[0].keep_generator()
+    scene.add(200, ARGUMENT)
