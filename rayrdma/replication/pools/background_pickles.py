@@ -37,6 +37,12 @@ class BackgroundPickles:
         self.waiting.setdefault(member.record.origin, member)
         self.advance()
 
+    def cancel(self, origin: str) -> None:
+        """Forget a member that has been unloaded, and stop its pickle if that is running."""
+        if next(iter(self.waiting), None) == origin:
+            self._running = None
+        self.waiting.pop(origin, None)
+
     def advance(self) -> None:
         """Store a pickle that is ready, and start the next one. No method may be running."""
         while self.waiting:

@@ -183,6 +183,7 @@ class MemberTable(MemberGroup):
     def _unload(self, origin: str) -> None:
         self._touch(origin)
         self._index_outbox(origin, None)
+        self._pickles.cancel(origin)
         for table in self.loaded, self.postponed, self._seen_outbox_changes, self._replay_differences:
             table.pop(origin, None)
 

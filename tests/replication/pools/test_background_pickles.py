@@ -1,6 +1,7 @@
 """A background pickle changes no member, whenever it finishes or fails."""
 
 import random
+import weakref
 from contextlib import suppress
 from pathlib import Path
 
@@ -71,6 +72,22 @@ def run(seed):
 def test_rollbacks_snapshots_and_reloads_keep_every_call():
     for seed in range(SEEDS):
         run(seed)
+
+
+def test_removing_a_member_releases_its_fork():
+    led, forks = Led(), weakref.WeakSet()
+    pool, origin = led.pool, led.make(Account())
+
+    def start(function):
+        forks.add(fork := Fork(function, random.Random(0)))
+        return fork
+
+    pool.in_background = start
+    pool.call(f"put@{origin}", pack((1,)), Moment(led.time, 1, key=b"key"))
+    pool.pack_soon(pool.loaded[origin])
+    assert forks
+    pool.remove(origin)
+    assert not forks
 
 
 @pytest.mark.parametrize(
