@@ -25,6 +25,7 @@ from rayrdma.replication.consensus.entries import (
     Outcome,
 )
 from rayrdma.replication.consensus.interface import BackgroundCall
+from rayrdma.replication.consensus.log import AUDIT_INTERVAL_MS
 from rayrdma.replication.executor.budget import TimeBudget
 from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
@@ -49,7 +50,7 @@ DIGEST_TIME_DIVISOR = 200
 """The digests in outcomes, in audits and in the background each take at most one part in this many of the time."""
 CALL_DIGEST_BURST_NS, AUDIT_BURST_NS = 20_000_000, 200_000_000
 """How much unused time can accumulate for each. It lets every call of a short burst get a digest."""
-AUDIT_POLL_NS, MIN_BACKGROUND_DIGEST_NS = 100_000_000, 25_000_000
+MIN_BACKGROUND_DIGEST_NS = 25_000_000
 """A background digest is charged its duration without the wait for the last poll, but at least this minimum."""
 COMMANDS_PER_LARGE_AUDIT = 1024
 """How many commands change a large state or a primitive before it gets an audit."""
@@ -311,7 +312,7 @@ class Auditor(Follower):
             self._unaudited[actor] = COMMANDS_PER_LARGE_AUDIT
             return None
         if began_ns is not None:
-            duration_ns = max(MIN_BACKGROUND_DIGEST_NS, self.time - began_ns - AUDIT_POLL_NS)
+            duration_ns = max(MIN_BACKGROUND_DIGEST_NS, self.time - began_ns - int(AUDIT_INTERVAL_MS * 1e6))
             self._background_digests.charge(began_ns, duration_ns)
         return Outcome(state=digest, format=FORMAT)
 
