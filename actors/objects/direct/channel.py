@@ -44,9 +44,8 @@ class Channel:
         self._backlog: deque[tuple[DirectCall, OnResponse]] = deque()
         self._window, self._in_flight, self._in_flight_bytes = MIN_WINDOW, 0, 0
         self._is_reading = self._is_due = False
-        self._departed: dict[
-            str, bytes
-        ] = {}  # the `NotHere` responses that the backlog is due to get, by method suffix
+        # The `NotHere` responses that the backlog is due to get, by method suffix.
+        self._departed: dict[str, bytes] = {}
         self._shrunk_at = self._sampled_at = 0.0
         self._latency = call_latency(name)
 
