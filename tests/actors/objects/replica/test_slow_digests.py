@@ -6,6 +6,7 @@ import time
 import pytest
 
 import rayrdma
+from rayrdma.replication.pools import members
 from rayrdma.replication.serde.digest import MAX_QUICK_ITEMS, is_quick_to_digest
 from rayrdma.testing.world import host
 from tests.actors.objects.directory import test_name_races
@@ -28,6 +29,9 @@ class Rows:
 
     def vary(self):
         return SOURCES["undeclared"]()
+
+    def vary_each_time(self):
+        return time.perf_counter()
 
     def diverge(self, really):
         self.secret = really and SOURCES["undeclared"]()
@@ -58,13 +62,15 @@ def test_background_digests_do_not_delay_the_audits_of_a_neighbour(world):
 @pytest.mark.parametrize("pool", [None, "pool"])
 def test_a_rollback_does_not_take_a_varying_result_for_a_divergence(world, pool):
     world.linker.patch(host, "FORKED_CALL_NS", 2_000_000_000)
+    world.linker.patch(members, "SLOW_PICKLE_NS", 0)
     actor = rayrdma.replicated(atomic=True, pool=pool)(Rows).remote()
     actor.grow(1500, 6000)
     assert actor.add() == 1
     time.sleep(5)
     leader = actor.status().leader.pid
     for _ in range(12):
-        actor.vary()
+        actor.vary_each_time()
+        time.sleep(0.001)
         with pytest.raises(ZeroDivisionError):
             actor.add(0)
         time.sleep(0.1)
