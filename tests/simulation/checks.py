@@ -426,6 +426,9 @@ def _is_explained_by_faults(history, operation):
     if isinstance(error, rayrdma.CallCancelled):
         if "because the state would take" in str(error):
             return after("full_shared_memory")
+        if "state diverged while the call waited" in str(error):
+            accepts = history.of_kind("accept state")
+            return any(each.actors == operation.actors and each.start <= operation.end for each in accepts)
         if "stopped polling" in str(error):
             return bool(history.faults_during(LEADER_LOSSES, operation.start - WAITER_RESTART_S, operation.end))
         is_needed = "needs the actor's state" in str(error) and history.configuration.verified

@@ -338,6 +338,17 @@ def test_a_suspended_call_ends_once_with_its_variables(endings, violation):
     story.accepted()
 
 
+@pytest.mark.parametrize("accepted", ["a", "b"])
+def test_only_accepting_the_same_actor_explains_a_cancellation_after_a_divergence(accepted):
+    story = Story()
+    story.add("accept state", accepted)
+    story.add("hang", "a", error=rayrdma.CallCancelled("the actor's state diverged while the call waited"))
+    if accepted == "a":
+        story.accepted()
+    else:
+        story.rejected("raised CallCancelled")
+
+
 @pytest.mark.parametrize(("kind", "violation"), [("spawn", "without a cause"), ("hang", "raised CallCancelled")])
 def test_only_full_shared_memory_explains_a_cancellation_at_the_size_limit(kind, violation):
     story = Story()

@@ -1,6 +1,7 @@
 """Scenarios for the rules E1 to E6 of `rayrdma.replication.executor.executor`, and the mutants that they catch."""
 
 import ast
+import asyncio
 import contextlib
 import importlib
 import operator
@@ -12,6 +13,7 @@ from pathlib import Path
 from types import CodeType
 
 import pytest
+import ray
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
@@ -59,8 +61,20 @@ class Notes:
         return self.items
 
 
-def create(name="notes", **options):
-    return rayrdma.replicated(**options)(Notes).options(name=name).remote()
+class Inbox(Notes):
+    def __init__(self):
+        super().__init__()
+        self.queue = asyncio.Queue()
+
+    def put(self, item):
+        self.queue.put_nowait(item)
+
+    async def take(self):
+        return await self.queue.get()
+
+
+def create(name="notes", cls=Notes, **options):
+    return rayrdma.replicated(**options)(cls).options(name=name).remote()
 
 
 def outcome(call, *args):
@@ -191,6 +205,23 @@ def cached_read(_):
         assert cached[True] != cached[False] == LOST_RESULT
 
 
+def suspended_call(_):
+    """A divergence fails the caller of a suspended call. The call must not stay behind and take the next item."""
+    with SimulatedCluster() as cluster:
+        inbox = create(cls=Inbox, replicas=1)
+        taken = inbox.take.remote()
+        cluster.advance(1)
+        rayrdma.accept_state(inbox)  # without a divergence, this cancels nothing
+        assert inbox.status().tasks.calls == {"take": 1}
+        inbox.add_pid()
+        cluster.kill_leader(inbox)
+        with pytest.raises(rayrdma.StateDiverged):
+            ray.get(taken)
+        rayrdma.accept_state(inbox)
+        inbox.put("item")
+        assert outcome(inbox.take.options(timeout=1)) == "item"
+
+
 def withheld_call(_):
     """A restored pool serves its other actors, so `rayrdma accept-replay` cannot be used while it runs."""
     with SimulatedCluster() as cluster:
@@ -230,6 +261,7 @@ SCENARIOS = {
         cached_result,
         cached_exception,
         cached_read,
+        suspended_call,
         withheld_call,
         released_entry,
     )

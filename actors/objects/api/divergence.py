@@ -12,7 +12,8 @@ def accept_state(actor: Handle, timeout: float | None = None) -> None:
     """Let an actor that raises `StateDiverged` continue from its current state.
 
     That state does not reflect the acknowledged call that the error names, so callers may have seen a result that is no
-    longer true. For any other actor, this function only copies the leader's state to the followers.
+    longer true. Suspended calls are cancelled. For any other actor, this function only copies the leader's state to the
+    followers.
 
     Args:
         actor: the actor's handle.

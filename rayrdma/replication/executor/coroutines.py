@@ -17,7 +17,7 @@ from rayrdma.replication.consensus.sessions import OWN_SESSION
 from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.planner import STATE_NEEDED, Planner
-from rayrdma.replication.coroutines.protocol import StateNotCopyable, read_tick
+from rayrdma.replication.coroutines.protocol import StateNotCopyable, Tick, read_tick
 from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.executor.auditor import SUSPECT_SEPARATOR, Host
@@ -41,6 +41,7 @@ UNREPEATABLE_STEP = (
     "it waits after work that only the leader can do, such as file access; let a loop wait before that work, or "
     "schedule the work with rayrdma.send(self.method, every=seconds)"
 )
+STATE_ACCEPTED = "the actor's state diverged while the call waited, and was then accepted"
 
 
 class CoroutineExecutor(StandAloneExecutor):
@@ -243,8 +244,12 @@ class CoroutineExecutor(StandAloneExecutor):
         return super()._publish_state(actors, needs_snapshot)
 
     def _accept_state(self, actors: Actors) -> tuple[bytes, Outcome | None]:
-        if self.machine.scheduler is not None:
+        if (scheduler := self.machine.scheduler) is not None:
+            moment = replace(self.current_moment(), key=self.key)
             if (difference := self.verifier.differences.get("")) is not None:
                 self._host.on_diverged(difference)
-            self._force_base(replace(self.current_moment(), key=self.key), STATE_NEEDED)
+                # The divergence has failed the callers of these calls, who can no longer collect or cancel them.
+                if tickets := scheduler.awaited_tickets():
+                    self.machine.call(TICK, Tick(cancel=tickets, reason=STATE_ACCEPTED).arguments, moment)
+            self._force_base(moment, STATE_NEEDED)
         return super()._accept_state(actors)
