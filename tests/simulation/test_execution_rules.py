@@ -215,7 +215,7 @@ def suspended_call(_):
         assert inbox.status().tasks.calls == {"take": 1}
         inbox.add_pid()
         cluster.kill_leader(inbox)
-        with pytest.raises(rayrdma.StateDiverged):
+        with pytest.raises(rayrdma.StateDiverged, match="the call has started"):
             ray.get(taken)
         rayrdma.accept_state(inbox)
         inbox.put("item")

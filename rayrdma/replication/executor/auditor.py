@@ -257,7 +257,7 @@ class Auditor(Follower):
             self._warned.add((finding.method, is_small))
             self._host.warn(f"{finding.method} {finding.reason}; {_consequence(finding, is_small)}")
 
-    def divergence_error(self, actors: Actors) -> StateDiverged | None:
+    def divergence_error(self, actors: Actors, what: str = "was not executed") -> StateDiverged | None:
         """Return the error with which this replica, as the leader, must fail a call to these actors, if any."""
         for difference in filter(None, map(self.verifier.differences.get, actors)):
             try:
@@ -266,7 +266,7 @@ class Auditor(Follower):
                 self._step_down_error = error
                 raise
             return StateDiverged(
-                f"the call was not executed, because no replica can reproduce an acknowledged call: {difference.text}; "
+                f"the call {what}, because no replica can reproduce an acknowledged call: {difference.text}; "
                 "give up that result and continue with rayrdma.accept_state(actor)"
             )
         return None

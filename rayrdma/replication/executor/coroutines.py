@@ -24,7 +24,7 @@ from rayrdma.replication.executor.auditor import SUSPECT_SEPARATOR, Host
 from rayrdma.replication.executor.commands import MAX_AUTOMATIC_STATE_BYTES, Actors, MethodInfo, Replaced, refusal
 from rayrdma.replication.executor.stand_alone import ITSELF, SavedState, StandAloneExecutor
 from rayrdma.replication.executor.trial import reproduces
-from rayrdma.replication.serde.calls import error_in
+from rayrdma.replication.serde.calls import error_in, pack_exception
 from rayrdma.replication.serde.instance import load_state
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.outcomes import method_names
@@ -130,7 +130,9 @@ class CoroutineExecutor(StandAloneExecutor):
             self.planner.on_poll(arguments, is_connected)
 
     def read(self, method: str, arguments: bytes) -> bytes:
-        if method == CALL_RESULTS and self.planner is not None and not self.verifier.differences:
+        if method == CALL_RESULTS and self.planner is not None:
+            if error := self.divergence_error(ITSELF, "has started but cannot return a result"):
+                return pack_exception(error)
             return self.planner.respond(arguments)
         return super().read(method, arguments)
 
