@@ -205,6 +205,27 @@ def cached_read(_):
         assert cached[True] != cached[False] == LOST_RESULT
 
 
+def cached_ticket(_):
+    """A follower that has diverged keeps a suspended call's ticket for a retry, if the leader issued the same one."""
+    for verify, is_same in (False, True), (True, True), (False, False), (True, False):
+        with SimulatedCluster() as cluster:
+            inbox = create(cls=Inbox, verify=verify)
+            for _ in range(3):
+                inbox.add_pid(False)
+                cluster.advance(1)
+            leader = leader_of(cluster)[1].incarnation.executor
+            followers = [each.incarnation.executor for _, each in cluster._replicas if not each.is_leader]
+            for follower in () if is_same else followers:
+                follower.machine.scheduler.table.last_ticket += 1
+            with inbox._info.callers.borrow() as client:
+                session = client.open("nonce")
+            calls = enumerate(("add_pid", "take"), 1)
+            inbox._info.callers.send_best_effort([Command(session, n, 1, name, NO_ARGUMENTS) for n, name in calls])
+            cluster.advance(3)
+            expected = leader._open[session].answers[2] if is_same else LOST_RESULT
+            assert [each._open[session].answers for each in followers] == [{1: LOST_RESULT, 2: expected}] * 2
+
+
 def suspended_call(_):
     """A divergence fails the caller of a suspended call. The call must not stay behind and take the next item."""
     with SimulatedCluster() as cluster:
@@ -261,6 +282,7 @@ SCENARIOS = {
         cached_result,
         cached_exception,
         cached_read,
+        cached_ticket,
         suspended_call,
         withheld_call,
         released_entry,

@@ -176,6 +176,9 @@ class Follower(Sessions, ABC):
         differs = verifier.check(
             label, info.method, info.names, stored, (result, sent, digest), actors, self._slot, others
         )
+        # A ticket acknowledges nothing, and without it the caller can neither collect nor cancel its suspended call.
+        if stored.error and stored.checksum and stored.checksum == crc32(result):
+            return result
         if verifier.differences and any(actor in verifier.differences for actor in actors):
             # If the leader is lost before the repair, a retry would acknowledge a call that nobody has verified.
             if self.must_verify(actors):

@@ -26,6 +26,8 @@ from rayrdma.version import FORMAT
 MAX_RESULT_BYTES = 256
 """The size limit of a stored result. If a result is larger, the outcome only has its checksum."""
 MAX_ERROR_CHARS = 200
+SUSPENDED_ERROR = "CallSuspended"
+"""The `Outcome.error` of a call that waits. Its outcome has a checksum, so that a follower can compare the ticket."""
 _CURRENT_NAMES = {old.partition(":")[2]: new.partition(":")[2] for old, new in MOVED_NAMES.items()}
 """The current name of each of rayrdma's classes that an earlier release stored under another name."""
 
@@ -59,7 +61,8 @@ def outcome_of(
     is_delivery = method.startswith(OUTBOX_PREFIX)
     error = _error_classes_in(method, result) if is_delivery or result[:1] == PICKLE_PREFIX else ""
     if error or is_delivery:
-        return Outcome(b"", error, state, FORMAT, sent, 0, clock_ns, actors, b"", findings)
+        checksum = crc32(result) if error == SUSPENDED_ERROR and not is_delivery else 0
+        return Outcome(b"", error, state, FORMAT, sent, checksum, clock_ns, actors, b"", findings)
     if len(result) > MAX_RESULT_BYTES:
         return Outcome(b"", "", state, FORMAT, sent, crc32(result) or 1, clock_ns, actors, b"", findings)
     return Outcome(result, "", state, FORMAT, sent, 0, clock_ns, actors, b"", findings)
