@@ -19,6 +19,8 @@ from rayrdma.replication.consensus.succession import COPY_BYTES_PER_MS
 
 POLL_INTERVAL_MS, STEP_INTERVAL_MS = 5.0, 1.0
 """The pauses between two checks of the background call, and between two chunks of a draft."""
+SLOW_DRAFT_MS = 150.0
+"""If the background call takes this long, the snapshot may exceed its budget rather than make callers wait."""
 MAX_BLOCKED_MS = 500.0
 """How much longer than a copy would take a replica waits for the background call, once its snapshot is full. The call
 may hang on a lock that another thread held at the fork.
@@ -66,12 +68,17 @@ async def _write_draft(state: ReplicaState, draft: Draft, call: BackgroundCall |
     process, snapshots, shape = state.process, state.snapshots, state.shape
     if call is None:
         return 0
-    blocked_ms = 0.0
+    blocked_ms, waited_ms, began_ns = 0.0, 0.0, state.sessions.time
     while (size := call.poll()) is None and snapshots.draft is draft:
         await process.sleep(POLL_INTERVAL_MS)
+        waited_ms = max(waited_ms + POLL_INTERVAL_MS, (state.sessions.time - began_ns) / 1e6)  # batches delay the polls
+        if waited_ms >= SLOW_DRAFT_MS and not snapshots.has_slow_drafts and snapshots.draft is draft:
+            snapshots.has_slow_drafts = True
+            state.add_to_snapshot()
         blocked_ms = blocked_ms + POLL_INTERVAL_MS if state.applied >= snapshots.slot + shape.ring // 2 else 0.0
         if blocked_ms > MAX_BLOCKED_MS + state.sessions.size / COPY_BYTES_PER_MS:
             return 0
+    snapshots.has_slow_drafts = waited_ms >= SLOW_DRAFT_MS
     if not size or size > shape.snapshot_bytes:
         return 0
     step = max(MIN_STEP_BYTES, size * STATE_CHUNK_DIVISOR // shape.chunks + 1)

@@ -101,6 +101,7 @@ class Snapshots:
         taker: the process that took the newest snapshot on that memory.
         draft: the snapshot that is being prepared in the background, if any.
         may_be_outgrown: whether the newest snapshot is intact and small, so that `bridge_to_draft` applies.
+        has_slow_drafts: whether the running or the latest background copy has taken long, whatever its size.
     """
 
     def __init__(self, process: Process, shape: LogShape, lived: bool) -> None:
@@ -116,7 +117,7 @@ class Snapshots:
         self._adopted: Draft | None = None  # the draft that has become the newest snapshot, if there was one
         # The remaining budget and the number of chunks at which a draft is due. None if this snapshot gets no draft.
         self._renew_at: tuple[int, int] | None = None
-        self.may_be_outgrown = self._is_slow_to_copy = False
+        self.may_be_outgrown = self._is_slow_to_copy = self.has_slow_drafts = False
         self._inherited_slot = -1  # the last slot in any snapshot of an earlier incarnation, if there is one
         self.changed = process.signal()  # signalled when a snapshot is taken here or found complete on a memory
         # For each memory, the last slot in any process's complete snapshot.
@@ -180,8 +181,9 @@ class Snapshots:
 
     @property
     def may_exceed_budget(self) -> bool:
-        """Whether the newest snapshot has a draft or will get one, and is too large to copy in the foreground."""
-        return self._is_slow_to_copy and (self.draft is not None or self._renew_at is not None)
+        """Whether the newest snapshot has a draft or will get one, and is too slow to copy in the foreground."""
+        is_slow = self._is_slow_to_copy or self.has_slow_drafts
+        return is_slow and (self.draft is not None or self._renew_at is not None)
 
     def begin_draft(self) -> Draft:
         """Begin a draft of the state after `slot`. The caller must copy the state before it applies another slot."""

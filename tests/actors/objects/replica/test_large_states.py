@@ -164,6 +164,16 @@ def test_a_state_that_a_bulk_load_has_made_large_is_never_copied_in_the_foregrou
         assert kills_at or max(copied, default=0) < 1 << 20
 
 
+def test_a_small_state_that_is_slow_to_copy_is_never_copied_in_the_foreground(monkeypatch):
+    with SimulatedCluster(storage=False) as cluster:
+        scene = Scene(cluster, monkeypatch, replicas=1)
+        monkeypatch.setattr(host, "FORKED_CALL_NS", 3_000_000_000)
+        assert scene.add(2 * CALLS_PER_DRAFT, ARGUMENT * 3) < 0.2
+        cluster.advance(5)
+        scene.add(300)
+        assert scene.events["take"] == 0 < scene.events["_adopt_draft"]
+
+
 def test_a_bulk_load_does_not_wait_for_a_draft_that_it_outruns(monkeypatch):
     monkeypatch.setattr(host, "FORKED_CALL_NS", 400_000_000)
     monkeypatch.setattr("rayrdma.replication.consensus.snapshots.SLOW_COPY_BYTES", BALLAST_BYTES)
@@ -323,6 +333,7 @@ def test_long_entries_reach_the_followers_while_the_interpreter_exits(monkeypatc
 
 
 def test_a_hung_child_does_not_block_the_ring_for_long(monkeypatch):
+    monkeypatch.setattr("rayrdma.replication.consensus.state.DRAFT_SPARE_BYTES", 1 << 18)
     with SimulatedCluster(storage=False) as cluster:
         scene = Scene(cluster, monkeypatch, replicas=1)
         monkeypatch.setattr(host, "FORKED_CALL_NS", 10**12)
