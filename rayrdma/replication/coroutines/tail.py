@@ -7,6 +7,8 @@ from rayrdma.replication.state_machine.background_copy import BackgroundCopy
 
 MAX_TAIL_COMMANDS, MAX_TAIL_BYTES = 50_000, 64 << 20
 """The limits on a tail: its commands, and the size of their arguments."""
+PENDING_LIMIT_FACTOR = 5
+"""By what factor a tail may exceed those limits while a base that is likely to be valid is being checked."""
 STEPS_PER_COMMAND = 8
 """How many steps of tasks count as one more command, because they take as long to replay."""
 MIN_COMMANDS_PER_BASE = 256
@@ -50,7 +52,7 @@ class Tail:
     @property
     def is_pending_overdue(self) -> bool:
         """Whether the pending base would have a full tail already."""
-        return self.length - self._length_before_pending >= MAX_TAIL_COMMANDS
+        return self.length - self._length_before_pending >= PENDING_LIMIT_FACTOR * MAX_TAIL_COMMANDS
 
     def inherit(self, previous: Tail) -> None:
         """Take over the commands that another tail has received since its pending base was started."""
@@ -71,4 +73,5 @@ class Tail:
     @property
     def is_full(self) -> bool:
         """Whether the tail has reached its limit."""
-        return self.length >= MAX_TAIL_COMMANDS
+        expects_base = self.pending is not None and not self.suspects
+        return self.length >= MAX_TAIL_COMMANDS * (PENDING_LIMIT_FACTOR if expects_base else 1)

@@ -127,7 +127,16 @@ def test_a_follower_takes_a_base_when_the_blockers_have_drained():
 
 
 def test_a_hung_child_does_not_let_the_tail_grow():
-    assert add(large_actor(Forks(math.inf)), 200) < 2 * LIMIT
+    assert add(large_actor(Forks(math.inf)), 600) < (tail.PENDING_LIMIT_FACTOR + 1) * LIMIT
+
+
+def test_a_full_tail_waits_for_a_slow_child_without_holding_calls_back():
+    actor = large_actor(Forks(3 * LIMIT))
+    actor.start("wait")
+    planner = Planner(actor.machine)
+    for _ in range(4 * LIMIT):
+        actor.call("add")
+        assert (planner.plan(actor.now_ns), planner.holds_until_ns, Ballast.pickles) == (None, 0, 0)
 
 
 @pytest.mark.parametrize("calls", [1, 21, 23, 27])
