@@ -205,14 +205,14 @@ class Auditor(Follower):
     def _may_digest_call(self, info: MethodInfo, actors: Actors) -> bool:
         if info.digests >= EARLY_DIGESTS:
             return self.is_below(actors, MAX_CALL_DIGEST_BYTES)
-        if not self.is_below(actors, MAX_LOGGED_STATE_BYTES):
-            return False
         if self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES):
             return True
-        if not (is_quick := self.is_quick_to_digest(actors)):  # leave it to an audit in the background
-            info.digests = EARLY_DIGESTS
-            self._unaudited |= dict.fromkeys(actors, COMMANDS_PER_LARGE_AUDIT)
-        return is_quick
+        if self.is_below(actors, MAX_LOGGED_STATE_BYTES):
+            if self.is_quick_to_digest(actors):
+                return True
+            self._unaudited |= dict.fromkeys(actors, COMMANDS_PER_LARGE_AUDIT)  # for an audit in the background
+        info.digests = EARLY_DIGESTS
+        return False
 
     def _await_follower(self, actors: Actors) -> None:
         """Hold back the results of the current slot until a follower has reproduced it."""

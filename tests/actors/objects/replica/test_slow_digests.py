@@ -6,6 +6,7 @@ import time
 import pytest
 
 import rayrdma
+from rayrdma.replication.executor import stand_alone
 from rayrdma.replication.pools import members
 from rayrdma.replication.serde.digest import MAX_QUICK_ITEMS, is_quick_to_digest
 from rayrdma.testing.world import host
@@ -22,6 +23,9 @@ class Rows:
 
     def grow(self, kilobytes, rows):
         self.ballast, self.rows = bytes(1000 * kilobytes), [[number] for number in range(rows)]
+
+    def load(self, ballast):
+        self.ballast = ballast
 
     def add(self, divisor=1):
         self.count += 1
@@ -97,3 +101,13 @@ def test_a_result_that_varies_during_a_move_does_not_fail_a_failover(world):
 def test_a_flat_container_of_many_values_is_slow_to_digest(container):
     assert is_quick_to_digest([container(range(1000))])
     assert not is_quick_to_digest([container(range(MAX_QUICK_ITEMS + 1))])
+
+
+def test_a_new_leader_does_not_measure_a_large_state_for_its_first_call(world):
+    actor, is_smaller, limits = rayrdma.replicated(Rows).remote(), stand_alone.is_smaller, []
+    actor.load(bytes(17 << 20))
+    time.sleep(5)
+    world.linker.patch(stand_alone, "is_smaller", lambda value, limit: limits.append(limit) or is_smaller(value, limit))
+    os.kill(actor.status().leader.pid, 9)
+    assert actor.add() == 1
+    assert max(limits) <= 2 << 20
