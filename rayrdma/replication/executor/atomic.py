@@ -6,7 +6,7 @@ from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.replication.executor.commands import Actors
 from rayrdma.replication.executor.stand_alone import StandAloneExecutor
 from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES, BackgroundCopy
+from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 
 
 class AtomicExecutor(StandAloneExecutor):
@@ -19,25 +19,27 @@ class AtomicExecutor(StandAloneExecutor):
             self.machine.forget_calls()
 
     def digest_in_background(self, actor: str) -> BackgroundCall | None:
-        """Compute the digest as part of a checkpoint, because no rollback may replay the calls that a digest covers.
+        """Start a checkpoint with the digest, because no rollback may replay the calls that a digest covers.
 
-        If the checkpoint fails, a rollback has to replay those calls, but then there is no digest either.
+        Each gets its own child, so that a rollback need not wait for the digest, which is much slower.
         """
-        copy = self.machine.begin_checkpoint(self.size, lambda: b"%d" % self.machine.digest())
-        return None if copy is None else _HeaderCall(copy)
+        if (copy := self.machine.begin_checkpoint(self.size)) is None:
+            return None
+        digest = self._fork(lambda: [b"%d" % self.machine.digest()])
+        return None if digest is None else _CheckpointedDigest(copy.call, digest)
 
 
-class _HeaderCall:
-    """A `BackgroundCall` whose result is the header of a copy."""
+class _CheckpointedDigest:
+    """A `BackgroundCall` for a digest. It fails if the checkpoint does, because a rollback then replays its calls."""
 
-    def __init__(self, copy: BackgroundCopy) -> None:
-        self._copy = copy
+    def __init__(self, checkpoint: BackgroundCall, digest: BackgroundCall) -> None:
+        self._checkpoint, self._digest = checkpoint, digest
 
     def poll(self) -> int | None:
-        return self._copy.call.poll() and len(self._copy.header())
+        return self._checkpoint.poll() and self._digest.poll()
 
     def wait(self) -> int:
-        return self._copy.call.wait() and len(self._copy.header())
+        return self._checkpoint.wait() and self._digest.wait()
 
     def read(self, start: int, stop: int) -> bytes:
-        return self._copy.header()[start:stop] if start < stop else b""
+        return self._digest.read(start, stop)

@@ -29,6 +29,7 @@ def create_sessions(
     if isinstance(machine, CoroutineMachine):
         return CoroutineExecutor(machine, most, memories, room, tidy, host)
     if isinstance(machine, AtomicMachine):
-        machine.clock = host.clock
-        return AtomicExecutor(machine, most, memories, room, tidy, host)
+        executor = AtomicExecutor(machine, most, memories, room, tidy, host)
+        machine.clock, machine.has_unfit_methods = host.clock, lambda: bool(executor.findings)
+        return executor
     return StandAloneExecutor(machine, most, memories, room, tidy, host)

@@ -28,6 +28,8 @@ MAX_INTERVAL_BYTES = 32 << 20
 """A checkpoint is due when the kept commands are as large as the state, or reach this size."""
 CHECKPOINT_NS_PER_BYTE = 20
 """The assumed cost of a checkpoint. One is also due when the commands have run as long, which bounds a rollback."""
+MIN_AGE_NS, AGE_NS_PER_BYTE = 1_000_000_000, 150
+"""A checkpoint is also due when the oldest kept command is older than both. That command may not be repeatable."""
 MAX_BACKLOG_BYTES = 64 << 20
 """The size of the commands that may run during a background checkpoint. Further commands wait for it."""
 
@@ -48,10 +50,12 @@ class _History:
         self.commands: list[tuple[str, bytes, Moment, int, tuple[int, ...], bytes | None]] = []
         self.pending: BackgroundCopy | None = None
 
-    def is_checkpoint_due(self) -> bool:
+    def is_checkpoint_due(self, time_ns: int) -> bool:
         size = len(self.checkpoint)
         return len(self.commands) >= COMMANDS_PER_CHECKPOINT and (
-            self.recent_bytes >= min(size, MAX_INTERVAL_BYTES) or self.recent_ns >= size * CHECKPOINT_NS_PER_BYTE
+            self.recent_bytes >= min(size, MAX_INTERVAL_BYTES)
+            or self.recent_ns >= size * CHECKPOINT_NS_PER_BYTE
+            or time_ns - self.commands[0][2].time_ns >= max(MIN_AGE_NS, size * AGE_NS_PER_BYTE)
         )
 
     def collect(self, waits: bool) -> bool:
@@ -68,9 +72,12 @@ class AtomicMachine(ActorMachine):
 
     Attributes:
         clock: returns a monotonic time in nanoseconds. It affects only when checkpoints are taken.
+        has_unfit_methods: returns whether a method is known to be unfit for replay. If so, a rollback never replays
+            more than `COMMANDS_PER_CHECKPOINT` commands.
     """
 
     clock: Callable[[], int] = int
+    has_unfit_methods: Callable[[], bool] = bool
 
     def _set_state(self, value: Any, version: bytes) -> None:
         super()._set_state(value, version)
@@ -83,19 +90,18 @@ class AtomicMachine(ActorMachine):
     def forget_calls(self) -> None:
         self._history = _History()
 
-    def begin_checkpoint(self, size: int, header: Callable[[], bytes] = bytes) -> BackgroundCopy | None:
+    def begin_checkpoint(self, size: int) -> BackgroundCopy | None:
         """Start a checkpoint in the background, in place of one that is still running. Return None if that fails.
 
         If the returned copy succeeds, no rollback replays the calls so far.
 
         Args:
             size: the approximate size of the state in bytes.
-            header: computes the copy's header in the background.
         """
         if self.fork is None:
             return None
         (history := self._history).collect(waits=False)
-        copy = begin_copy(self.fork, lambda: (header(), self.pickled_state()), size, len(history.commands))
+        copy = begin_copy(self.fork, lambda: (b"", self.pickled_state()), size, len(history.commands))
         if copy is not None:
             history.pending, history.recent_bytes, history.recent_ns = copy, 0, 0
         return copy
@@ -107,19 +113,21 @@ class AtomicMachine(ActorMachine):
         # Commands with the same `Moment` (log timestamp and seed) share one random sequence. A checkpoint must not
         # separate them, because a replay would restart that sequence in the middle.
         commands = self._history.commands
-        if not (commands and commands[-1][2] == moment) and not self._renew_in_background():
+        if not (commands and commands[-1][2] == moment) and not self._renew_in_background(moment.time_ns):
             self._history = _History(self.pickled_state())
         began_ns = self.clock()
         result = super().call(method, arguments, moment)
         self._history.recent_ns += self.clock() - began_ns
         return result
 
-    def _renew_in_background(self) -> bool:
+    def _renew_in_background(self, time_ns: int) -> bool:
         """Collect or start a background checkpoint. Return False if one must be taken in the foreground instead."""
         history = self._history
         if not (history.collect(waits=history.recent_bytes >= MAX_BACKLOG_BYTES) and history.checkpoint):
             return False
-        if history.pending is not None or not history.is_checkpoint_due():
+        if len(history.commands) >= COMMANDS_PER_CHECKPOINT and self.has_unfit_methods():
+            return False
+        if history.pending is not None or not history.is_checkpoint_due(time_ns):
             return True
         size = len(history.checkpoint)
         return self.fork is not None and is_worth_a_fork(self.value, size) and self.begin_checkpoint(size) is not None

@@ -52,9 +52,9 @@ class Replica:
         self.executor = create_sessions(self.machine, 9, MemorySet(0, (0,)), 1 << 20, 1 << 20, host)
         self.seeds, Ballast.pickles = count(), 0
 
-    def call(self, method, *args, times=1):
+    def call(self, method, *args, times=1, time_ns=1):
         for _ in range(times):
-            unpack(self.machine.call(method, pack(args), Moment(1, next(self.seeds), key=b"key")))
+            unpack(self.machine.call(method, pack(args), Moment(time_ns, next(self.seeds), key=b"key")))
 
     def check_rollback(self):
         before = self.machine.value.count, self.machine.value.drawn
@@ -84,6 +84,21 @@ def test_only_slow_calls_get_frequent_checkpoints(call_ns, checkpoints):
     assert forks.count == checkpoints
 
 
+def test_no_rollback_replays_many_old_calls():
+    (replica := Replica(Forks())).call("draw")
+    replica.call("add", times=COMMANDS_PER_CHECKPOINT)
+    drawn = replica.machine.value.drawn
+    with pytest.raises(KeyError):
+        replica.call("fail", time_ns=2 * atomic.MIN_AGE_NS)
+    assert replica.machine.value.drawn == drawn
+
+
+def test_a_rollback_repeats_few_calls_if_a_method_is_unfit_for_replay():
+    (replica := Replica(Forks())).executor.findings["Ledger.add"] = "writes a file"
+    replica.call("add", times=300)
+    assert len(replica.machine._history.commands) <= COMMANDS_PER_CHECKPOINT
+
+
 def test_calls_wait_for_a_checkpoint_that_they_have_outrun(monkeypatch):
     monkeypatch.setattr(atomic, "MAX_BACKLOG_BYTES", 10 * len(ARGUMENT))
     (replica := Replica(Forks(math.inf))).call("add", ARGUMENT, times=300)
@@ -96,8 +111,8 @@ def test_no_rollback_replays_a_call_that_a_background_digest_covers():
         expected, Ballast.pickles = replica.machine.digest(), 0
         digest = replica.begin_digest()
         replica.call("add", times=calls)
-        assert digest.is_ready == (calls == 10)
         replica.check_rollback()
+        assert not digest.is_ready  # the rollback has not waited for it
         assert (digest.result(), Ballast.pickles) == (expected, 0)
 
 
