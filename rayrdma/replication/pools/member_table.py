@@ -234,7 +234,8 @@ class MemberTable(MemberGroup):
             member.slow_calls = 0
             return
         member.slow_calls += 1
-        if member.slow_calls >= MAX_CONSECUTIVE_SLOW_CALLS:
+        # A recorded member is throttled and is leaving anyway. As a suspect, it would take no calls until it has left.
+        if member.slow_calls >= MAX_CONSECUTIVE_SLOW_CALLS and member.record.origin not in self.recorded:
             reason = f"{method.removeprefix(OUTBOX_PREFIX)} takes {took_ns / 1e9:.2f} s"
             self.markers.mark_suspect(member.record.origin, reason)
 

@@ -445,3 +445,10 @@ def test_a_mutant_is_caught(world, patch, monkeypatch):
     install(Mutant(patch.name, "", patch.edits), monkeypatch)
     with rejecting_missing_names(), pytest.raises(AssertionError):
         SCENARIOS[patch.told_by](world)
+
+
+def test_slow_calls_do_not_freeze_a_member_that_is_already_moving(world):
+    move = Move(world)
+    world.linker.patch(member_table, "SLOW_CALL_NS", -1)
+    assert [ray.get(move.notes.add.remote(item), timeout=2) for item in range(6)] == [*range(6)]
+    assert move.finish() == [*range(6)]
