@@ -230,10 +230,11 @@ def atomic(world):
 def message_before_the_pickle(world):
     move = Move(world)
     move.notes.add_declared()
-    move.notes.send(move.neighbour, "later", after=8)
+    for item in range(6):  # the member is pickled after a method's first calls
+        move.notes.send(move.neighbour, item, after=8)
     move.finish()
     time.sleep(10)
-    assert move.neighbour.get() == ["later"]
+    assert move.neighbour.get() == [*range(6)]
 
 
 def different_nested_read(world):
