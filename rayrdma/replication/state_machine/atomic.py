@@ -28,7 +28,7 @@ MAX_INTERVAL_BYTES = 32 << 20
 """A checkpoint is due when the kept commands are as large as the state, or reach this size."""
 CHECKPOINT_NS_PER_BYTE = 20
 """The assumed cost of a checkpoint. One is also due when the commands have run as long, which bounds a rollback."""
-MIN_AGE_NS, AGE_NS_PER_BYTE = 1_000_000_000, 150
+MIN_AGE_NS, AGE_NS_PER_BYTE = 1_000_000_000, 500
 """A checkpoint is also due when the oldest kept command is older than both. That command may not be repeatable."""
 MAX_BACKLOG_BYTES = 64 << 20
 """The size of the commands that may run during a background checkpoint. Further commands wait for it."""
