@@ -322,17 +322,11 @@ class Replica:
         """
         while True:
             await self._snapshot_due.next()
-            while self.lacks_snapshot and self.snapshots.taker != self.process.id:
+            while self.state.lacks_snapshot and self.snapshots.taker != self.process.id:
                 if not await wait_for_other_snapshot(self.state, is_leader=False):
                     break
-            if self.lacks_snapshot and self.leader is None:
+            if self.state.lacks_snapshot and self.leader is None:
                 self.state.take_snapshot()
-
-    @property
-    def lacks_snapshot(self) -> bool:
-        """Whether half a ring or more of applied slots is not covered by a snapshot on a majority of the memories."""
-        covered = self.snapshots.covered(self.state.sessions.memories.memories)
-        return self.state.applied >= covered + self.shape.ring // 2
 
     async def catch_up_to(self, slot: int) -> None:
         """Catch up to a slot that has been overwritten, by searching all memories for a snapshot.

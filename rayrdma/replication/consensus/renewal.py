@@ -60,7 +60,8 @@ async def renew_snapshots(state: ReplicaState) -> None:
                     draft.is_complete = True
                 else:
                     snapshots.drop_draft()
-                state.take_snapshot()
+                if not state.add_to_snapshot() and state.lacks_snapshot:  # another replica may have taken over
+                    state.take_snapshot()
 
 
 async def _write_draft(state: ReplicaState, draft: Draft, call: BackgroundCall | None) -> int:
@@ -72,10 +73,8 @@ async def _write_draft(state: ReplicaState, draft: Draft, call: BackgroundCall |
     while (size := call.poll()) is None and snapshots.draft is draft:
         await process.sleep(POLL_INTERVAL_MS)
         waited_ms = max(waited_ms + POLL_INTERVAL_MS, (state.sessions.time - began_ns) / 1e6)  # batches delay the polls
-        if waited_ms >= SLOW_DRAFT_MS and not snapshots.has_slow_drafts and snapshots.draft is draft:
-            snapshots.has_slow_drafts = True
-            state.add_to_snapshot()
-        blocked_ms = blocked_ms + POLL_INTERVAL_MS if state.applied >= snapshots.slot + shape.ring // 2 else 0.0
+        snapshots.has_slow_drafts |= waited_ms >= SLOW_DRAFT_MS
+        blocked_ms = blocked_ms + POLL_INTERVAL_MS if state.lacks_snapshot and not state.add_to_snapshot() else 0.0
         if blocked_ms > MAX_BLOCKED_MS + state.sessions.size / COPY_BYTES_PER_MS:
             return 0
     snapshots.has_slow_drafts = waited_ms >= SLOW_DRAFT_MS

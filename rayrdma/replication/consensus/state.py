@@ -255,6 +255,11 @@ class ReplicaState:
             self.snapshot_error = str(error)
 
     @property
+    def lacks_snapshot(self) -> bool:
+        """Whether half a ring or more of applied slots is not covered by a snapshot on a majority of the memories."""
+        return self.applied >= self.snapshots.covered(self.sessions.memories.memories) + self.shape.ring // 2
+
+    @property
     def may_bridge(self) -> bool:
         """Whether this replica could extend a small snapshot up to now, while the state is copied in the background."""
         has_batches = self.has_batches_after(self.snapshots.slot)
