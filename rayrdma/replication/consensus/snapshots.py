@@ -174,7 +174,7 @@ class Snapshots:
 
     @property
     def is_renewal_due(self) -> bool:
-        """Whether a large snapshot has used half of its capacity for batches, and has had no draft yet."""
+        """Whether a large snapshot has had no draft yet, and is half full of batches or excludes a successor."""
         if self._renew_at is None:
             return False
         return self._increment_budget_bytes <= self._renew_at[0] or len(self._chunks) >= self._renew_at[1]
@@ -337,6 +337,17 @@ class Snapshots:
         header, note = _newest_header(notes)
         self.taker, self.polled_memory = note // NOTES_PER_PROCESS, memory
         self.record_complete(memory, header.slot)
+        if self._renew_at is not None and self.taker == self._process.id and self._excludes_successor(notes):
+            self._renew_at = self._increment_budget_bytes, 0
+
+    def _excludes_successor(self, notes: Sequence[Any]) -> bool:
+        """Return whether a process that has stopped writing snapshots needs a newer base before it can `take_over`."""
+        slots = [
+            note.slot
+            for place, note in enumerate(notes)
+            if type(note) is SnapshotHeader and place // NOTES_PER_PROCESS != self._process.id
+        ]
+        return bool(slots) and self._base <= max(slots) <= self.slot - self._shape.ring
 
     def newest_slot(self, notes: Sequence[Any]) -> int:
         """Return the last slot in the newest snapshot on a memory, given the contents of its `NOTES` region."""

@@ -228,14 +228,28 @@ def test_another_replica_takes_over_a_snapshot_without_serializing_the_state(mon
     with SimulatedCluster(storage=False, nodes=nodes) as cluster:
         scene, kernel = Scene(cluster, monkeypatch, replicas=replicas), cluster._world.kernel
         scene.add(CALLS_PER_DRAFT + 400, ARGUMENT)
-        holder = max(scene.incarnations, key=lambda process: scene.incarnations[process].replica.snapshots.slot)
-        getattr(kernel, fault)(holder)
+        getattr(kernel, fault)(snapshot_writer(scene))
         scene.add(300)
         assert scene.events["take"] == 0
         for process in scene.incarnations:
             kernel.kill(process)
         scene.add(1)
         assert scene.events["install"] > 0
+
+
+def snapshot_writer(scene):
+    return max(scene.incarnations, key=lambda process: scene.incarnations[process].replica.snapshots.slot)
+
+
+def test_a_former_writer_of_snapshots_can_soon_take_over_again(monkeypatch):
+    with SimulatedCluster(storage=False) as cluster:
+        scene = Scene(cluster, monkeypatch, replicas=2)
+        scene.add(CALLS_PER_DRAFT + 400, ARGUMENT)
+        for _ in range(3):
+            cluster._world.kernel.kill(snapshot_writer(scene))
+            scene.add(1200)
+            cluster.advance(10)
+        assert scene.events["take"] == 0
 
 
 def test_the_status_measures_a_large_state_in_the_background(monkeypatch):
