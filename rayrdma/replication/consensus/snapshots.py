@@ -160,6 +160,7 @@ class Snapshots:
         self.slot, self._adopted = chunks[-1].slot, None
         self._begin_snapshot(base, chunks, sum(len(chunk.part) for chunk in chunks if chunk.slot == base))
         self._increment_budget_bytes -= sum(len(chunk.part) for chunk in chunks if chunk.slot > base)
+        self.has_slow_drafts = True  # the previous writer may have exceeded the budget for that reason
         return True
 
     def start_from_initial_state(self, snapshot: bytes) -> None:

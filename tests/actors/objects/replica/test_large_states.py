@@ -252,6 +252,17 @@ def test_a_former_writer_of_snapshots_can_soon_take_over_again(monkeypatch):
         assert scene.events["take"] == 0
 
 
+def test_a_successor_extends_a_snapshot_that_has_exceeded_its_budget(monkeypatch):
+    with SimulatedCluster(storage=False) as cluster:
+        scene = Scene(cluster, monkeypatch)
+        scene.add(CALLS_PER_DRAFT + 400, ARGUMENT)
+        monkeypatch.setattr(host, "FORKED_CALL_NS", 10_000_000_000)
+        scene.add(2 * CALLS_PER_DRAFT, ARGUMENT * 2)
+        cluster._world.kernel.kill(snapshot_writer(scene))
+        scene.add(300)
+        assert scene.events["take"] == 0
+
+
 def test_the_status_measures_a_large_state_in_the_background(monkeypatch):
     with SimulatedCluster(storage=False) as cluster:
         scene, forks, fork = Scene(cluster, monkeypatch), [], StandAloneExecutor.in_background
