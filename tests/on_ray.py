@@ -40,6 +40,16 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: (bool(item.get_closest_marker("live")), not item.get_closest_marker("world")))
 
 
+@pytest.fixture(autouse=True)
+def no_simulation_in_live_tests(request: pytest.FixtureRequest) -> None:
+    """Fail a live test that starts a simulation. Otherwise it would fail only if it ran after one that uses Ray."""
+    if request.node.get_closest_marker("live") and request.node.get_closest_marker("world"):
+        request.getfixturevalue("monkeypatch").setattr(
+            "rayrdma.testing.world.world.World.__enter__",
+            lambda _: pytest.fail("a live test cannot run a simulation; remove its live marker"),
+        )
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add the shared Ray's state to the report of a failed test, because its logs are deleted with the session."""

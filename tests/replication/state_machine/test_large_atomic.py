@@ -6,17 +6,15 @@ from pathlib import Path
 
 import pytest
 
-import rayrdma
 from rayrdma.mutants.diff import read_patches
 from rayrdma.replication.consensus.entries import MemorySet
 from rayrdma.replication.consensus.interface import NO_STATE, Moment
-from rayrdma.replication.executor.auditor import COMMANDS_PER_LARGE_AUDIT, Host
+from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.deferred_digest import DeferredDigest
 from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine import atomic
 from rayrdma.replication.state_machine.atomic import COMMANDS_PER_CHECKPOINT, AtomicMachine
-from rayrdma.testing import SimulatedCluster
 from tests.mutation import rejecting_missing_names
 from tests.replication.forks import Ballast, Forks
 from tests.simulation.mutants.mutant import Mutant
@@ -132,23 +130,6 @@ def test_a_digest_in_the_foreground_supersedes_a_pending_checkpoint():
     replica.executor.state_digest(("",), True)
     replica.call("add", times=10)
     replica.check_rollback()
-
-
-@pytest.mark.world
-def test_replicas_agree_through_rollbacks_audits_and_failovers():
-    with SimulatedCluster() as cluster:
-        actor = rayrdma.replicated(atomic=True)(Ledger).options(name="ledger").remote()
-        for number in range(1, COMMANDS_PER_LARGE_AUDIT + 400):
-            assert actor.add(ARGUMENT[:2000]) == number
-            cluster.advance(0.001)
-            if number % 40 == 0:
-                with pytest.raises(KeyError):
-                    actor.fail()
-            if number == COMMANDS_PER_LARGE_AUDIT + 300:
-                cluster.kill_leader(actor)
-        assert not actor.status().nondeterministic
-        cluster.restart()
-        assert actor.add() == number + 1
 
 
 def check_all_rollbacks():

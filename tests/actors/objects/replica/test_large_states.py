@@ -16,6 +16,7 @@ from rayrdma.replication.executor.follower import Follower
 from rayrdma.replication.executor.stand_alone import StandAloneExecutor
 from rayrdma.testing import SimulatedCluster
 from rayrdma.testing.world import host
+from tests.replication.state_machine.test_large_atomic import Ledger
 from tests.simulation.actors import SOURCES
 
 pytestmark = pytest.mark.world
@@ -389,3 +390,19 @@ def test_a_restore_checks_a_background_digest(monkeypatch, diverges):
                 scene.add(1)
         else:
             scene.add(1)
+
+
+def test_atomic_replicas_agree_through_rollbacks_audits_and_failovers():
+    with SimulatedCluster() as cluster:
+        actor = rayrdma.replicated(atomic=True)(Ledger).options(name="ledger").remote()
+        for number in range(1, COMMANDS_PER_LARGE_AUDIT + 400):
+            assert actor.add(ARGUMENT[:2000]) == number
+            cluster.advance(0.001)
+            if number % 40 == 0:
+                with pytest.raises(KeyError):
+                    actor.fail()
+            if number == COMMANDS_PER_LARGE_AUDIT + 300:
+                cluster.kill_leader(actor)
+        assert not actor.status().nondeterministic
+        cluster.restart()
+        assert actor.add() == number + 1
