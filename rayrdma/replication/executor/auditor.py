@@ -207,10 +207,10 @@ class Auditor(Follower):
             return self.is_below(actors, MAX_CALL_DIGEST_BYTES)
         if self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES):
             return True
-        if self.is_below(actors, MAX_LOGGED_STATE_BYTES):
-            if self.is_quick_to_digest(actors):
-                return True
-            self._unaudited |= dict.fromkeys(actors, COMMANDS_PER_LARGE_AUDIT)  # for an audit in the background
+        # Count first, because measuring that many bytes of small objects can take a second.
+        if self.is_quick_to_digest(actors) and self.is_below(actors, MAX_LOGGED_STATE_BYTES):
+            return True
+        self._unaudited |= dict.fromkeys(actors, COMMANDS_PER_LARGE_AUDIT)  # for an audit in the background
         info.digests = EARLY_DIGESTS
         return False
 

@@ -172,8 +172,6 @@ class StandAloneExecutor(Executor):
     def is_below(self, actors: Actors, max_bytes: int, is_exact: bool = False) -> bool:
         if self.size < max_bytes and not is_exact:
             return True
-        if max_bytes >= MAX_LOGGED_STATE_BYTES and not is_exact:  # measuring that much can take a second
-            return False
         # The size is an estimate that grows with every call's arguments, so measure before giving up.
         if max_bytes <= self._at_least[0] and self.time < self._at_least[1] and not is_exact:
             return False

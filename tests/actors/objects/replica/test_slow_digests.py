@@ -27,6 +27,9 @@ class Rows:
     def load(self, ballast):
         self.ballast = ballast
 
+    def ignore(self, argument):
+        pass
+
     def add(self, divisor=1):
         self.count += 1
         return self.count // divisor
@@ -39,6 +42,10 @@ class Rows:
 
     def diverge(self, really):
         self.secret = really and SOURCES["undeclared"]()
+
+    def diverge_openly(self):
+        self.diverge(True)
+        return self.secret
 
     @rayrdma.read
     def get_secret(self):
@@ -105,9 +112,25 @@ def test_a_flat_container_of_many_values_is_slow_to_digest(container):
 
 def test_a_new_leader_does_not_measure_a_large_state_for_its_first_call(world):
     actor, is_smaller, limits = rayrdma.replicated(Rows).remote(), stand_alone.is_smaller, []
+    actor.grow(0, 6000)
     actor.load(bytes(17 << 20))
     time.sleep(5)
     world.linker.patch(stand_alone, "is_smaller", lambda value, limit: limits.append(limit) or is_smaller(value, limit))
     os.kill(actor.status().leader.pid, 9)
     assert actor.add() == 1
     assert max(limits) <= 2 << 20
+
+
+@pytest.mark.parametrize(("kilobytes", "rows"), [(12_000, 0), (12_000, 6000), (17_000, 0)])
+def test_a_first_call_is_checked_whatever_the_estimated_size(world, kilobytes, rows):
+    actor = rayrdma.replicated(Rows).remote()
+    actor.grow(kilobytes, rows)
+    time.sleep(5)
+    for _ in range(5):
+        actor.ignore(bytes(1 << 20))
+    time.sleep(0.2)
+    actor.diverge(True)
+    secret = actor.get_secret()
+    time.sleep(20)
+    os.kill(actor.status().leader.pid, 9)
+    assert actor.get_secret() == secret
