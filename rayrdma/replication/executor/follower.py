@@ -30,6 +30,7 @@ LOST_RESULT = pack_exception(
     )
 )
 """What a follower caches if its own result differs from one that the leader did not log."""
+LACKS_STATE = "the snapshot of the state that accept_state chose is missing"
 
 
 class Report(Record, frozen=True):
@@ -127,6 +128,8 @@ class Follower(Sessions, ABC):
             self._adopt(stored)
             if call is not None and self.must_verify(call[1] + stored.actors):
                 self._awaited_slot = self._slot
+            if stored.snapshot_follows:  # even a replica that has reproduced every call may lack an accepted state
+                self.verifier.differences[""], self._needs_snapshot = Difference(LACKS_STATE, self._slot, ()), True
             if stored.new_state or stored.snapshot_follows:
                 return stored.result
             if stored.clock_ns:

@@ -1,0 +1,44 @@
+"""An accepted state that is too large for the log still reaches every replica."""
+
+import pytest
+
+import rayrdma
+from rayrdma.testing import SimulatedCluster
+from tests.actors.objects.replica.test_slow_digests import Rows
+
+
+def create(cluster):
+    actor = rayrdma.replicated(Rows).options(name="rows").remote()
+    actor.grow(17_000, 0)
+    cluster.advance(4)
+    return actor
+
+
+def accept_and_fail_over(cluster, actor):
+    rayrdma.accept_state(actor)
+    secret = actor.get_secret()
+    for _ in range(2):
+        cluster.advance(10)
+        assert actor.get_secret() == secret
+        cluster.kill_leader(actor)
+    cluster.restart()
+    assert actor.get_secret() == secret
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_change_of_leader_does_not_undo_an_accept(seed):
+    with SimulatedCluster(seed) as cluster:
+        (actor := create(cluster)).diverge_openly()
+        cluster.kill_leader(actor)
+        with pytest.raises(rayrdma.StateDiverged):
+            actor.add()
+        cluster.advance(3)
+        accept_and_fail_over(cluster, actor)
+
+
+def test_a_follower_that_knows_of_no_difference_gets_the_accepted_state():
+    with SimulatedCluster() as cluster:
+        (actor := create(cluster)).diverge(False)
+        cluster.advance(20)
+        actor.diverge(True)
+        accept_and_fail_over(cluster, actor)
