@@ -29,7 +29,9 @@ MAX_INTERVAL_BYTES = 32 << 20
 CHECKPOINT_NS_PER_BYTE = 20
 """The assumed cost of a checkpoint. One is also due when the commands have run as long, which bounds a rollback."""
 MIN_AGE_NS, AGE_NS_PER_BYTE = 1_000_000_000, 500
-"""A checkpoint is also due when the oldest kept command is older than both. That command may not be repeatable."""
+"""A checkpoint is also due when the oldest kept command is older than both, or the newest is older than the first.
+An old command may not be repeatable.
+"""
 MAX_BACKLOG_BYTES = 64 << 20
 """The size of the commands that may run during a background checkpoint. Further commands wait for it."""
 
@@ -56,6 +58,7 @@ class _History:
             self.recent_bytes >= min(size, MAX_INTERVAL_BYTES)
             or self.recent_ns >= size * CHECKPOINT_NS_PER_BYTE
             or time_ns - self.commands[0][2].time_ns >= max(MIN_AGE_NS, size * AGE_NS_PER_BYTE)
+            or time_ns - self.commands[-1][2].time_ns >= MIN_AGE_NS
         )
 
     def collect(self, waits: bool) -> bool:

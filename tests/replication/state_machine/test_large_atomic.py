@@ -82,9 +82,12 @@ def test_only_slow_calls_get_frequent_checkpoints(call_ns, checkpoints):
     assert forks.count == checkpoints
 
 
-def test_no_rollback_replays_many_old_calls():
+@pytest.mark.parametrize("is_idle", [False, True])
+def test_no_rollback_replays_many_old_calls(monkeypatch, is_idle):
+    if is_idle:  # then the size of the state does not matter
+        monkeypatch.setattr(atomic, "AGE_NS_PER_BYTE", 10**6)
     (replica := Replica(Forks())).call("draw")
-    replica.call("add", times=COMMANDS_PER_CHECKPOINT)
+    replica.call("add", times=COMMANDS_PER_CHECKPOINT - 1, time_ns=1 if is_idle else 2 * atomic.MIN_AGE_NS)
     drawn = replica.machine.value.drawn
     with pytest.raises(KeyError):
         replica.call("fail", time_ns=2 * atomic.MIN_AGE_NS)
