@@ -255,6 +255,14 @@ class Chunk(Record, frozen=True, gc=True, weakref=True):
     part: bytes
 
 
+class InheritedChunk(Record, frozen=True, gc=True, weakref=True, tag="I"):  # the tag must fit in a chunk's overhead
+    """A `Chunk` from another process's snapshot, with its slot raised by ``age`` to exceed those that it overwrites."""
+
+    slot: int
+    age: int
+    part: bytes
+
+
 class LogShape(Record, frozen=True):
     """The sizes and limits of a log.
 
@@ -322,6 +330,7 @@ class LogShape(Record, frozen=True):
             short_bytes=self.batch_bytes,
         )
         notes: Any = int | SnapshotHeader
+        chunk: Any = Chunk | InheritedChunk
         return [
             log,
             Region(NOTES, registers=NOTES_PER_PROCESS * n, of=notes, permission=everyone(n), register_bytes=32),
@@ -329,7 +338,7 @@ class LogShape(Record, frozen=True):
                 Region(
                     snapshot_region(process),
                     registers=2 * self.chunks,
-                    of=Chunk,
+                    of=chunk,
                     permission=exclusive_writer(process, n),
                     register_bytes=self.chunk_bytes,
                     short_bytes=CHUNK_FILE_NAME_BYTES if self.batch_bytes else 0,

@@ -467,7 +467,7 @@ class Leader:
         """Wait while a follower makes room in the ring, unless this replica can do so without copying the state."""
         state, snapshots = self.state, self.state.snapshots
         is_large = state.sessions.size >= state.shape.large_bytes
-        if is_large and snapshots.taker == self.process.id and state.add_to_snapshot():
+        if is_large and snapshots.is_taker and state.add_to_snapshot():
             return
         await self.process.sleep(FOLLOWER_SNAPSHOT_WAIT_MS)
         while self.needs_snapshot and not state.add_to_snapshot():

@@ -322,7 +322,7 @@ class Replica:
         """
         while True:
             await self._snapshot_due.next()
-            while self.state.lacks_snapshot and self.snapshots.taker != self.process.id:
+            while self.state.lacks_snapshot and not self.snapshots.is_taker:
                 if not await wait_for_other_snapshot(self.state, is_leader=False):
                     break
             if self.state.lacks_snapshot and self.leader is None:

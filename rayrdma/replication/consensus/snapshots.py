@@ -25,6 +25,7 @@ from rayrdma.replication.consensus.entries import (
     NOTES_PER_PROCESS,
     SNAPSHOT_HEADERS_OFFSET,
     Chunk,
+    InheritedChunk,
     LogShape,
     SnapshotHeader,
     snapshot_region,
@@ -109,8 +110,9 @@ class Snapshots:
         self._restarted = lived
         self._shape = shape
         self.slot = self.taker = self.polled_memory = 0
-        self._base = 0  # the slot after which the state in this process's newest snapshot was copied
-        self._chunks: list[Chunk] = []
+        self._base = 0  # the slot of the first chunk in this process's newest snapshot, which identifies it
+        self._max_written_slot = -1  # unlike `slot`, this is never reset
+        self._chunks: list[Chunk | InheritedChunk] = []
         self._chunks_written: dict[int, int] = {}  # for each memory, how many of `_chunks` have been written
         self._increment_budget_bytes = 0  # bytes of batches that may still be appended before a full copy is cheaper
         self.draft: Draft | None = None
@@ -139,8 +141,8 @@ class Snapshots:
         chunks = [Chunk(slot, state)] if large else self._split_into_chunks(slot, b"".join(pieces))  # type: ignore[arg-type]
         self._begin_snapshot(slot, chunks, state.size)
 
-    def _begin_snapshot(self, base: int, chunks: list[Chunk], size: int) -> None:
-        self._base, self._chunks, self.draft = base, chunks, None
+    def _begin_snapshot(self, base: int, chunks: Sequence[Chunk | InheritedChunk], size: int) -> None:
+        self._base, self._chunks, self.draft = base, [*chunks], None
         self._chunks_written = dict.fromkeys(self._chunks_written, 0)
         self._increment_budget_bytes = budget = max(size, MIN_INCREMENT_BUDGET_BYTES)
         is_large = size >= RENEWAL_SIZE_FACTOR * self._shape.large_bytes
@@ -148,17 +150,30 @@ class Snapshots:
         self.may_be_outgrown, self._is_slow_to_copy = not is_large, size >= SLOW_COPY_BYTES
         self.changed.happens()
 
-    def take_over(self, chunks: list[Chunk]) -> bool:
-        """Start a snapshot from the chunks of another process's, if that is safe. Return whether it is.
+    @property
+    def is_taker(self) -> bool:
+        """Whether `taker` is this process, and not an earlier incarnation of it."""
+        return self.taker == self._process.id and self.slot > self._inherited_slot
 
-        A reader recognizes an overwritten snapshot by a chunk with a later slot. So the chunks must be newer than all
-        of this process's snapshots.
+    def take_over(self, chunks: list[Chunk], batches: Sequence[bytes] = ()) -> bool:
+        """Start a snapshot from another writer's chunks and the batches since then. Return False if that is impossible.
+
+        A reader recognizes an overwritten snapshot by a chunk with a later slot. So the slots of the older chunks are
+        raised, and must then exceed those of all of this process's snapshots.
         """
+        if batches:
+            chunks = chunks + self._split_into_chunks(chunks[-1].slot + len(batches), ENCODE(batches))
+        if len(chunks) > self._shape.chunks:
+            return False
         base = chunks[0].slot
-        if base <= max(self.slot or -1, self._base or -1, self._inherited_slot):
+        raised = max(base, chunks[-1].slot - 1)  # the last slot is left to identify a draft that begins at once
+        if raised <= max(self.slot or -1, self._base or -1, self._inherited_slot, self._max_written_slot):
             return False
         self.slot, self._adopted = chunks[-1].slot, None
-        self._begin_snapshot(base, chunks, sum(len(chunk.part) for chunk in chunks if chunk.slot == base))
+        own = [
+            each if each.slot >= raised else InheritedChunk(raised, raised - each.slot, each.part) for each in chunks
+        ]
+        self._begin_snapshot(raised, own, sum(len(chunk.part) for chunk in chunks if chunk.slot == base))
         self._increment_budget_bytes -= sum(len(chunk.part) for chunk in chunks if chunk.slot > base)
         self.has_slow_drafts = True  # the previous writer may have exceeded the budget for that reason
         return True
@@ -175,7 +190,7 @@ class Snapshots:
 
     @property
     def is_renewal_due(self) -> bool:
-        """Whether a large snapshot has had no draft yet, and is half full of batches or excludes a successor."""
+        """Whether a large snapshot has had no draft yet, and is half full of batches."""
         if self._renew_at is None:
             return False
         return self._increment_budget_bytes <= self._renew_at[0] or len(self._chunks) >= self._renew_at[1]
@@ -279,6 +294,7 @@ class Snapshots:
                 self.slot = 0
                 self.drop_draft()
         older = 0  # the previous snapshot's number of chunks, which are blanked once the new one is complete
+        chunks: Sequence[Chunk | InheritedChunk]
         spare: Draft | None = None  # the draft whose chunks are in the other half
         while True:
             if spare is not None and spare is not self.draft and spare is not self._adopted:
@@ -306,6 +322,7 @@ class Snapshots:
                 half, state, older = 1 - half, self._base, there
                 there, spare = 0 if spare is None else spare.written[memory], None
             done, chunks = self.slot, self._chunks[there:]
+            self._max_written_slot = max(self._max_written_slot, done)
             await process.write_range(memory, region, half * size + there, chunks)
             there += len(chunks)
             # Write the header last, so that readers see the previous snapshot until all chunks are in place.
@@ -338,17 +355,6 @@ class Snapshots:
         header, note = _newest_header(notes)
         self.taker, self.polled_memory = note // NOTES_PER_PROCESS, memory
         self.record_complete(memory, header.slot)
-        if self._renew_at is not None and self.taker == self._process.id and self._excludes_successor(notes):
-            self._renew_at = self._increment_budget_bytes, 0
-
-    def _excludes_successor(self, notes: Sequence[Any]) -> bool:
-        """Return whether a process that has stopped writing snapshots needs a newer base before it can `take_over`."""
-        slots = [
-            note.slot
-            for place, note in enumerate(notes)
-            if type(note) is SnapshotHeader and place // NOTES_PER_PROCESS != self._process.id
-        ]
-        return bool(slots) and self._base <= max(slots) <= self.slot - self._shape.ring
 
     def newest_slot(self, notes: Sequence[Any]) -> int:
         """Return the last slot in the newest snapshot on a memory, given the contents of its `NOTES` region."""
@@ -380,12 +386,17 @@ class Snapshots:
             chunks[:0] = await self._process.read_range(memory, snapshot_region(process), first + unread - count, count)
             if any(chunk is None or chunk.slot > header.slot for chunk in chunks):
                 return []
+            chunks[:count] = map(_original, chunks[:count])
             if chunks[0].slot <= applied:
                 break
         return chunks
 
 
 _read_batches = msgspec.msgpack.Decoder(tuple[bytes, ...]).decode
+
+
+def _original(chunk: Chunk | InheritedChunk) -> Chunk:
+    return Chunk(chunk.slot - chunk.age, chunk.part) if isinstance(chunk, InheritedChunk) else chunk
 
 
 def _batches_in(chunks: Iterable[Chunk]) -> list[bytes]:

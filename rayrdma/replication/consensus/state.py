@@ -269,6 +269,10 @@ class ReplicaState:
         """Return whether this replica has applied a slot, and still has the batches of all later ones."""
         return 0 <= self.applied - slot <= len(self._batches)
 
+    def batches_after(self, slot: int) -> list[bytes]:
+        """Return the encoded batches since a slot, for which `has_batches_after` must be true."""
+        return list(self._batches)[len(self._batches) - (self.applied - slot) :]
+
     def _take_full_snapshot(self) -> None:
         self._batches.clear()
         self.snapshots.drop_draft()
@@ -285,7 +289,7 @@ class ReplicaState:
         # In a bulk load, the batches outgrow the state before its next copy is ready.
         if self.snapshots.may_exceed_budget and self.sessions.copies_in_background:
             spare_bytes = max(0, min(DRAFT_SPARE_BYTES, (self._memory_limit(size) - size) // 2))
-        return self.snapshots.add(self.applied, list(self._batches)[-since:], spare_bytes)
+        return self.snapshots.add(self.applied, self.batches_after(self.snapshots.slot), spare_bytes)
 
     def install(self, snapshot: Snapshot) -> None:
         """Replace the state with a snapshot's, and replay the snapshot's batches."""

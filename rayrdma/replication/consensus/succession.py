@@ -58,10 +58,12 @@ async def _take_over(state: ReplicaState, timeout_ms: float) -> bool:
 
     async def copy_from(memory: int) -> bool:
         chunks = await snapshots.read_chunks(memory, await process.read_region(memory, NOTES))
-        return bool(chunks) and state.has_batches_after(chunks[-1].slot) and snapshots.take_over(chunks)
+        if not (chunks and state.has_batches_after(slot := chunks[-1].slot)) or slot <= snapshots.slot:
+            return False
+        return snapshots.take_over(chunks, state.batches_after(slot))
 
     async def time_out() -> bool:  # the memory may have crashed
         await process.sleep(timeout_ms)
         return False
 
-    return snapshots.taker != process.id and bool(await process.race(time_out(), copy_from(snapshots.polled_memory)))
+    return not snapshots.is_taker and bool(await process.race(time_out(), copy_from(snapshots.polled_memory)))

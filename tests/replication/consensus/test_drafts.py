@@ -61,11 +61,13 @@ class Drafting(Protocol):
             elif draft is not None and choice > 0.95:
                 snapshots.drop_draft()
             elif draft is None and choice < 0.4:
-                base, slot = max(0, slot - rng.randint(-2, 9)), slot + 3
-                state = state_after(base)
+                last = max(1, slot + rng.choice([-9, -1, 0, 1, 2, 3, 3, 3]))
+                base, slot = max(0, last - rng.randint(1, 12)), max(slot, last)
+                state, copied = state_after(base), rng.randint(base, last)
                 chunks = [Chunk(base, state[start : start + 30]) for start in range(0, len(state), 30)]
-                chunks += [Chunk(each, ENCODE(batches(each, each))) for each in range(base + 1, slot + 1)]
-                snapshots.take_over(chunks)
+                chunks += [Chunk(each, ENCODE(batches(each, each))) for each in range(base + 1, copied + 1)]
+                if snapshots.take_over(chunks, batches(copied + 1, last)) and rng.random() < 0.3:
+                    rest = state_after(snapshots.begin_draft().base)
             else:
                 slot += rng.randint(1, 3)
                 if choice > 0.9 or not snapshots.add(slot, batches(snapshots.slot + 1, slot)):

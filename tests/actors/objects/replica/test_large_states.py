@@ -242,13 +242,16 @@ def snapshot_writer(scene):
     return max(scene.incarnations, key=lambda process: scene.incarnations[process].replica.snapshots.slot)
 
 
-def test_a_former_writer_of_snapshots_can_soon_take_over_again(monkeypatch):
+@pytest.mark.parametrize("idle_s", [0, 10])
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_a_former_writer_of_snapshots_can_take_over_again(monkeypatch, replicas, idle_s):
     with SimulatedCluster(storage=False) as cluster:
-        scene = Scene(cluster, monkeypatch, replicas=2)
+        scene = Scene(cluster, monkeypatch, replicas=replicas)
         scene.add(CALLS_PER_DRAFT + 400, ARGUMENT)
         for _ in range(3):
             cluster._world.kernel.kill(snapshot_writer(scene))
-            scene.add(1200)
+            cluster.advance(idle_s)
+            scene.add(300)
             cluster.advance(10)
         assert scene.events["take"] == 0
 
