@@ -439,7 +439,9 @@ def _is_explained_by_faults(history, operation):
         # The framework cannot distinguish a kill during a call from a crash that the call has caused.
         return len(history.faults_during(("kill", "kill_client"), operation.start, operation.end)) >= 2
     if isinstance(error, rayrdma.UsageError):
-        return operation.kind in TRANSACTIONS and bool({*operation.actors} & {*history.moved})
+        # A join freezes its actor at once, but faults can delay the end of the move until after the final audit.
+        joined = [join.actors[0] for join in history.of_kind("join") if join.start <= operation.end]
+        return operation.kind in TRANSACTIONS and bool({*operation.actors} & {*history.moved, *joined})
     if isinstance(error, ActorDiedError):
         restored = history.configuration.stored and after(*LOSSES)
         if operation.through_ray:  # nothing can retry behind an ObjectRef
