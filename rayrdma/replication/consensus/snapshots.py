@@ -155,7 +155,7 @@ class Snapshots:
         """Whether `taker` is this process, and not an earlier incarnation of it."""
         return self.taker == self._process.id and self.slot > self._inherited_slot
 
-    def take_over(self, chunks: list[Chunk], batches: Sequence[bytes] = ()) -> bool:
+    def take_over(self, chunks: list[Chunk], batches: Sequence[bytes], spare_bytes: int = 0) -> bool:
         """Start a snapshot from another writer's chunks and the batches since then. Return False if that is impossible.
 
         A reader recognizes an overwritten snapshot by a chunk with a later slot. So the slots of the older chunks are
@@ -163,9 +163,11 @@ class Snapshots:
         """
         if batches:
             chunks = chunks + self._split_into_chunks(chunks[-1].slot + len(batches), ENCODE(batches))
-        if len(chunks) > self._shape.chunks:
-            return False
         base = chunks[0].slot
+        size = sum(len(chunk.part) for chunk in chunks if chunk.slot == base)
+        increment_bytes = sum(len(chunk.part) for chunk in chunks) - size
+        if len(chunks) > self._shape.chunks or increment_bytes > max(size, MIN_INCREMENT_BUDGET_BYTES) + spare_bytes:
+            return False
         raised = max(base, chunks[-1].slot - 1)  # the last slot is left to identify a draft that begins at once
         if raised <= max(self.slot or -1, self._base or -1, self._inherited_slot, self._max_written_slot):
             return False
@@ -173,8 +175,8 @@ class Snapshots:
         own = [
             each if each.slot >= raised else InheritedChunk(raised, raised - each.slot, each.part) for each in chunks
         ]
-        self._begin_snapshot(raised, own, sum(len(chunk.part) for chunk in chunks if chunk.slot == base))
-        self._increment_budget_bytes -= sum(len(chunk.part) for chunk in chunks if chunk.slot > base)
+        self._begin_snapshot(raised, own, size)
+        self._increment_budget_bytes -= increment_bytes
         self.has_slow_drafts = True  # the previous writer may have exceeded the budget for that reason
         return True
 

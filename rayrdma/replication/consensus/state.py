@@ -285,11 +285,15 @@ class ReplicaState:
             return True
         if since > len(self._batches):
             return False
-        spare_bytes, size = 0, self.sessions.size
-        # In a bulk load, the batches outgrow the state before its next copy is ready.
-        if self.snapshots.may_exceed_budget and self.sessions.copies_in_background:
-            spare_bytes = max(0, min(DRAFT_SPARE_BYTES, (self._memory_limit(size) - size) // 2))
+        spare_bytes = (
+            self.spare_bytes() if self.snapshots.may_exceed_budget and self.sessions.copies_in_background else 0
+        )
         return self.snapshots.add(self.applied, self.batches_after(self.snapshots.slot), spare_bytes)
+
+    def spare_bytes(self) -> int:
+        """Return by how much a snapshot may exceed its budget. A bulk load does that before the next copy is ready."""
+        size = self.sessions.size
+        return max(0, min(DRAFT_SPARE_BYTES, (self._memory_limit(size) - size) // 2))
 
     def install(self, snapshot: Snapshot) -> None:
         """Replace the state with a snapshot's, and replay the snapshot's batches."""

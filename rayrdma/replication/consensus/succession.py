@@ -60,7 +60,7 @@ async def _take_over(state: ReplicaState, timeout_ms: float) -> bool:
         chunks = await snapshots.read_chunks(memory, await process.read_region(memory, NOTES))
         if not (chunks and state.has_batches_after(slot := chunks[-1].slot)) or slot <= snapshots.slot:
             return False
-        return snapshots.take_over(chunks, state.batches_after(slot))
+        return snapshots.take_over(chunks, state.batches_after(slot), state.spare_bytes())
 
     async def time_out() -> bool:  # the memory may have crashed
         await process.sleep(timeout_ms)

@@ -3,6 +3,7 @@
 import random
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -126,3 +127,9 @@ def test_a_mutant_is_caught(patch, monkeypatch):
     install(Mutant(patch.name, "", patch.edits), monkeypatch)
     with rejecting_missing_names(), pytest.raises((AssertionError, ProtocolError)):
         check_seeds(range(60))
+
+
+@pytest.mark.parametrize("spare_bytes", [0, 1 << 20])
+def test_a_takeover_keeps_to_the_budget_for_batches(spare_bytes):
+    snapshots = Snapshots(Mock(memories=[0]), LogShape(chunks=4, chunk_bytes=1 << 20), lived=False)
+    assert snapshots.take_over([Chunk(1, b"state")], [bytes(100_000)], spare_bytes) == bool(spare_bytes)
