@@ -174,6 +174,8 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
         clock_jumps: the command's `Moment.clock_jumps`.
         snapshot_follows: whether the leader's state is too large for ``new_state``, and goes into a snapshot.
         digest_follows: whether a later audit carries the digest of the state as it is now.
+        lost_results: None, unless `accept_state` has chosen a state that a faithful replay need not reach. Then the
+            session and number of each command whose result the leader lacks, so that no replica may return its own.
     """
 
     result: bytes = b""
@@ -189,6 +191,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     clock_jumps: tuple[tuple[int, int], ...] = ()
     snapshot_follows: bool = False
     digest_follows: bool = False
+    lost_results: tuple[tuple[int, int], ...] | None = None
 
 
 class Batch(Record, frozen=True, omit_defaults=True):

@@ -271,7 +271,8 @@ class Auditor(Follower):
             )
         return None
 
-    def _accept_state(self, actors: Actors) -> tuple[bytes, Outcome | None]:
+    def _accept_state(self, actors: Actors, has_changed: bool = False) -> tuple[bytes, Outcome | None]:
+        """Execute `accept_state`. ``has_changed`` says whether this command has already changed the state."""
         result, difference = dump(None, "the result"), self.verifier.differences.get(actors[0])
         findings = NO_FINDINGS
         if difference is not None:
@@ -281,7 +282,10 @@ class Auditor(Follower):
             findings = self._record_findings(_findings_of(difference, is_small), is_small)
         if (state := self._publish_state(actors)) is None:
             raise refusal(UsageError("the state cannot be accepted, because it cannot be pickled; stop the actor"))
-        return result, Outcome(result, new_state=state, findings=findings, snapshot_follows=not state)
+        lost = self._lost_results() if difference is not None or has_changed else None
+        return result, Outcome(
+            result, new_state=state, findings=findings, snapshot_follows=not state, lost_results=lost
+        )
 
     def audit(self, request: Audit, slot: int) -> bytes:
         if self._outcomes is None:

@@ -245,7 +245,7 @@ class CoroutineExecutor(StandAloneExecutor):
             return None
         return super()._publish_state(actors, needs_snapshot)
 
-    def _accept_state(self, actors: Actors) -> tuple[bytes, Outcome | None]:
+    def _accept_state(self, actors: Actors, has_changed: bool = False) -> tuple[bytes, Outcome | None]:
         if (scheduler := self.machine.scheduler) is not None:
             moment = replace(self.current_moment(), key=self.key)
             if (difference := self.verifier.differences.get("")) is not None:
@@ -253,5 +253,6 @@ class CoroutineExecutor(StandAloneExecutor):
                 # The divergence has failed the callers of these calls, who can no longer collect or cancel them.
                 if tickets := scheduler.awaited_tickets():
                     self.machine.call(TICK, Tick(cancel=tickets, reason=STATE_ACCEPTED).arguments, moment)
+            has_changed = bool(self._blockers())
             self._force_base(moment, STATE_NEEDED)
-        return super()._accept_state(actors)
+        return super()._accept_state(actors, has_changed)

@@ -128,8 +128,8 @@ class Follower(Sessions, ABC):
             self._adopt(stored)
             if call is not None and self.must_verify(call[1] + stored.actors):
                 self._awaited_slot = self._slot
-            if stored.snapshot_follows:  # even a replica that has reproduced every call may lack an accepted state
-                self.verifier.differences[""], self._needs_snapshot = Difference(LACKS_STATE, self._slot, ()), True
+            if stored.lost_results is not None:
+                self._abandon_own_execution(stored)
             if stored.new_state or stored.snapshot_follows:
                 return stored.result
             if stored.clock_ns:
@@ -153,6 +153,23 @@ class Follower(Sessions, ABC):
         if self._expected is None and (error := first_error(info.method, result)):
             self.unchecked_errors.setdefault(self.call_label(info, addressed), error)
         return result
+
+    def _abandon_own_execution(self, accepted: Outcome) -> None:
+        """Give up what an accepted state lacks. This applies even to a replica that has reproduced every call."""
+        for session_id, number in accepted.lost_results or ():
+            if (session := self._open.get(session_id)) is not None and number in session.answers:
+                session.answers[number] = LOST_RESULT
+        if accepted.snapshot_follows:
+            self.verifier.differences[""], self._needs_snapshot = Difference(LACKS_STATE, self._slot, ()), True
+
+    def _lost_results(self) -> tuple[tuple[int, int], ...]:
+        """Return the session and number of each command for which this replica has cached `LOST_RESULT`."""
+        return tuple(
+            (session_id, number)
+            for session_id, session in self._open.items()
+            for number, result in session.answers.items()
+            if result == LOST_RESULT
+        )
 
     def take_rollback_differences(self) -> dict[str, Difference]:
         """Return the first earlier call of each actor that the last command's rollback has not reproduced."""

@@ -363,7 +363,7 @@ class PoolExecutor(Executor):
         self.delay_ms = self._recorder.delay_ms if self._recordings else None
         return result
 
-    def _accept_state(self, actors: Actors) -> tuple[bytes, Outcome | None]:
+    def _accept_state(self, actors: Actors, has_changed: bool = False) -> tuple[bytes, Outcome | None]:
         record = self._pool.records[actors[0]]
         if outcomes := record.outcomes:  # a restore has withheld the calls that it could not reproduce
             self._pool.accept_replay(record)
@@ -373,7 +373,7 @@ class PoolExecutor(Executor):
                 record.outcomes = outcomes
                 raise refusal(EnvironmentProblem(f"the state was not accepted, because {error}")) from None
         record.trouble = ""  # a move that has failed because of the difference can succeed now
-        return super()._accept_state(actors)
+        return super()._accept_state(actors, has_changed)
 
     def before_nested_call(self, origin: str, method: str, is_read: bool) -> None:
         """Raise an error if the leader must not let the running command or read reach a member."""

@@ -1,0 +1,36 @@
+"""A former leader gives up its own execution of a call when another leader accepts a state without it."""
+
+from itertools import count
+
+import pytest
+
+from rayrdma.replication.consensus.entries import Open
+from rayrdma.replication.consensus.interface import ACCEPT_STATE
+from rayrdma.replication.executor import auditor
+from tests.replication.pool_members import LedActor
+
+OUTSIDE = count()
+
+
+class Dice:
+    def draw(self):
+        self.drawn = next(OUTSIDE)
+        return self.drawn
+
+
+@pytest.mark.parametrize("needs_snapshot", [False, True])
+def test_a_former_leader_keeps_neither_its_result_nor_its_state(monkeypatch, needs_snapshot):
+    log = LedActor(Dice)
+    former = log.sessions
+    former.savepoint = lambda *call: None
+    log.decide(draw := log.command("draw"))
+    log.session, log.number = log.decide(Open("another caller"))[0].session, 0
+    assert former.cached_result(draw) is not None
+
+    log.sessions = log.follower()
+    if needs_snapshot:
+        monkeypatch.setattr(auditor, "MAX_LOGGED_STATE_BYTES", 1)
+    log.ask(ACCEPT_STATE)
+    former.apply(len(log.log), log.log[-1])
+    assert former.cached_result(draw) is None
+    assert former.awaits_snapshot if needs_snapshot else former.machine.digest() == log.sessions.machine.digest()
