@@ -429,9 +429,12 @@ class Leader:
         """Start writing ``batch`` to the next slot. ``data`` is the encoded batch.
 
         A batch that carries a large state is followed by empty ones, so that the ring never holds much more than
-        ``entry_bytes`` per slot.
+        ``entry_bytes`` per slot. One whose state goes into a snapshot is followed by a whole ring of them, so that a
+        replica that restarts installs the snapshot instead of replaying the calls that it replaces.
         """
-        if len(data) > 2 * self.state.shape.entry_bytes:
+        if self.state.sessions.is_snapshot_due:
+            self._empty_slots_due = self.ring
+        elif len(data) > 2 * self.state.shape.entry_bytes:
             self._empty_slots_due = min(self.ring, len(data) // self.state.shape.entry_bytes - 1)
         slot = self.last = self.last + 1
         self._proposed = batch

@@ -36,9 +36,23 @@ def test_a_change_of_leader_does_not_undo_an_accept(seed):
         accept_and_fail_over(cluster, actor)
 
 
-def test_a_follower_that_knows_of_no_difference_gets_the_accepted_state():
+def test_accepting_a_healthy_state_does_not_endanger_a_restore():
     with SimulatedCluster() as cluster:
-        (actor := create(cluster)).diverge(False)
-        cluster.advance(20)
-        actor.diverge(True)
-        accept_and_fail_over(cluster, actor)
+        rayrdma.accept_state(actor := create(cluster))
+        actor.add()
+        cluster.restart()
+        assert actor.add() == 2
+
+
+@pytest.mark.parametrize("is_accepted", [False, True], ids=["repaired", "accepted"])
+def test_restarted_replicas_start_from_the_published_state(is_accepted):
+    with SimulatedCluster() as cluster:
+        (actor := create(cluster)).diverge_openly()
+        if is_accepted:
+            cluster.kill_leader(actor)
+            rayrdma.accept_state(actor)
+        cluster.advance(30)
+        secret = actor.get_secret()
+        for process, _ in [*cluster._replicas]:
+            cluster._world.kernel.kill(process)
+        assert actor.get_secret() == secret

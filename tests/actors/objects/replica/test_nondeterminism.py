@@ -17,6 +17,7 @@ import ray
 
 import rayrdma
 from rayrdma import StateDiverged, UsageError
+from rayrdma.replication.consensus.leader import Leader
 from rayrdma.replication.state_machine.methods import by_state_methods
 from rayrdma.testing import SimulatedCluster
 
@@ -269,16 +270,24 @@ def test_a_rare_divergence_of_the_state_alone_is_found_by_an_audit_and_then_name
     assert_lasts(cluster, notes, notes.get())
 
 
+@pytest.fixture
+def slot_sizes(monkeypatch):
+    """The sizes of the batches that leaders propose."""
+    sizes, begin_slot = [], Leader.begin_slot
+    monkeypatch.setattr(Leader, "begin_slot", lambda *args: sizes.append(len(args[-1])) or begin_slot(*args))
+    return sizes
+
+
 @pytest.mark.parametrize("padding", [2 << 20, HUGE])
-def test_a_large_state_is_repaired_with_a_warning(cluster, caplog, padding):
+def test_a_large_state_is_repaired_with_a_warning(cluster, caplog, slot_sizes, padding):
     notes = create(None, "notes", padding)
     notes.add(0)
-    items, before = [0, notes.add_process()], notes.status().applied
+    items = [0, notes.add_process()]
     cluster.advance(5)
     status = notes.status()
     assert any("Notes.add_process is not deterministic" in each and "exceeds 1 MB" in each for each in caplog.messages)
     assert status.whole
-    assert padding < HUGE or status.applied - before < 10, "a huge state must not go through the log"
+    assert (sum(slot_sizes) > 1 << 20) == (padding < HUGE), "only a huge state must not go through the log"
     assert_lasts(cluster, notes, items)
 
 
@@ -310,13 +319,14 @@ def test_verify_works_on_a_huge_state(replicas):
 
 
 @pytest.mark.parametrize("padding", [0, 2 << 20])
-def test_a_state_that_has_just_become_huge_is_repaired_by_a_snapshot(cluster, padding):
+def test_a_state_that_has_just_become_huge_is_repaired_by_a_snapshot(cluster, slot_sizes, padding):
     notes = create(None, "notes", padding)
     for size in *[padding] * 6, HUGE:
         notes.grow(size)
-    items, before = [notes.add_process()], notes.status().applied
+    items = [notes.add_process()]
+    slot_sizes.clear()
     cluster.advance(5)
-    assert (notes.status().whole, notes.status().applied - before < 10) == (True, True)
+    assert (notes.status().whole, sum(slot_sizes) < 1 << 20) == (True, True)
     assert_lasts(cluster, notes, items)
 
 
