@@ -20,6 +20,7 @@ import math
 import weakref
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
+from contextvars import copy_context
 from functools import partial
 from typing import Any
 
@@ -464,8 +465,14 @@ def _not_upgraded(name: str) -> UsageError:
 
 
 def _discard(loop: ReplicatedLoop) -> None:
+    # Python 3.11 may collect garbage in the middle of a ContextVar.set(). A finalizer that then changes the same
+    # context frees memory that the interrupted call still uses.
     if loop.tasks:
-        silent = ActorMachine(None)
-        silent.execution.is_replay = silent.execution.blocks_effects = True
-        with silent.method_context(_DISCARDED_MOMENT):
-            loop.discard()
+        copy_context().run(_discard_silently, loop)
+
+
+def _discard_silently(loop: ReplicatedLoop) -> None:
+    silent = ActorMachine(None)
+    silent.execution.is_replay = silent.execution.blocks_effects = True
+    with silent.method_context(_DISCARDED_MOMENT):
+        loop.discard()
