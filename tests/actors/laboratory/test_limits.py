@@ -91,7 +91,8 @@ try:
 except UsageError as error:
     print(error)
 assert store.size() == count > 5
-store.pop(0)
+for key in range(4, count):  # the limit follows the free memory, which a snapshot may reduce meanwhile
+    store.pop(key)
 store.update({"small": 1})
 store.clear()
 store.update({0: os.urandom(1 << 20)})
