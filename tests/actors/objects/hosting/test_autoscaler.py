@@ -37,7 +37,7 @@ while not ((status := tally.status()).whole and len(status.machines) == 3):
     assert tally.add() == (count := count + 1)
     time.sleep(0.5)
 assert (tally.add(), status.may_lose) == (count + 1, 1)
-assert [node["Resources"].get("GPU", 0) for node in ray.nodes()] == [0, 0, 0]
+assert [node["Resources"].get("GPU", 0) for node in ray.nodes()] == [0, 0, 0], ray.nodes()
 while {group["state"] for group in ray.util.placement_group_table().values()} != {"REMOVED"}:
     time.sleep(0.5)
 tally.stop()
