@@ -91,8 +91,7 @@ try:
 except UsageError as error:
     print(error)
 assert store.size() == count > 5
-for key in range(4, count):  # the limit follows the free memory, which a snapshot may reduce meanwhile
-    store.pop(key)
+store.pop(0)
 store.update({"small": 1})
 store.clear()
 store.update({0: os.urandom(1 << 20)})
