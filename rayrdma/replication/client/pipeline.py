@@ -64,6 +64,11 @@ class Call(msgspec.Struct):
     position: int = 0
     is_abandoned: bool = False
 
+    @property
+    def is_ordered_read(self) -> bool:
+        """Whether this is a read that must see the client's earlier commands, and none of its later ones."""
+        return type(self.read) is ReadCall and not (self.read.stale or self.is_abandoned)
+
 
 @dataclass(slots=True)
 class _Pending:
@@ -106,6 +111,7 @@ class Pipeline:
         self._unsent: deque[_Pending] = deque()
         self._abandoned_up_to = (0, 0)  # the session and sequence number of the latest abandoned command
         self._leader_confirmed = False
+        self._may_be_reading = False  # False if no ordered read is in flight
         self._offered: ClientRequest | None = None  # a group that the driver has declined
 
     @property
@@ -272,10 +278,16 @@ class Pipeline:
         return pending.command is not None and pending.command.session != self._session.id
 
     def _dispatch(self, call: Call) -> None:
-        if self._held or self._abandoned.pending or (call.method and not self._session.id):
+        # Only the log orders calls. A read enters it if a command is in flight, and otherwise later commands wait.
+        if call.read is not None and self._session.unsettled and not self._held and call.is_ordered_read:
+            call.method, call.arguments, call.read = call.read.method, call.read.arguments, None
+        if call.method and self._may_be_reading:
+            self._may_be_reading = any(each.call and each.call.is_ordered_read for each in self._in_flight.values())
+        if self._held or self._abandoned.pending or (call.method and (self._may_be_reading or not self._session.id)):
             self._held.append(call)
             self._release_held()
         elif call.read is not None:
+            self._may_be_reading = True
             self._enqueue(call.read, call)
         elif not call.method:
             call.on_response(None)

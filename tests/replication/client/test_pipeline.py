@@ -24,11 +24,14 @@ class Recorder(StateMachine):
     snapshot = restore = digest = None
 
     def __init__(self):
-        self.executed = []
+        self.executed, self.seen = [], []  # `seen` has what each execution of a read has found
 
     def call(self, method, arguments, moment):
         if method == "add":
             self.executed.append(int(arguments))
+        elif method == "get":
+            self.seen.append(self.executed.copy())
+            return b"%s %d" % (arguments, len(self.seen) - 1)
         return arguments
 
 
@@ -66,7 +69,7 @@ class Run:
 
     def apply(self, request):
         if isinstance(request, ReadCall):
-            return request.arguments
+            return self.machine.call(request.method, request.arguments, None)
         if isinstance(request, WaitCall):
             return None if self.random.random() < 0.5 else self.apply(request.command)
         if isinstance(request, Command) and request.method == "add" and int(request.arguments) % 13 == 12:
@@ -128,12 +131,20 @@ class Run:
             assert call.is_abandoned or name in self.outcomes, "a call never completed"
             assert not isinstance(self.outcomes.get(name), UsageError), "a refusal failed another call"
             if isinstance(outcome := self.outcomes.get(name), bytes) and not call.is_abandoned:
-                assert outcome == b"%d" % name
-                assert call.read or name in executed, "an acknowledged command was lost"
+                assert outcome.split()[0] == b"%d" % name
+                if call.method == "add":
+                    assert name in executed, "an acknowledged command was lost"
+                else:
+                    self.check_read(name, self.machine.seen[int(outcome.split()[1])])
         for position, name in enumerate(executed):
             for earlier in executed[:position]:
                 assert earlier < self.given_up.get(name, len(self.calls)), "an abandoned command was overtaken"
                 assert earlier < name or self.calls[earlier][0] is not self.calls[name][0], "commands were reordered"
+
+    def check_read(self, name, seen):
+        for command in self.machine.executed:
+            if self.calls[command][0] is self.calls[name][0] and command not in self.given_up:
+                assert (command in seen) == (command < name), "a read was reordered"
 
 
 def run_all_seeds():
@@ -175,6 +186,7 @@ def resubmit_blindly(session, command, response, repeated, on_response=Session.o
         (AbandonedCommands, "add", lambda self, command: None, "overtaken"),
         (Session, "on_response", resubmit_blindly, "twice"),
         (pipeline, "noop_for", lambda command: command, "refusal"),
+        (Call, "is_ordered_read", False, "read was reordered"),
     ],
 )
 def test_mutants_are_caught(owner, name, mutant, violation, monkeypatch):

@@ -17,7 +17,7 @@ from rayrdma.actors.objects.client.async_session import AsyncSession
 from rayrdma.actors.objects.client.blocking import BestEffortSender, LogClient, result
 from rayrdma.replication.client.session import AbandonedCommands
 from rayrdma.replication.consensus.entries import Command
-from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Response
+from rayrdma.replication.consensus.serving import ClientRequest, Response
 from rayrdma.replication.consensus.sessions import AskAgain, Opened, RequestRefused, UnknownSession
 from rayrdma.replication.serde.calls import pack
 from rayrdma.transports.local_socket import LocalSocket, LocalSocketClient
@@ -158,7 +158,7 @@ def test_a_read_comes_after_what_waits_for_a_session(tmp_path: Path) -> None:
             caller.call("count", b"", reads=True, stale=False),
         ]
         leader.answer(await leader.asked(), Opened(5))
-        for request in Command(5, 1, 1, "add", b""), ReadCall("count", b"", False):
+        for request in Command(5, 1, 1, "add", b""), Command(5, 2, 1, "count", b""):
             asked = await leader.asked()
             assert asked.request == request
             leader.answer(asked, request.method.encode())
