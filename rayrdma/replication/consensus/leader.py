@@ -139,6 +139,7 @@ class Leader:
         self._ring_nearly_full = full
         self._on_moved = moved
         self._became_idle = process.signal()  # signalled when nothing is left to propose
+        self._turn_due = process.signal()
         self._start_depth = 0  # the causal depth, in delays, at which the slot in flight or the term began
 
     async def run(self) -> None:
@@ -149,6 +150,7 @@ class Leader:
                 self.prepared.set(None)
             self._nursery.start(self.publish_commit_index())
             self._nursery.start(self.snapshot_when_full())
+            self._nursery.start(self.propose_backlog())
             for progress in self.progresses:
                 self._nursery.start(self.replicate_to(progress))
                 self._nursery.start(self.poll_for_higher_term(progress.memory))
@@ -376,6 +378,8 @@ class Leader:
     def propose(self) -> None:
         """Propose the queued requests. Only one slot is in flight, and requests that arrive meanwhile are batched."""
         while self.last == self.commit and self.prepared.done and not self.ended:
+            if self.requests.backlog:
+                self._turn_due.happens()
             executed = self.state.uncommitted
             if not (self.requests.waiting or self._empty_slots_due or executed):
                 return self._became_idle.happens()
@@ -390,6 +394,15 @@ class Leader:
                 self.begin_slot(*self.state.stamp(self.last + 1, ()))
             else:
                 self.begin_slot(*self.state.stamp(self.last + 1, self.requests.take_batch()))
+
+    async def propose_backlog(self) -> None:
+        """Propose large commands in turns. Local memories acknowledge at once, so `propose` itself never yields."""
+        while True:
+            while not self.requests.is_turn_due:
+                await self._turn_due.next()
+            await self.process.sleep(0)
+            self.requests.admit_turn()
+            self.propose()
 
     def may_execute(self) -> bool:
         """Return False if this process has evidently been deposed, so that it executes nothing that it must undo.

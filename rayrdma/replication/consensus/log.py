@@ -225,7 +225,7 @@ class Replica:
             return answer(AskAgain())
         if is_held is not None and is_held(request):
             answer(AskAgain())
-        elif more or self.requests.waiting or not leader.try_propose_now(request, answer):
+        elif more or self.requests.waiting or self.requests.backlog or not leader.try_propose_now(request, answer):
             self.requests.add(request, answer)
         if not more:
             leader.propose()

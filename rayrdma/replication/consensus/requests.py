@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable
+from collections import Counter, deque
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from rayrdma.model.regions import ENCODE
@@ -28,6 +28,8 @@ ResultCallback = Callable[[Any], None]
 
 MAX_QUEUED_REQUESTS = 100_000
 """The maximum length of the queue. It applies backpressure to clients that send faster than the log decides."""
+TURN_BYTES = 2 << 20
+"""A larger command is proposed in turns of this size, between which other sessions are served."""
 TYPICAL_OUTCOME_BYTES = 28
 """The space that a batch reserves for a request's outcome: enough for a scalar result or the digest of an outbox.
 
@@ -41,13 +43,18 @@ class RequestQueue:
     Args:
         is_alone: returns whether a request must not share a batch.
     Attributes:
-        waiting: the requests that have not been proposed yet, each with its size in bytes.
+        waiting: the requests that are ready to be proposed, each with its size in bytes.
+        backlog: the commands of more than `TURN_BYTES`, and the later commands of their sessions. Each item has the
+            session, and the requests that `admit_turn` has yet to move to ``waiting``.
         proposed: the callbacks of the requests in the batch that is in flight, in the batch's order.
         batch_capacity_bytes: the capacity in bytes of a batch with several requests.
     """
 
     def __init__(self, shape: LogShape, is_alone: Callable[[Request], bool]) -> None:
         self.waiting: deque[tuple[Request, int]] = deque()
+        self.backlog: deque[tuple[int, Iterator[tuple[Request, int]]]] = deque()
+        self._backlog_counts: Counter[int] = Counter()  # by session
+        self._turn_length = 0  # how many waiting requests precede the end of the last turn
         self.proposed: list[ResultCallback] = []
         self.batch_capacity_bytes = (shape.batch_bytes or shape.entry_bytes) - Entry.OVERHEAD_BYTES
         # The size limit for a request that has a slot to itself.
@@ -67,18 +74,44 @@ class RequestQueue:
         identity = _identity(request)
         if identity not in self._callbacks:
             size = encoded_size(request) if type(request) is Command else len(ENCODE(request))
-            if len(self.waiting) >= MAX_QUEUED_REQUESTS:
+            if len(self.waiting) + len(self.backlog) >= MAX_QUEUED_REQUESTS:
                 return answer(AskAgain())
-            if size <= self._max_request_bytes:
+            is_behind = self.backlog and type(request) is Command and request.session in self._backlog_counts
+            if size <= self._max_request_bytes and not is_behind:
                 self.waiting.append((request, size))
-            elif type(request) is Command and size <= self._shape.command_bytes:
-                self.waiting.extend(
-                    (part, self._max_request_bytes)
-                    for part in split_command(request, self._max_request_bytes - CommandPart.OVERHEAD_BYTES)
-                )
-            else:
+            elif type(request) is not Command or size > max(self._max_request_bytes, self._shape.command_bytes):
                 return answer(RequestRefused(self._too_large_message(request, size)))
+            elif is_behind or size > TURN_BYTES:
+                self.backlog.append((request.session, self._split(request, size)))
+                self._backlog_counts[request.session] += 1
+            else:
+                self.waiting.extend(self._split(request, size))
         self._callbacks[identity] = answer
+
+    def _split(self, command: Command, size: int) -> Iterator[tuple[Request, int]]:
+        if size <= self._max_request_bytes:
+            yield command, size
+            return
+        for part in split_command(command, self._max_request_bytes - CommandPart.OVERHEAD_BYTES):
+            yield part, self._max_request_bytes
+
+    def admit_turn(self) -> None:
+        """Make the next `TURN_BYTES` of the backlog ready to be proposed."""
+        free_bytes = TURN_BYTES
+        while self.backlog and free_bytes > 0:
+            session, requests = self.backlog[0]
+            if (item := next(requests, None)) is not None:
+                self.waiting.append(item)
+                free_bytes -= item[1]
+            else:
+                self.backlog.popleft()
+                self._backlog_counts -= Counter([session])
+        self._turn_length = len(self.waiting)
+
+    @property
+    def is_turn_due(self) -> bool:
+        """Whether there is a backlog, and its previous turn has been proposed."""
+        return bool(self.backlog) and self._turn_length <= 0
 
     def is_queued(self, request: Open | Command | Configure) -> bool:
         """Return whether the request, or an earlier attempt of it, is in the queue."""
@@ -117,12 +150,15 @@ class RequestQueue:
             more = type(request) is CommandPart and request.index < request.parts - 1
             callbacks.append(discard_result if more else self._callbacks.pop(_identity(request)))
             free_bytes -= size
+        self._turn_length -= len(taken)
         return tuple(taken)
 
     def reject_all(self, answer: Any) -> None:
         """Pass ``answer`` to the callback of every queued or proposed request, and empty the queue."""
         callbacks, self.proposed = [*self.proposed, *self._callbacks.values()], []
         self.waiting.clear()
+        self.backlog.clear()
+        self._backlog_counts, self._turn_length = Counter(), 0
         self._callbacks.clear()
         for callback in callbacks:
             callback(answer)

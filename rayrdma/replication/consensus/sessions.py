@@ -177,7 +177,7 @@ class Sessions:
         self.expired = False
         self.current_moment: Callable[[], Moment] = lambda: Moment(self.time, 0, self.outages)
         self.current_time_ns: Callable[[], int] = lambda: self.time
-        self.size = self._measurements = 0
+        self.size = self._measured_size = self._measurements = 0
         self.clock_ns, self.is_snapshot_due = 0, False
         self.unverified: dict[int, Sequence[str]] = {}
         self._max_sessions = most
@@ -286,6 +286,7 @@ class Sessions:
             if len(session.parts) < part.parts:
                 return AskAgain()
             method, arguments = join_parts(session.parts)
+            self.size = max(self.size, self._measured_size + len(arguments))  # a measurement omits the earlier parts
         return self._apply_command(Command(part.session, part.number, part.done_below, method, arguments), slot, moment)
 
     # Hooks for subclasses
@@ -464,7 +465,7 @@ class Sessions:
 
     def record_size(self, size: int) -> None:
         """Set `size` from a measurement, which supersedes those that are still running in the background."""
-        self.size, self._measurements = size, self._measurements + 1
+        self.size, self._measured_size, self._measurements = size, size, self._measurements + 1
 
     def size_mark(self) -> tuple[int, int]:
         """Return what `record_earlier_size` needs to know about the start of a background measurement."""
