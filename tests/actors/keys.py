@@ -48,6 +48,13 @@ def calls_beside_a_task(table, size):
     return table_calls(table, size)
 
 
+def tuples_beside_a_task(table, size):
+    table.start_task()
+    for start in range(0, size, FILL_BATCH):
+        table.update({key: (key, key) for key in range(start, start + FILL_BATCH)})
+    return lambda number: table.put(number % size, (number, -number))
+
+
 def dict_calls(entries, size):
     for start in range(0, size, FILL_BATCH):
         entries.update({key: key for key in range(start, start + FILL_BATCH)})
@@ -66,6 +73,7 @@ CASES = {
     "atomic": (lambda: rayrdma.replicated(pool=None, atomic=True)(Table).remote(), table_calls),
     "async": (lambda: rayrdma.replicated(AsyncTable).remote(), table_calls),
     "async with a task": (lambda: rayrdma.replicated(AsyncTable).remote(), calls_beside_a_task),
+    "async with tuples": (lambda: rayrdma.replicated(AsyncTable).remote(), tuples_beside_a_task),
 }
 
 

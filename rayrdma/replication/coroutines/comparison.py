@@ -10,7 +10,10 @@ from __future__ import annotations
 import asyncio
 import gc
 import sys
-from collections import defaultdict
+from array import array
+from collections import defaultdict, deque
+from collections.abc import Iterator
+from contextlib import suppress
 from datetime import date, time, timedelta, tzinfo
 from decimal import Decimal
 from hashlib import blake2b
@@ -34,6 +37,10 @@ from rayrdma.replication.serde.awaitables import (
 )
 from rayrdma.replication.serde.digest import MARSHAL_TYPES, MARSHAL_VERSION, decompose_part, digest
 
+MAX_QUICK_COST, PART_COST = 50_000, 20
+"""The work up to which callers can wait for a comparison. A value costs 1, and a container or instance this much."""
+BYTES_PER_VALUE = 64
+"""How much of a buffer costs as much as one value."""
 _IMMUTABLE_TYPES = (
     *(tuple, frozenset, range, date, time, timedelta, tzinfo, Decimal, UUID),
     *(type, ModuleType, CodeType, FunctionType, MethodType, BuiltinFunctionType),
@@ -67,14 +74,29 @@ class Fingerprint(NamedTuple):
 
 def fingerprint(value: Any, loop: ReplicatedLoop) -> Fingerprint:
     """Return the fingerprint of an instance and its event loop."""
-    walker, timers = _Walker(loop), defaultdict(list)
+    walker = _Walker(loop)
+    hashes = {number: walker.walk(content, number) for number, content in _contents(value, loop)}
+    return Fingerprint(hashes.pop(0), hashes)
+
+
+def is_quick_to_compare(value: Any, loop: ReplicatedLoop) -> bool:
+    """Return whether a `fingerprint` would cost at most `MAX_QUICK_COST`. Counting stops at that limit."""
+    walker, budget = _Walker(loop), MAX_QUICK_COST
+    for _, content in _contents(value, loop):
+        budget = walker.deduct_cost(content, budget)
+        if budget < 0:
+            return False
+    return True
+
+
+def _contents(value: Any, loop: ReplicatedLoop) -> Iterator[tuple[int, list[Any]]]:
+    """Yield what `Fingerprint.state` covers, with the number 0, and then each task's number and content."""
+    timers = defaultdict(list)
     for _, timer in sorted(loop.timers.items()):
         timers[timer.owner if timer.owner in loop.tasks else 0].append(timer)
-    state = walker.walk([value, timers[0], *loop.ready], 0)
-    tasks = {
-        number: walker.walk(_task_content(task, timers[number]), number) for number, task in sorted(loop.tasks.items())
-    }
-    return Fingerprint(state, tasks)
+    yield 0, [value, timers[0], *loop.ready]
+    for number, task in sorted(loop.tasks.items()):
+        yield number, _task_content(task, timers[number])
 
 
 def _task_content(task: Any, timers: list[Timer]) -> list[Any]:
@@ -112,6 +134,30 @@ class _Walker:
         except Exception:
             return None
         return hashed.digest()
+
+    def deduct_cost(self, root: list[Any], budget: int) -> int:
+        """Return what a `walk` would leave of a budget, or a negative number if the budget is too small."""
+        found = [(root, 0)]
+        with suppress(Exception):  # the walk ends at the same part
+            for part, _ in found:  # the loop appends to the list
+                if self._opening_cost(part) > budget:
+                    return -1
+                content = self._open(part, is_state=True)[1]
+                if (budget := budget - len(content)) < PART_COST * len(found):
+                    return -1
+                for each in () if MARSHAL_TYPES.issuperset(map(type, content)) else content:
+                    self._refer(each, 0, found)
+                    if budget < PART_COST * len(found):
+                        return -1
+        return budget - PART_COST * len(found)
+
+    def _opening_cost(self, part: Any) -> int:
+        """Return the cost of the copy that `_open` makes of a container's or a buffer's content."""
+        if type(part) is self._array_type:
+            return int(part.nbytes) // BYTES_PER_VALUE
+        if isinstance(part, bytearray | array):
+            return memoryview(part).nbytes // BYTES_PER_VALUE
+        return len(part) if isinstance(part, dict | list | set | frozenset | deque) else 0
 
     def _refer(self, part: Any, label: int, found: list[tuple[Any, int]]) -> Any:
         if type(part) in MARSHAL_TYPES:

@@ -7,7 +7,7 @@ Rules:
     W3  A coroutine cannot be pickled. A *base* is the state without its waiters, and the list of the calls and tasks,
         which a restore runs again from their first lines. A base is valid only if a copy that was restored from it
         equals the live actor. A snapshot is the last valid base, and the *tail* of commands since then.
-        The routine bases of a large state are taken and checked in the background.
+        The routine bases of a large state, or of one with many objects, are taken and checked in the background.
     W4  The tail is limited. At the limit the leader holds new calls back, so that running ones can finish. It then
         cancels the calls, and restarts the background tasks, that still *block* a new base. See `planner`.
     W5  Awaiting anything outside the actor is refused.
@@ -31,6 +31,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import CLASS_VERSION, READ_MOMENT, REFUSE, TICK, UPGRADE, Call, Moment
 from rayrdma.replication.coroutines.call_table import CallOrigin, CallTable
+from rayrdma.replication.coroutines.comparison import is_quick_to_compare
 from rayrdma.replication.coroutines.image import (
     Image,
     LoopRecord,
@@ -57,7 +58,7 @@ from rayrdma.replication.state_machine.background_copy import (
     MIN_BACKGROUND_BYTES,
     BackgroundCopy,
     begin_copy,
-    is_worth_a_fork,
+    is_slow_to_pickle,
 )
 from rayrdma.replication.state_machine.dry_run import dry_run_read, pack_refusal
 from rayrdma.replication.state_machine.methods import async_method, offers_async_methods, uses_event_loop
@@ -208,11 +209,21 @@ class CoroutineMachine(ActorMachine):
         if is_blocked:
             self.tail.postpone()
 
-    def _begin_base(self, is_promising: bool) -> bool:
-        """Start a base in the background. Return False if the state is small, or this process cannot fork."""
-        assert self._base is not None
-        if self.fork is None or not is_worth_a_fork(self.value, size := len(self._base.state)):
+    def is_slow_to_check(self) -> bool:
+        """Return whether a base would have to be compared with the actor, and callers cannot wait for that."""
+        if self.scheduler is None or self.scheduler.loop.is_idle:
             return False
+        return not is_quick_to_compare(self.value, self.scheduler.loop)
+
+    def _has_costly_base(self) -> bool:
+        return (self._base is not None and len(self._base.state) >= MIN_BACKGROUND_BYTES) or self.is_slow_to_check()
+
+    def _begin_base(self, is_promising: bool) -> bool:
+        """Start a base in the background. Return False if it is little work, or this process cannot fork."""
+        assert self._base is not None
+        if self.fork is None or not (self._has_costly_base() or is_slow_to_pickle(self.value)):
+            return False
+        size = len(self._base.state)
         self.tail.set_pending(begin_copy(self.fork, self._packed_base, size, len(self.tail.commands)), is_promising)
         return self.tail.pending is not None
 
@@ -253,7 +264,7 @@ class CoroutineMachine(ActorMachine):
         if isinstance(found := self._find_base(), Image):
             self._adopt(found)
             return []
-        if self._base is not None and len(self._base.state) >= MIN_BACKGROUND_BYTES:
+        if self._has_costly_base():
             self.tail.suspects = _called_methods(found)
         return found
 

@@ -26,7 +26,7 @@ class Tail:
     Attributes:
         length: the number of commands, plus allowances for their arguments and their steps.
         pending: the next base, while it is being taken in the background.
-        suspects: the methods whose calls have blocked the latest attempt at a base; empty if the state is small.
+        suspects: the methods whose calls have blocked the latest attempt at a base; empty if attempts are cheap.
     """
 
     def __init__(self, state_bytes: int = 0, roots: int = 0) -> None:

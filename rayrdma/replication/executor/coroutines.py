@@ -88,6 +88,9 @@ class CoroutineExecutor(StandAloneExecutor):
             self._on_new_state()
         return result
 
+    def _has_costly_snapshot(self) -> bool:
+        return self.machine.is_slow_to_check() or super()._has_costly_snapshot()
+
     # Ticks
 
     def next_own_command(self) -> tuple[Command | None, float]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import NamedTuple
@@ -34,6 +34,7 @@ from rayrdma.replication.consensus.interface import (
     StateTooLarge,
 )
 from rayrdma.replication.consensus.sessions import Sessions, replaced
+from rayrdma.replication.consensus.snapshots import RENEWAL_SIZE_FACTOR
 from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.executor.auditor import COMMANDS_PER_LARGE_AUDIT, EARLY_DIGESTS, Host
 from rayrdma.replication.executor.catch_up import read_catch_up, repeat_calls
@@ -69,6 +70,7 @@ from rayrdma.replication.serde.state import is_smaller
 from rayrdma.replication.serde.values import dump, load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
+from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES, is_slow_to_pickle
 from rayrdma.replication.state_machine.dry_run import pack_refusal
 from rayrdma.replication.state_machine.methods import by_state_methods, is_marked_read_only
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -81,6 +83,10 @@ ITSELF: Actors = ("",)
 CHEAP_CHECK_BYTES = 1 << 16
 """The state size in bytes below which every method is checked again after `RECHECK_INTERVAL_NS`."""
 RECHECK_INTERVAL_NS = 1_000_000_000
+SLOW_SNAPSHOT_BYTES = RENEWAL_SIZE_FACTOR * MIN_BACKGROUND_BYTES
+"""A snapshot that is as much work as this size of built-in values is taken in the background."""
+MIN_COST_AGE_NS, COST_AGE_NS_PER_BYTE = 250_000_000, 4000
+"""The cost of a snapshot is estimated again once the last estimate is older than both."""
 SIZE_MARGIN_BYTES = 1536
 """A call that may bring the state this close to its limit is checked."""
 MAX_KNOWN_METHODS = 1024
@@ -132,6 +138,7 @@ class StandAloneExecutor(Executor):
         self._read_counts: dict[str, int] = {}
         self._saved: SavedState | None = None  # the current state, if it was pickled for the log after the last command
         self._at_least: tuple[int, int] = 0, 0  # a size that the state was found to reach, and until when to assume so
+        self._is_slow, self._cost_expiry_ns = False, 0  # the result of `is_slow_to_copy`, and until when it holds
 
     def describe(self, method: str, arguments: bytes) -> tuple[MethodInfo, Actors] | None:
         if (call := self._methods.get(method)) is None:
@@ -222,7 +229,7 @@ class StandAloneExecutor(Executor):
 
     def restore_extra_state(self, data: bytes) -> None:
         super().restore_extra_state(data)
-        self._methods, self._saved = {}, None
+        self._methods, self._saved, self._cost_expiry_ns = {}, None, 0
 
     @property
     def awaits_snapshot(self) -> bool:
@@ -242,8 +249,26 @@ class StandAloneExecutor(Executor):
         finally:
             self._markers.end_call()
 
+    def is_slow_to_copy(self) -> bool:
+        """Return whether a snapshot is enough work for the background, whatever its size. The result may lag."""
+        if self.copies_in_background and self.time >= self._cost_expiry_ns:
+            with self.working("a snapshot"):
+                self._is_slow = self._has_costly_snapshot()
+            age_ns = min(self.size, MIN_BACKGROUND_BYTES) * COST_AGE_NS_PER_BYTE
+            self._cost_expiry_ns = self.time + max(MIN_COST_AGE_NS, age_ns)
+        return self._is_slow
+
+    def _has_costly_snapshot(self) -> bool:
+        return self.size >= CHEAP_CHECK_BYTES and is_slow_to_pickle(self.machine.value, SLOW_SNAPSHOT_BYTES)
+
+    def in_background(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
+        return self._fork(function) if self._is_slow else super().in_background(function)
+
     def prefers_background_copy(self, min_bytes: int) -> bool:
-        if not self.copies_in_background or self.size < min_bytes:
+        self._cost_expiry_ns = 0
+        if self.is_slow_to_copy():
+            return True
+        if not self.copies_in_background or self.size < min_bytes or min_bytes >= SLOW_SNAPSHOT_BYTES:
             return False
         with self.working("a snapshot"):
             return not self.is_below(ITSELF, min_bytes)

@@ -7,13 +7,17 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
+from types import FunctionType
 from typing import Any, NamedTuple, TypeAlias
 
 from rayrdma.replication.consensus.interface import BackgroundCall
-from rayrdma.replication.serde.state import is_smaller
+from rayrdma.replication.serde.pickling import Pickler
+from rayrdma.replication.serde.state import state_pieces
 
 MIN_BACKGROUND_BYTES = 1 << 20
 """The state size from which a fork takes less time than pickling."""
+INSTANCE_COST_BYTES = 256
+"""The size of built-in values that takes as long to pickle as one instance of a class."""
 Fork: TypeAlias = Callable[[Callable[[], Sequence[bytes]], int], BackgroundCall | None]
 """Starts a function on a frozen copy of the process, given the state's approximate size. Returns None if it cannot."""
 _HEADER_SIZE = struct.Struct("Q")
@@ -62,7 +66,44 @@ def begin_copy(
 
 def is_worth_a_fork(value: Any, previous_bytes: int) -> bool:
     """Return whether to copy a state in the background, given the size of its previous copy."""
+    return previous_bytes >= MIN_BACKGROUND_BYTES or is_slow_to_pickle(value)
+
+
+def is_slow_to_pickle(value: Any, max_bytes: int = MIN_BACKGROUND_BYTES) -> bool:
+    """Return whether a state is more work to pickle than ``max_bytes`` of built-in values. Do at most that much."""
     try:
-        return previous_bytes >= MIN_BACKGROUND_BYTES or not is_smaller(value, MIN_BACKGROUND_BYTES)
-    except Exception:  # a copy in the foreground reports why the state cannot be pickled
-        return False
+        state_pieces(value, lambda _, protocol: _CostMeter(max_bytes, protocol))
+    except Exception as error:  # a copy in the foreground reports why a state cannot be pickled
+        return isinstance(error, _TooSlow)
+    return False
+
+
+class _TooSlow(Exception):
+    pass
+
+
+class _Budget:
+    """A file that discards its data, and raises `_TooSlow` once it has been charged a number of bytes."""
+
+    def __init__(self, max_bytes: int) -> None:
+        self._remaining_bytes = max_bytes
+
+    def write(self, piece: Any) -> None:
+        self.charge(memoryview(piece).nbytes)
+
+    def charge(self, size: int) -> None:
+        self._remaining_bytes -= size
+        if self._remaining_bytes <= 0:
+            raise _TooSlow
+
+
+class _CostMeter(Pickler):
+    """A pickler that charges its output and each instance to a `_Budget`. It leaves out classes and functions."""
+
+    def __init__(self, max_bytes: int, protocol: int) -> None:
+        self._budget = _Budget(max_bytes)
+        super().__init__(self._budget, protocol)
+
+    def reducer_override(self, part: Any) -> Any:
+        self._budget.charge(INSTANCE_COST_BYTES)
+        return (len, ("",)) if isinstance(part, type | FunctionType) else super().reducer_override(part)
