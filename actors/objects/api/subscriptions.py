@@ -18,6 +18,7 @@ import msgspec
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.loop_thread import LoopThread
+from rayrdma.actors.objects.common.threads import exit_as_error
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, is_final, resolve
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import MOVE_POLL_INTERVAL_S, require_here
@@ -75,7 +76,7 @@ class ChangeWatch:
                 self._call = msgspec.structs.replace(self._call, seen=digest_of(response))
                 try:
                     self._callback(result(response))
-                except BaseException as error:  # even SystemExit, which would end the thread that all watches share
+                except BaseException as error:  # even SystemExit, which would end the watch
                     background_failures.report(self._actor_id, self._callback_job, error)
                 else:
                     background_failures.resolve(self._actor_id, self._callback_job)
@@ -90,7 +91,9 @@ class ChangeWatch:
             try:
                 # After a failure, ask for the current value instead of waiting for a change. Otherwise the failure
                 # would stay reported until the value happens to change.
-                response = await self._wait(msgspec.structs.replace(self._call, seen=b"") if backoff else self._call)
+                call = msgspec.structs.replace(self._call, seen=b"") if backoff else self._call
+                with exit_as_error():
+                    response = await self._wait(call)
             except Exception as error:
                 if not threading.main_thread().is_alive():  # the program is exiting, and Ray with it
                     return None

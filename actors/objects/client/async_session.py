@@ -16,6 +16,7 @@ from itertools import count
 from typing import Any
 
 from rayrdma.actors.objects.client.connections import Connection, Connections, decode_reply, is_lost, new_nonce
+from rayrdma.actors.objects.common.threads import exit_as_error
 from rayrdma.actors.objects.node.dialing import Dialer
 from rayrdma.model.cached import cached_property
 from rayrdma.replication.client.pipeline import Call, Pipeline
@@ -180,7 +181,8 @@ class AsyncSession:
         else:  # the connection may carry a redirect for each request in flight
             self._connections.disconnect()
         try:
-            self._connections.switch(redirect)
+            with exit_as_error():
+                self._connections.switch(redirect)
         except Exception as error:
             return self._fail_all(error, loop)
         self._schedule_tick(self._connections.failover.next_retry_delay())
@@ -191,8 +193,9 @@ class AsyncSession:
                 self._fail_all(error, check.get_loop())
 
         if self._check_replicas is not None:
+            check_replicas = exit_as_error()(self._check_replicas)
             with contextlib.suppress(RuntimeError):  # the interpreter is exiting, and starts no more threads
-                asyncio.get_running_loop().run_in_executor(None, self._check_replicas).add_done_callback(on_checked)
+                asyncio.get_running_loop().run_in_executor(None, check_replicas).add_done_callback(on_checked)
 
     def _fail_all(self, error: BaseException, loop: asyncio.AbstractEventLoop) -> None:
         self._disconnect(loop)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
@@ -30,7 +31,7 @@ class LoopThread:
         if not self._loops:
             self._loops.append(loop := asyncio.new_event_loop())
             if loop is self._loops[0]:
-                self._thread = threading.Thread(target=loop.run_forever, name=self.name, daemon=True)
+                self._thread = threading.Thread(target=_serve, args=(loop,), name=self.name, daemon=True)
                 self._thread.start()
             else:
                 loop.close()
@@ -48,3 +49,10 @@ class LoopThread:
     def post(self, function: Callable[[Any], object], argument: Any) -> None:
         """Call ``function(argument)`` on the loop, after everything posted earlier."""
         self._inbox.post(self.loop, function, argument)
+
+
+def _serve(loop: asyncio.AbstractEventLoop) -> None:
+    """Run a loop until it is stopped. A SystemExit from one task or callback must not end all the others."""
+    while True:
+        with contextlib.suppress(SystemExit):
+            return loop.run_forever()

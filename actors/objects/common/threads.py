@@ -1,13 +1,32 @@
-"""Runs a blocking step of an async call without blocking the event loop."""
+"""Runs blocking steps on background threads, which must survive a concurrent ``ray.shutdown()``."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from typing import Any, TypeVar
 
+from rayrdma.model.errors import EnvironmentProblem
+
 T = TypeVar("T")
+
+
+@contextmanager
+def exit_as_error() -> Iterator[None]:
+    """Replace SystemExit by EnvironmentProblem, except on the main thread, where a signal handler may have raised it.
+
+    `ray.get` and `ray.wait` raise SystemExit if another thread calls ``ray.shutdown()`` meanwhile. That would bypass
+    ``except Exception``, and silently end the thread and its event loop.
+    """
+    try:
+        yield
+    except SystemExit as error:
+        if threading.current_thread() is threading.main_thread():
+            raise
+        raise EnvironmentProblem("this process has disconnected from Ray; call ray.init() to continue") from error
 
 
 def in_new_thread(function: Callable[..., T], *args: Any) -> asyncio.Future[T]:
@@ -18,6 +37,6 @@ def in_new_thread(function: Callable[..., T], *args: Any) -> asyncio.Future[T]:
     """
     executor = ThreadPoolExecutor(1, "rayrdma")
     try:
-        return asyncio.get_running_loop().run_in_executor(executor, function, *args)
+        return asyncio.get_running_loop().run_in_executor(executor, exit_as_error()(function), *args)
     finally:
         executor.shutdown(wait=False)

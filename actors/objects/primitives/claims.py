@@ -36,6 +36,7 @@ from rayrdma.actors.objects.api.handle import Handle
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.common.threads import exit_as_error
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS
 from rayrdma.actors.objects.primitives.steps import Step
@@ -118,7 +119,8 @@ class Cleanup:
         After any other error the outcome is unknown, and a retry could execute the job twice.
         """
         try:
-            self._job()
+            with exit_as_error():
+                self._job()
         except Exception as error:
             # If the actor is gone and was not stored, there is no state left to clean up, so there is nothing to
             # report.

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.common.scheduler import NEVER, Job
+from rayrdma.actors.objects.common.threads import exit_as_error
 from rayrdma.actors.objects.direct.handle_queue import MAY_OVERTAKE
 from rayrdma.process_state import per_process_cache
 
@@ -114,7 +115,8 @@ class LeaseRenewer:
     def _renew(self, holder: str, renewal: Renewal) -> None:
         token = MAY_OVERTAKE.set(True)  # a backlog of calls to the same pool must not cost this process its lease
         try:
-            held = renewal.renew(holder, renewal.seconds)
+            with exit_as_error():
+                held = renewal.renew(holder, renewal.seconds)
         except Exception as error:
             if holder not in self._held:
                 return

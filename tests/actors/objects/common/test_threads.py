@@ -1,0 +1,74 @@
+"""Background work survives the SystemExit that ``ray.shutdown()`` raises in every thread that waits for Ray."""
+
+import asyncio
+import sys
+from queue import SimpleQueue
+
+import pytest
+
+import rayrdma
+from rayrdma.actors.objects.api import subscriptions
+from rayrdma.actors.objects.client.connections import Connections
+from rayrdma.actors.objects.client.session_pool import SessionPool
+from rayrdma.actors.objects.common.threads import exit_as_error, in_new_thread
+from rayrdma.actors.objects.direct.sender import sender
+from rayrdma.actors.objects.directory.create import leave_pool
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from tests.actors import handle_features
+from tests.actors.handle_features import Tally
+
+in_world = pytest.mark.world(modules=[handle_features])
+
+
+def exit_once(world, owner, name):
+    original, exits = getattr(owner, name), [0]
+    world.linker.patch(owner, name, lambda *args: sys.exit(exits.pop()) if exits else original(*args))
+
+
+@in_world
+@pytest.mark.parametrize("step", [(ActorRef, "wait_async"), (subscriptions, "resolve")], ids=["loop", "helper"])
+def test_a_watch_reports_the_exit_and_continues(world, caplog, step):
+    tally, heard = rayrdma.replicated(shares="pool")(Tally).remote(), SimpleQueue()
+    exit_once(world, *step)
+    tally.count.on_change(heard.put, "key")
+    leave_pool(tally._info, "a test")
+    tally.add("key")
+    assert heard.get(timeout=10) == 1
+    assert "count failed: this process has disconnected from Ray" in caplog.text
+
+
+@in_world
+def test_a_loop_thread_survives_an_exit_from_a_callback(world):
+    tally = rayrdma.replicated(Tally).remote()
+    sender.post(sys.exit, 0)
+    assert sender.run(tally.add.call_async("key")).result(10) == 1
+
+
+@in_world
+@pytest.mark.parametrize("step", [(Connections, "switch"), (SessionPool, "_check_replicas")], ids=["loop", "helper"])
+def test_an_async_call_that_searches_for_a_replica_fails(world, step):
+    tally = rayrdma.replicated(Tally).remote()
+    exit_once(world, *step)
+    world.linker.patch(Connections, "connect", lambda _: None)
+    with pytest.raises(rayrdma.EnvironmentProblem, match="disconnected from Ray"):
+        sender.run(tally.add.call_async("key")).result(30)
+
+
+def test_an_exit_on_a_helper_thread_does_not_end_the_program():
+    async def main():
+        with pytest.raises(rayrdma.EnvironmentProblem, match="disconnected from Ray"):
+            await in_new_thread(sys.exit, 0)
+
+    asyncio.run(main())
+
+
+def test_the_main_thread_can_still_exit():
+    with pytest.raises(SystemExit), exit_as_error():
+        sys.exit(0)
+
+
+@in_world
+def test_a_lease_is_renewed_after_an_exit(world):
+    exit_once(world, rayrdma.Lock, "_renew")
+    with rayrdma.Lock("lock", lease=3):
+        assert not rayrdma.Lock("lock", lease=3).acquire(timeout=10)
