@@ -45,7 +45,7 @@ from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS, Record, Region, Value
 from rayrdma.model.signatures import Identity, Signer, Verifier
 from rayrdma.model.waits import Change, Watch
-from rayrdma.replication.consensus.entries import LOG, Command
+from rayrdma.replication.consensus.entries import LOG, Command, snapshot_region
 from rayrdma.replication.consensus.interface import NO_STATE, CodeUnavailable, StateMachine
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.log_clock import LogClock
@@ -60,6 +60,7 @@ from rayrdma.replication.state_machine.verifier import Difference
 from rayrdma.transports.connection import Connection
 from rayrdma.transports.local_socket import LocalSocket
 from rayrdma.transports.shm import ShmConnection, ShmFan
+from rayrdma.transports.shm.files import stored_bytes
 from rayrdma.transports.verbs.files import WriteWatch
 
 MIN_FOLLOWER_POLL_S = 0.01
@@ -373,7 +374,12 @@ class Incarnation:
             is_executing=lambda process: is_executing(log_dir.path, log_dir.membership.pid(process)),
             can_idle=bool(spec.replicas),
         )
-        self.capacity = partial(state_capacity_bytes, locked_copies=len(local) * uses_verbs)
+        snapshot_regions = [snapshot_region(process) for process in range(n)]
+        self.capacity = partial(
+            state_capacity_bytes,
+            locked_copies=len(local) * uses_verbs,
+            snapshot_bytes=partial(stored_bytes, log_dir.path, snapshot_regions) if local_segments else None,
+        )
         signer, notes = Signer(id), SharedMarkers(log_dir.path)
         self.clock = log_clock(log_dir.path, spec.origin)
         if isinstance(board, MultiNodeBoard):

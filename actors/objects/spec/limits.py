@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+from collections.abc import Callable
 
 from msgspec.structs import replace
 
@@ -24,6 +25,8 @@ two snapshots with their batches, in a heap with free space, which is registered
 """
 LOCKED_BYTES_PER_RING = 64 << 20
 """How much locked memory a copy of the log may need for its ring: 256 slots of 64 KiB, in such a heap, as it grows."""
+NEGLIGIBLE_STATE_SHARE = 1 / 64
+"""Below this share of the free memory, a state's snapshots hardly affect its limit and are not worth measuring."""
 
 
 def shape_for(state_bytes: int) -> LogShape:
@@ -49,17 +52,23 @@ def free_memory_bytes(shared: bool = True) -> int:
     return free
 
 
-def state_capacity_bytes(size: int = 0, locked_copies: int = 0) -> int:
+def state_capacity_bytes(size: int = 0, locked_copies: int = 0, snapshot_bytes: Callable[[], int] | None = None) -> int:
     """Return the largest state, in bytes, that fits in this node's memory, regardless of the configured limit.
 
     A state needs four times its size: the state and its snapshot, and as much again while a new snapshot is written.
 
     Args:
-        size: the state's current size in bytes. The state and its snapshot already occupy twice this much, which is
-            added to the free memory.
+        size: the state's current size in bytes. What the state and its snapshots already occupy is added to the free
+            memory, so that taking a snapshot does not lower the limit.
         locked_copies: how many copies of the log this node registers with an RDMA device.
+        snapshot_bytes: measures the snapshots on this node. Without it, one snapshot of ``size`` bytes is assumed.
     """
-    capacity = (free_memory_bytes() + 2 * size) // 4
+    free, snapshots = free_memory_bytes(), size
+    if snapshot_bytes is not None and size > free * NEGLIGIBLE_STATE_SHARE:
+        # With at most two snapshots credited, a state can grow only while another one fits in the free memory.
+        snapshots = min(snapshot_bytes(), 2 * size)
+        free = max(free, free_memory_bytes())  # a snapshot may have been deleted before it was measured
+    capacity = (free + size + snapshots) // 4
     if locked_copies and (lockable := lockable_bytes()) < math.inf:
         per_copy = int(lockable) // locked_copies
         return min(capacity, max(per_copy - LOCKED_BYTES_PER_RING, per_copy // 4) // LOCKED_BYTES_PER_STATE_BYTE)

@@ -11,7 +11,7 @@ import contextlib
 import os
 import time
 import weakref
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -156,6 +156,18 @@ class FileEndpoint(Endpoint):
                 return value
             values[index] = value
         return values
+
+
+def stored_bytes(folder: Path, regions: Iterable[str]) -> int:
+    """Return the total size of the files in ``folder`` that hold these regions' long values. Hard links count once."""
+    suffixes, sizes = tuple("-" + region.replace(" ", "-") for region in regions), dict[int, int]()
+    with contextlib.suppress(OSError), os.scandir(folder) as entries:  # the directory may have been removed
+        for entry in entries:
+            # A name ends with the region, the process, the register and the time.
+            if entry.name.rsplit("-", 3)[0].endswith(suffixes) and entry.inode() not in sizes:
+                with contextlib.suppress(FileNotFoundError):
+                    sizes[entry.inode()] = entry.stat().st_size
+    return sum(sizes.values())
 
 
 def _file_of(value: Any) -> str:

@@ -56,7 +56,7 @@ def test_no_room_for_the_registers(on_ray: str, transport: str, message: str) ->
     assert "\n" not in str(caught.value)
 
 
-OUTGROWS = """
+STORE = """
 import os
 from functools import partial
 
@@ -84,6 +84,9 @@ code = bundle_class(Entries, reads)
 spec = ActorSpec("Dict()", reads, cloudpickle.dumps(Entries()), 2, 3, shape, ("",), code=code, present=code)
 replicas = [LocalReplica(folder, spec, partial(folder.membership.claim_id, leads)) for leads in (True, False)]
 store, count = Joined("full", folder, spec, replicas[0]), 0
+"""
+
+OUTGROWS = """
 try:
     while True:
         store.update({count: os.urandom(1 << 20)})
@@ -101,12 +104,38 @@ for replica in replicas:
 """
 
 
-def test_a_state_that_outgrows_its_machine_is_refused_and_can_be_emptied(private: tuple[str, Path]) -> None:
-    """The machine is a /dev/shm of 64 MB that only this program sees."""
+SNAPSHOTS = """
+from rayrdma.replication.consensus.entries import Chunk, snapshot_region
+from rayrdma.transports.shm.files import FileEndpoint
+
+store.update({"small": 1})
+[region] = [region for region in shape.regions(2) if region.name == snapshot_region(1)]
+endpoints = [FileEndpoint(folder.segments.attach(memory), region, 1, 0) for memory in memories]
+for register in range(4):
+    print(replicas[0]._supervisor.incarnation.capacity(12 << 20) / 2**20)
+    snapshot = Chunk(0, bytes(12 << 20))
+    for endpoint in endpoints:
+        endpoint.write_values(register, [snapshot])
+for replica in replicas:
+    replica.leave()
+"""
+
+
+def on_small_machine(program: str) -> list[str]:
+    """Run a program with a `STORE` in a private /dev/shm of 64 MB, and return its output."""
     small = 'mount -t tmpfs -o size=64m tmpfs /dev/shm && exec "$0" -c "$1"'
-    command = ["unshare", "--map-root-user", "--mount", "sh", "-c", small, sys.executable, OUTGROWS]
+    command = ["unshare", "--map-root-user", "--mount", "sh", "-c", small, sys.executable, STORE + program]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-    refused, after = done.stdout.splitlines()
+    return done.stdout.splitlines()
+
+
+def test_two_snapshots_do_not_lower_the_limit_that_has_set_memory_aside_for_them(private: tuple[str, Path]) -> None:
+    without, *with_snapshots = map(float, on_small_machine(SNAPSHOTS))
+    assert with_snapshots == pytest.approx([without, without, without - 3], abs=0.1)
+
+
+def test_a_state_that_outgrows_its_machine_is_refused_and_can_be_emptied(private: tuple[str, Path]) -> None:
+    refused, after = on_small_machine(OUTGROWS)
     assert re.match(r"the state would take 1\d{7} bytes, but the limit is 1\d{7}: remove data from it, or ", refused)
     assert after == "1 ['', '']"
