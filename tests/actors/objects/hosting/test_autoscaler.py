@@ -54,6 +54,9 @@ def configuration(address):
     module = f"{FakeMultiNodeProvider.__module__}.FakeMultiNodeProvider"
     provider = {"type": "external", "module": module, "gcs_address": address, "head_node_id": FAKE_HEAD_NODE_ID}
     flags = "use_node_id_as_ip", "disable_node_updaters", "disable_launch_config_check", "launch_multiple"
+    # Version 1 lists its nodes before it counts its pending launches, and repeats a launch that finishes in between.
+    # Launching in the foreground, as on KubeRay, avoids those surplus nodes.
+    flags += ("foreground_node_launch",)
     commands = "initialization", "setup", "head_setup", "worker_setup", "head_start_ray", "worker_start_ray"
     return {
         "cluster_name": "fake",
