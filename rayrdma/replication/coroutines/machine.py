@@ -186,6 +186,10 @@ class CoroutineMachine(ActorMachine):
     def digest(self) -> int:
         return super().digest() ^ self._calls_digest()
 
+    def digest_without_instance(self) -> int:
+        """Return the part of `digest` that covers the outbox and the calls. It takes constant time."""
+        return self.outbox.digest() ^ self._calls_digest()
+
     def _calls_digest(self) -> int:
         return 0 if self.scheduler is None else self.scheduler.table.last_ticket << 20 | len(self.scheduler.calls)
 
@@ -347,15 +351,19 @@ class CoroutineMachine(ActorMachine):
 
     # Snapshots
 
-    def image(self) -> Image | None:
-        """Return the coroutines' part of a snapshot, with the tail as it is; None if there is no event loop."""
+    def image(self, digest_of: Callable[[], int] | None = None) -> Image | None:
+        """Return the coroutines' part of a snapshot, with the tail as it is; None if there is no event loop.
+
+        Args:
+            digest_of: a replacement for `digest`. The caller must then check and clear `Image.digest` by itself.
+        """
         if (scheduler := self.scheduler) is None:
             return None
         if scheduler.loop.is_idle:
             return Image(record_loop(scheduler.loop, scheduler.table, ()))
         assert self._base is not None
         tail = tuple(self.tail.commands)
-        return replace(self._base, tail=tail, digest=self.digest() if tail else 0)
+        return replace(self._base, tail=tail, digest=(digest_of or self.digest)() if tail else 0)
 
     def snapshot(self) -> bytes:
         return super().snapshot() if self.scheduler is None else self.snapshot_as(self.version)

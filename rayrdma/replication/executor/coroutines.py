@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -25,8 +25,10 @@ from rayrdma.replication.executor.commands import MAX_AUTOMATIC_STATE_BYTES, Act
 from rayrdma.replication.executor.stand_alone import ITSELF, SavedState, StandAloneExecutor
 from rayrdma.replication.executor.trial import reproduces
 from rayrdma.replication.serde.calls import error_in, pack_exception
-from rayrdma.replication.serde.instance import load_state
+from rayrdma.replication.serde.instance import load_state, pack_state
 from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outcomes import method_names
 from rayrdma.replication.state_machine.verifier import Difference
 
@@ -149,6 +151,16 @@ class CoroutineExecutor(StandAloneExecutor):
     def _image(self) -> Image | None:
         return self.machine.image()
 
+    def _savepoint_image(self) -> Image | None:
+        # Few savepoints are ever loaded, so the instance is digested only then, from its pickle.
+        return self.machine.image(self.machine.digest_without_instance)
+
+    def _roll_back(self, before: SavedState) -> None:
+        self._load(_without_digest(before))
+        if not _has_reproduced_tail(self.machine, before):
+            self.machine.execution.unreproduced.append(("", TICK))
+            self._on_new_state()
+
     def _load(self, saved: SavedState) -> None:
         self.machine.install(saved.image, partial(load_state, saved.state, type(self.machine.value)), saved.outbox)
         self.size, self._saved = saved.size, None
@@ -157,9 +169,17 @@ class CoroutineExecutor(StandAloneExecutor):
     def _reproduces(self, command: Call, before: SavedState) -> bool:
         if before.image is not None and len(before.image.tail) > MAX_TRIAL_TAIL_COMMANDS:
             return True
+        with self._copy_of(_without_digest(before)) as copy:
+            if reproduces(self.machine, command, copy):
+                return True
+        with self._copy_of(_without_digest(before)) as copy:  # an earlier command may be at fault
+            return not _has_reproduced_tail(copy, before)
+
+    @contextmanager
+    def _copy_of(self, saved: SavedState) -> Iterator[CoroutineMachine]:
         with closing(CoroutineMachine(None, self.machine.is_interruptible)) as copy:
-            copy.install(before.image, partial(load_state, before.state, type(self.machine.value)), before.outbox)
-            return bool(copy.execution.unreproduced) or reproduces(self.machine, command, copy)
+            copy.install(saved.image, partial(load_state, saved.state, type(self.machine.value)), saved.outbox)
+            yield copy
 
     # Replication by state
 
@@ -234,12 +254,8 @@ class CoroutineExecutor(StandAloneExecutor):
         self._saved = None
 
     def export_state(self, actors: Actors) -> bytes:
-        if self.machine.scheduler is None:
-            return super().export_state(actors)
-        if self._blockers():
+        if self.machine.scheduler is not None and self._blockers():
             return b""
-        if self._saved is not None:  # its image may be from before the latest base
-            self._saved = self._saved._replace(image=self.machine.image())
         return super().export_state(actors)
 
     def _publish_state(self, actors: Actors, needs_snapshot: bool = False) -> bytes | None:
@@ -259,3 +275,23 @@ class CoroutineExecutor(StandAloneExecutor):
             has_changed = bool(self._blockers())
             self._force_base(moment, STATE_NEEDED)
         return super()._accept_state(actors, has_changed)
+
+
+def _without_digest(saved: SavedState) -> SavedState:
+    return saved if saved.image is None else saved._replace(image=replace(saved.image, digest=0))
+
+
+def _has_reproduced_tail(machine: CoroutineMachine, before: SavedState) -> bool:
+    """Return whether a machine that has just replayed a savepoint's tail is in the state that the savepoint holds."""
+    if before.image is None or not before.image.tail:
+        return True
+    if before.image.digest != machine.digest_without_instance():
+        return False
+    state, cls = pack_state(machine.value), type(machine.value)
+    return state == before.state or _digest_of_pickle(state, cls) == _digest_of_pickle(before.state, cls)
+
+
+def _digest_of_pickle(state: bytes, cls: type) -> int:
+    copy = ActorMachine(None)
+    copy.replace_state(load_state(state, cls), Outbox())
+    return copy.digest()

@@ -192,16 +192,23 @@ class StandAloneExecutor(Executor):
         return False
 
     def _save(self) -> SavedState:
-        """Pickle the current state. Raise UsageError, which names the attribute, if it cannot be copied."""
+        """Pickle the instance and the outbox. Raise UsageError, which names the attribute, if that fails."""
         machine = self.machine
         machine.drop_values_cached_by_reads()
         pickle = pack_state if self.size >= HUGE_SNAPSHOT_BYTES else pack_loadable_state
-        saved = SavedState(pickle(machine.value), machine.outbox.snapshot(), self._image())
+        saved = SavedState(pickle(machine.value), machine.outbox.snapshot())
         self.record_size(saved.size)
         return saved
 
     def _image(self) -> Image | None:
         return None
+
+    def _savepoint_image(self) -> Image | None:
+        """Return a cheaper `_image`, which only `_roll_back` and `_reproduces` can use."""
+        return None
+
+    def _roll_back(self, before: SavedState) -> None:
+        self._load(before)
 
     def _load(self, saved: SavedState) -> None:
         self.machine.replace_state(load_state(saved.state, type(self.machine.value)), Outbox(saved.outbox))
@@ -215,7 +222,7 @@ class StandAloneExecutor(Executor):
 
     def export_state(self, actors: Actors) -> bytes:
         try:
-            saved = self._saved or self._save()
+            saved = (self._saved or self._save())._replace(image=self._image())
         except UsageError:
             return b""
         if saved.size >= MAX_LOGGED_STATE_BYTES:  # it has grown since it was last measured
@@ -390,7 +397,7 @@ class StandAloneExecutor(Executor):
             return None
         cls = type(self.machine.value)
         try:
-            before = self._saved or self._save()
+            before = (self._saved or self._save())._replace(image=self._savepoint_image())
         except UsageError as error:
             raise refusal(not_executed(cls, method, error)) from None
         self.machine.forget_calls()
@@ -452,7 +459,7 @@ class StandAloneExecutor(Executor):
             if growth.is_declared and after.size >= MAX_LOGGED_STATE_BYTES:
                 raise refusal(too_large_for_state(growth))
         except Replaced:
-            self._load(before)
+            self._roll_back(before)
             raise
         self._saved = after if by_state else None
         # Assume at least 1 byte, because a method that doubles the state adds nothing while the state is empty.
