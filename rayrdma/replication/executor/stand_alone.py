@@ -269,7 +269,8 @@ class StandAloneExecutor(Executor):
         return self.size >= CHEAP_CHECK_BYTES and is_slow_to_pickle(self.machine.value, SLOW_SNAPSHOT_BYTES)
 
     def in_background(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
-        return self._fork(function) if self._is_slow else super().in_background(function)
+        is_slow = self.size >= COSTLY_CHECK_BYTES or self._is_slow
+        return self._fork(function) if self.copies_in_background and (is_slow or self._has_costly_snapshot()) else None
 
     def prefers_background_copy(self, min_bytes: int) -> bool:
         self._cost_expiry_ns = 0

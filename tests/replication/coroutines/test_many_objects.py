@@ -142,6 +142,12 @@ def test_a_snapshot_that_is_much_work_is_taken_in_the_background(cls, method, sh
     assert (sessions.in_background(sessions.pieces) is not None) == is_slow
 
 
+def test_a_replica_that_takes_no_snapshots_still_measures_its_state_in_the_background():
+    (actor := filled("tuples")).start("wait")
+    sessions = create_sessions(actor.machine, 9, MemorySet(0, (0,)), 1 << 20, 1 << 20, Host(fork=Forks()))
+    assert sessions.in_background(sessions.pieces) is not None
+
+
 @pytest.mark.parametrize(("shape", "forks"), [("instances", 1), ("tuples", 0)])
 @pytest.mark.parametrize(("machine_class", "cls"), [(AtomicMachine, Table), (CoroutineMachine, AsyncTable)])
 def test_many_instances_are_pickled_in_the_background(machine_class, cls, shape, forks):
