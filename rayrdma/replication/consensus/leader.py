@@ -474,7 +474,7 @@ class Leader:
         """Take a snapshot when the ring is nearly full and no follower has taken one. There may be no live follower."""
         while True:
             await self._ring_nearly_full.next()
-            if self.state.sessions.size > CHEAP_SNAPSHOT_BYTES:
+            if self.state.sessions.size > CHEAP_SNAPSHOT_BYTES or self.state.sessions.is_slow_to_copy():
                 await self.wait_for_follower_snapshot()
             if self.needs_snapshot and self.state.snapshots.slot < self.commit:
                 self.state.take_snapshot()
@@ -482,8 +482,7 @@ class Leader:
     async def wait_for_follower_snapshot(self) -> None:
         """Wait while a follower makes room in the ring, unless this replica can do so without copying the state."""
         state, snapshots = self.state, self.state.snapshots
-        is_large = state.sessions.size >= state.shape.large_bytes
-        if is_large and snapshots.is_taker and state.add_to_snapshot():
+        if snapshots.is_taker and state.is_large() and state.add_to_snapshot():
             return
         await self.process.sleep(FOLLOWER_SNAPSHOT_WAIT_MS)
         while self.needs_snapshot and not state.add_to_snapshot():

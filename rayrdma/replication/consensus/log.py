@@ -310,7 +310,7 @@ class Replica:
         if self.state.sessions.memories is not memories:
             self._leave_memories()
         if slot >= self.snapshots.slot + self.shape.ring // 2:
-            if self.state.sessions.size < self.shape.large_bytes:
+            if not self.state.is_large():
                 self.state.take_snapshot()
             else:
                 self._snapshot_due.happens()
@@ -347,7 +347,7 @@ class Replica:
         the snapshot has the batches that it lacks.
         """
         sessions = self.state.sessions
-        keeps_state = sessions.copies_in_background and sessions.size >= self.shape.large_bytes
+        keeps_state = sessions.copies_in_background and self.state.is_large()
         keeps_state = keeps_state and self.leader is None and not sessions.has_diverged
         found = await self.snapshots.read(memory, notes, self.state.applied if keeps_state else 0)
         memories = sessions.memories

@@ -345,8 +345,12 @@ class Sessions:
         """Start a function that serializes the current state while calls continue, or return None."""
         return None
 
+    def is_slow_to_copy(self) -> bool:
+        """Return whether a snapshot is enough work for the background, whatever its size. The result may lag."""
+        return False
+
     def prefers_background_copy(self, min_bytes: int) -> bool:
-        """Return whether `in_background` is available, and the state really has this size. Pickle at most that much."""
+        """Return whether `in_background` is available, and the state really has this size or `is_slow_to_copy`."""
         return False
 
     def extra_state(self) -> bytes:

@@ -184,11 +184,11 @@ class Snapshots:
         """Keep a snapshot from before the first slot. It is written only if `bridge_to_draft` needs one to extend."""
         self._chunks, self.may_be_outgrown = [Chunk(0, snapshot)], True
 
-    def bridge_to_draft(self, size: int) -> None:
+    def bridge_to_draft(self, size: int, is_slow: bool = False) -> None:
         """Make a draft due for a large state of ``size`` bytes, and extend its small snapshot meanwhile."""
         self._increment_budget_bytes += 2 * size  # for the batches that have made it grow, and as many again
         self._renew_at, self.may_be_outgrown = (self._increment_budget_bytes, 0), False
-        self._is_slow_to_copy = size >= SLOW_COPY_BYTES
+        self._is_slow_to_copy = is_slow or size >= SLOW_COPY_BYTES
 
     @property
     def is_renewal_due(self) -> bool:

@@ -237,7 +237,7 @@ class ReplicaState:
         if self.add_to_snapshot():
             return
         if self.may_bridge and self.sessions.prefers_background_copy(RENEWAL_SIZE_FACTOR * self.shape.large_bytes):
-            self.snapshots.bridge_to_draft(self.sessions.size)
+            self.snapshots.bridge_to_draft(self.sessions.size, self.sessions.is_slow_to_copy())
             if self.add_to_snapshot():
                 return
         draft = self.snapshots.draft
@@ -253,6 +253,10 @@ class ReplicaState:
             self.snapshots.take(self.applied, pieces)
         except UsageError as error:  # the state is too large, or contains a value that cannot be serialized
             self.snapshot_error = str(error)
+
+    def is_large(self) -> bool:
+        """Return whether the state has `LogShape.large_bytes`, or is slow to copy despite its size."""
+        return self.sessions.size >= self.shape.large_bytes or self.sessions.is_slow_to_copy()
 
     @property
     def lacks_snapshot(self) -> bool:

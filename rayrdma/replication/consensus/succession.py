@@ -33,8 +33,10 @@ async def wait_for_other_snapshot(state: ReplicaState, is_leader: bool) -> bool:
     def has_come() -> bool:
         return state.snapshots.covered(memories) != covered
 
-    wait_ms = (1 if is_leader else (4 + process.id % 4) / 8) * sessions.size / COPY_BYTES_PER_MS
-    if sessions.copies_in_background and sessions.size >= RENEWAL_SIZE_FACTOR * state.shape.large_bytes:
+    size, min_bytes = sessions.size, RENEWAL_SIZE_FACTOR * state.shape.large_bytes
+    size = min_bytes if size < min_bytes and sessions.is_slow_to_copy() else size
+    wait_ms = (1 if is_leader else (4 + process.id % 4) / 8) * size / COPY_BYTES_PER_MS
+    if sessions.copies_in_background and size >= min_bytes:
         # A leader extends its snapshot only when the ring is three quarters full, so none is overdue before that.
         while covered and not is_leader and state.applied < covered + ring - ring // 8:
             await state.advanced.next()

@@ -1,0 +1,41 @@
+"""No replica compares a small state of many objects in the foreground, even after it or another one has died."""
+
+import asyncio
+import os
+import time
+
+import pytest
+
+import rayrdma
+from rayrdma.replication.coroutines import validation
+from rayrdma.testing.world import host
+
+pytestmark = pytest.mark.world
+
+
+class Rows:
+    count = 0
+
+    async def start(self):
+        self.rows, self.task = [*range(60_000)], asyncio.create_task(self._wait())
+
+    async def _wait(self):
+        await asyncio.Event().wait()
+
+    def add(self, padding):
+        self.count += 1
+        return self.count
+
+
+def test_every_snapshot_is_checked_in_a_fork(world):
+    forks, is_forked, fork, fingerprint = [], set(), host._ForkedCall.__init__, validation.fingerprint
+    world.linker.patch(host._ForkedCall, "__init__", lambda *args: forks.append(1) or fork(*args) or forks.clear())
+    world.linker.patch(validation, "fingerprint", lambda *args: is_forked.add(bool(forks)) or fingerprint(*args))
+    actor = rayrdma.replicated(Rows).remote()
+    actor.start()
+    for count in range(1, 2000):
+        assert actor.add(bytes(400)) == count
+        time.sleep(0.005)
+        if count % 700 == 0:
+            os.kill(actor.status().leader.pid, 9)
+    assert is_forked == {True}
