@@ -27,6 +27,7 @@ Rules:
     M6  Messages to the sender itself need no such record, because one log orders their execution and cancellation.
     M7  A receiver may forget a sender whose receipts are all settled, unless it got a message that was in doubt. The
         sender accepts receipts only from the latest attempt, so that the receiver sees every such message as in doubt.
+        A later actor of the same name may not see it, so a sender never lets such a name's actors forget it.
 """
 
 from __future__ import annotations
@@ -191,7 +192,9 @@ class Outbox:
     def _drop_if_empty(self, receiver: Receiver) -> None:
         if not self.due.get(receiver):
             self.due.pop(receiver, None)
-            self._checkouts.pop(receiver, None)
+            checkout = self._checkouts.pop(receiver, None)
+            if checkout is not None and _has_lasting_doubt(receiver, checkout):
+                self._checkouts[receiver] = Checkout(in_doubt=checkout.in_doubt)
 
     def post(self, outgoing: Iterable[Outgoing], time: int) -> None:
         """Apply the sends and cancellations of a method that has ended, at the log time ``time`` in nanoseconds."""
@@ -280,7 +283,7 @@ class Outbox:
         return message
 
     def collect(self, command: Collect, time: int) -> list[Message] | None:
-        """Settle an attempt's receipts, and return its next messages, or None if another attempt has taken over.
+        """Settle an attempt's receipts, and return its next messages, or None if it must end without a `Forget`.
 
         All returned messages call the same method, so that the receiver can check them as one call.
         """
@@ -300,6 +303,8 @@ class Outbox:
         self._drop_if_empty(receiver)
         batch = [] if command.last or not due else _next_batch(due, command)
         checkout.held = batch[-1].number if batch else 0
+        if not batch and _has_lasting_doubt(receiver, checkout):
+            return None
         return [replace(each, in_doubt=True) if each.number <= checkout.in_doubt else each for each in batch]
 
     def _settle(self, receiver: Receiver, message: Message, receipt: Receipt, time: int) -> None:
@@ -357,6 +362,11 @@ class Outbox:
     def digest(self) -> int:
         """Return a hash that is equal on replicas that sent the same messages in the same order; 0 if none was sent."""
         return self._sent_hash + self._last_number + self.pending_count
+
+
+def _has_lasting_doubt(receiver: Receiver, checkout: Checkout) -> bool:
+    """Return whether a late duplicate may reach an actor that has not seen it in doubt, but has the same name (M7)."""
+    return bool(checkout.in_doubt) and not (receiver.origin or receiver.plain)
 
 
 class _Staged:

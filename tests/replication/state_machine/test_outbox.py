@@ -170,6 +170,39 @@ def test_each_message_is_carried_out_once_and_in_order():
         World(seed).run()
 
 
+@pytest.mark.parametrize("sends_again", [False, True])
+def test_a_recreated_receiver_executes_a_late_duplicate_only_once(sends_again):
+    world, receiver = World(0), REAL.Receiver("a")
+    sender, world.cancels = world.living["b"], 0
+
+    def send(word):
+        sender.mail.post([REAL.Timer(word, 0, 0, receiver, REAL.Message("x", word.encode()))], sender.time)
+
+    def advance(couriers, steps):
+        world.couriers = couriers
+        for _ in range(steps):
+            if couriers:
+                world.step()
+        return couriers
+
+    def begin():
+        world.couriers = []
+        world.begin(sender, receiver)
+        return advance(world.couriers, 1)
+
+    send("first")
+    first, second, third = begin(), begin(), begin()
+    advance(third, 1)
+    recreated = world.living["a"] = Object(world, "a")
+    advance(first, 9)
+    advance(third, 9)
+    if sends_again:
+        send("second")
+        advance(begin(), 9)
+    advance(second, 9)
+    assert recreated.done == [b"first", b"second"][: 1 + sends_again]
+
+
 class CalmWorld(World):
     """Short-lived senders and one receiver. Nothing fails."""
 
