@@ -7,6 +7,8 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from contextvars import copy_context
+from functools import partial
 from typing import Any, TypeVar
 
 from rayrdma.model.errors import EnvironmentProblem
@@ -30,13 +32,14 @@ def exit_as_error() -> Iterator[None]:
 
 
 def in_new_thread(function: Callable[..., T], *args: Any) -> asyncio.Future[T]:
-    """Call a function on a new thread, and return a future for its result.
+    """Call a function on a new thread with a copy of this context, and return a future for its result.
 
     The loop's default executor could deadlock, because all of its threads may be waiting for the call that needs this
     step.
     """
     executor = ThreadPoolExecutor(1, "rayrdma")
     try:
-        return asyncio.get_running_loop().run_in_executor(executor, exit_as_error()(function), *args)
+        step = partial(exit_as_error()(function), *args)
+        return asyncio.get_running_loop().run_in_executor(executor, copy_context().run, step)
     finally:
         executor.shutdown(wait=False)

@@ -14,6 +14,7 @@ from rayrdma.actors.objects.common.threads import exit_as_error, in_new_thread
 from rayrdma.actors.objects.direct.sender import sender
 from rayrdma.actors.objects.directory.create import leave_pool
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.ray_support import ray_private
 from tests.actors import handle_features
 from tests.actors.handle_features import Tally
 
@@ -72,3 +73,11 @@ def test_a_lease_is_renewed_after_an_exit(world):
     exit_once(world, rayrdma.Lock, "_renew")
     with rayrdma.Lock("lock", lease=3):
         assert not rayrdma.Lock("lock", lease=3).acquire(timeout=10)
+
+
+def test_a_step_of_a_background_task_may_not_start_ray_either():
+    async def background():
+        ray_private.never_start_ray()
+        return await in_new_thread(ray_private._in_background.get)
+
+    assert asyncio.run(background())
