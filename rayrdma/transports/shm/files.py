@@ -161,12 +161,13 @@ class FileEndpoint(Endpoint):
 def stored_bytes(folder: Path, regions: Iterable[str]) -> int:
     """Return the total size of the files in ``folder`` that hold these regions' long values. Hard links count once."""
     suffixes, sizes = tuple("-" + region.replace(" ", "-") for region in regions), dict[int, int]()
-    with contextlib.suppress(OSError), os.scandir(folder) as entries:  # the directory may have been removed
-        for entry in entries:
+    with contextlib.suppress(OSError):  # the directory may have been removed
+        for path in folder.iterdir():
             # A name ends with the region, the process, the register and the time.
-            if entry.name.rsplit("-", 3)[0].endswith(suffixes) and entry.inode() not in sizes:
+            if path.name.rsplit("-", 3)[0].endswith(suffixes):
                 with contextlib.suppress(FileNotFoundError):
-                    sizes[entry.inode()] = entry.stat().st_size
+                    status = path.stat()
+                    sizes[status.st_ino] = status.st_size
     return sum(sizes.values())
 
 
