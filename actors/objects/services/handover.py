@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import math
 import time
-from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 import cloudpickle
@@ -22,20 +21,18 @@ from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import CATCH_UP, FINGERPRINT
+from rayrdma.replication.consensus.interface import CATCH_UP
 from rayrdma.replication.executor.catch_up import CatchUp
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import (
     EXPORT_BASE,
     EXPORT_CALLS,
-    EXPORT_FINGERPRINT,
     EXPORT_MEMBER,
     EXPORT_STATE,
     FINISH_MOVE,
     START_MOVE,
 )
-from rayrdma.replication.serde.calls import pack
 
 REQUEST_TIMEOUT_S, ANNOUNCE_TIMEOUT_S = 20.0, 1.0
 """The timeout of a request to the pool or to the new actor, and that of reporting the new location to the pool."""
@@ -44,10 +41,6 @@ CATCH_UP_TIMEOUT_S = 20.0
 SHORT_ROUND_S = 0.003
 """The member is frozen once repeating its latest calls takes less than this, or no longer gets faster."""
 PICKLE_POLL_S = 0.005
-MIN_RECURRING_DIFFERENCES = 3
-"""If this many batches of calls differ, and most do, then those after another copy would differ too."""
-FINGERPRINT_SIZE_FACTOR = 4
-"""A fingerprint is given up at this multiple of the data that the new actor has received, because a copy is faster."""
 
 
 class Base(NamedTuple):
@@ -77,26 +70,6 @@ def fetch_base(pool: PoolRef, actor_id: str, used_token: bytes = b"") -> Base | 
     return None
 
 
-@dataclass
-class _Progress:
-    """How far the new actor has followed one recording.
-
-    Attributes:
-        received_bytes: the size of the base and of the calls so far.
-        position, batches, differences: the numbers of repeated calls, of their batches, and of those that differed.
-    """
-
-    token: bytes
-    received_bytes: int
-    position: int = 0
-    batches: int = 0
-    differences: int = 0
-
-    @property
-    def has_rare_differences(self) -> bool:
-        return 0 < self.differences < max(MIN_RECURRING_DIFFERENCES, self.batches / 2)
-
-
 class PoolHandover:
     """The `Handover` of a member that takes calls in its pool until the last moment.
 
@@ -108,7 +81,7 @@ class PoolHandover:
 
     def __init__(self, pool: PoolRef, base: MemberRecord, token: bytes, reason: str) -> None:
         self._pool_ref, self._actor_id, self._class_key = pool.ref, base.origin, base.key
-        self._progress, self._reason = _Progress(token, len(base.state)), reason
+        self._token, self._reason, self._position = token, reason, 0
 
     @cached_property
     def _pool(self) -> PoolRef:
@@ -119,15 +92,13 @@ class PoolHandover:
 
     def catch_up(self, log: LogClient) -> None:
         """Freeze the member, and give the new actor's log its final state. Raise an error if that is impossible."""
-        if not (is_repeated := self._approach(log)) or self._progress.has_rare_differences:
+        if not (is_repeated := self._approach(log)):
             self._copy_state(log)  # the cause may not recur, so copy the member once more while it takes calls
             is_repeated = self._approach(log)
         with contextlib.suppress(NotHere):  # the normal result
             self._call(START_MOVE, self._reason)
         # Fetch again after the freeze, because the member has served calls until then (rule N2).
         is_repeated = is_repeated and self._repeat_calls(log, math.inf)
-        if is_repeated and self._progress.differences:
-            is_repeated = self._has_equal_state(log)
         while not is_repeated:
             is_repeated = self._copy_state(log)
 
@@ -143,48 +114,32 @@ class PoolHandover:
 
     def _repeat_calls(self, log: LogClient, deadline: float) -> bool:
         """Repeat the member's calls until none is left or the deadline has passed. Return False if that fails."""
-        calls, progress = bytearray(), self._progress
-        while exported := self._call(EXPORT_CALLS, progress.token, progress.position, len(calls)):
+        calls = bytearray()
+        while exported := self._call(EXPORT_CALLS, self._token, self._position, len(calls)):
             part, is_last, end, remaining = exported
             calls += part
             if not is_last:
                 continue
-            if (different := _submit(log, bytes(calls))) is None:
+            if not _submit(log, bytes(calls)):
                 break
-            progress.batches += end > progress.position
-            progress.differences += bool(different)
-            progress.received_bytes += len(calls)
-            progress.position, calls = end, bytearray()
+            self._position, calls = end, bytearray()
             if not remaining or time.monotonic() > deadline:
                 return True
         return False
 
-    def _has_equal_state(self, log: LogClient) -> bool:
-        """Return whether the frozen member and the new actor have the same fingerprint. Both compute it at once."""
-        max_bytes = FINGERPRINT_SIZE_FACTOR * self._progress.received_bytes
-        old = new = None
-        while True:
-            old = old or self._call(EXPORT_FINGERPRINT, self._progress.token, max_bytes)
-            new = new or result(log.read(FINGERPRINT, pack((max_bytes,)), REQUEST_TIMEOUT_S))
-            if b"" in (old, new):
-                return False
-            if old and new:
-                return bool(old == new)
-            time.sleep(PICKLE_POLL_S)
-
     def _copy_state(self, log: LogClient) -> bool:
         """Replace the new actor's state by a newer copy of the member. Return whether that copy is from its freeze."""
-        if (base := fetch_base(self._pool, self._actor_id, self._progress.token)) is not None:
-            record, self._progress = base.record, _Progress(base.token, len(base.record.state))
+        if (base := fetch_base(self._pool, self._actor_id, self._token)) is not None:
+            record, self._token, self._position = base.record, base.token, 0
         elif (export := self._call(EXPORT_MEMBER)) is not None:
-            record, self._progress = read_export(export)[0], _Progress(b"", 0)
+            record, self._token = read_export(export)[0], b""
         else:
             raise NotHere
         if record.key != self._class_key:
             raise EnvironmentProblem("its class was upgraded during the move")
         if record.since or record.deferred:
             raise EnvironmentProblem("its pool cannot pickle its state")
-        if _submit(log, ENCODE(CatchUp(record.used, (), record.state, record.mail))) is None:
+        if not _submit(log, ENCODE(CatchUp(record.used, (), record.state, record.mail))):
             raise EnvironmentProblem("its new process cannot load its state")
         return bool(record.leaves)
 
@@ -193,7 +148,7 @@ class PoolHandover:
         self._call(FINISH_MOVE, cloudpickle.dumps(ActorRef(name, spec, directory_name)), timeout=ANNOUNCE_TIMEOUT_S)
 
 
-def _submit(log: LogClient, catch_up: bytes) -> list[str] | None:
-    """Execute a `CATCH_UP` command. Return the methods that have behaved differently, or None if it has failed."""
-    different: list[str] | None = result(log.command(CATCH_UP, catch_up, REQUEST_TIMEOUT_S))
-    return different
+def _submit(log: LogClient, catch_up: bytes) -> bool | None:
+    """Execute a `CATCH_UP` command. Return whether the new actor has matched the member, or None if it has failed."""
+    is_equal: bool | None = result(log.command(CATCH_UP, catch_up, REQUEST_TIMEOUT_S))
+    return is_equal

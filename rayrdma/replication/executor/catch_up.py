@@ -2,10 +2,8 @@
 
 The new actor starts from a pickle of the member, and repeats the calls that the member has served since. If every
 result and every message is the same, no caller can distinguish the two, even if a method is not deterministic. Reads
-are repeated too for that reason, with their original random numbers and clock readings.
-
-A result that differs, or a read that cannot be repeated, may have revealed a difference between the states. In that
-case either their final fingerprints must be equal, or a newer pickle of the member is installed.
+are repeated too for that reason, with their original random numbers and clock readings. If anything differs, a newer
+pickle of the member is installed.
 """
 
 from __future__ import annotations
@@ -16,9 +14,8 @@ from hashlib import sha256
 import msgspec
 
 from rayrdma.model.regions import Record
-from rayrdma.replication.consensus.interface import READ_MOMENT, BackgroundCall, Moment
+from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
 from rayrdma.replication.serde.calls import error_in
-from rayrdma.replication.serde.fingerprint import fingerprint
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.outcomes import is_equal_result
 
@@ -31,7 +28,6 @@ class RecordedCall(msgspec.Struct, array_like=True, frozen=True, gc=False):
         result: the packed result, its `hash_result` if it is large, or empty if it need not be compared.
         sent: the digest of the actor's outbox after the call.
         read_key, read_times_ns: the secret of a read's random numbers, and the times that it has read from the clock.
-            A read without a key must not be repeated, because it does I/O or involves another pooled actor.
     """
 
     method: str
@@ -70,9 +66,7 @@ def repeat_calls(machine: ActorMachine, calls: Sequence[RecordedCall], with_read
     execution, different = machine.execution, set()
     with execution.replaying():
         for call in calls:
-            if call.moment is None and not call.read_key:
-                different.add(call.method)
-            elif call.moment is not None or with_reads:
+            if call.moment is not None or with_reads:
                 execution.clock_ns = 0
                 result = _repeat(machine, call)
                 if not (_is_same(call.result, result) and machine.outbox.digest() == call.sent):
@@ -85,20 +79,6 @@ def _repeat(machine: ActorMachine, call: RecordedCall) -> bytes:
         return machine.call(call.method, call.arguments, call.moment)
     with machine.execution.repeatable_read(call.read_key, [*call.read_times_ns]):
         return machine.call(call.method, call.arguments, READ_MOMENT)
-
-
-def fingerprint_actor(machine: ActorMachine, max_bytes: int) -> list[bytes]:
-    """Return the fingerprint of an actor's state and outbox as pieces for a `BackgroundCall`; none if it has none."""
-    machine.drop_values_cached_by_reads()
-    state = fingerprint(machine.value, max_bytes)
-    return [state, sha256(machine.outbox.snapshot()).digest()] if state else []
-
-
-def poll_fingerprint(call: BackgroundCall | None) -> bytes | None:
-    """Return the result of `fingerprint_actor`, None while it is running, or empty bytes if there is none."""
-    if call is None:
-        return b""
-    return None if (size := call.poll()) is None else call.read(0, size)
 
 
 def hash_result(result: bytes) -> int:

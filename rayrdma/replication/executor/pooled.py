@@ -50,7 +50,6 @@ from rayrdma.replication.pools.pool_machine import (
     EXPIRE_MEMBER,
     EXPORT_BASE,
     EXPORT_CALLS,
-    EXPORT_FINGERPRINT,
     EXPORT_STATE,
     EXPORTS,
     GET_MAINTENANCE,
@@ -91,7 +90,6 @@ class PoolExecutor(Executor):
             EXPORT_BASE: recorder.export_base,
             EXPORT_CALLS: recorder.export_calls,
             EXPORT_STATE: recorder.export_state,
-            EXPORT_FINGERPRINT: recorder.export_fingerprint,
         }
 
     def _forget_member(self, origin: str) -> None:
@@ -380,10 +378,7 @@ class PoolExecutor(Executor):
     def before_nested_call(self, origin: str, method: str, is_read: bool) -> None:
         """Raise an error if the leader must not let the running command or read reach a member."""
         pool = self._pool
-        if is_read:
-            self._recorder.record_nested_read(origin, method)
-        else:
-            self._recorder.require_state(origin)
+        self._recorder.require_state(origin)
         if is_read and self.verifier.differences and (error := self.divergence_error((origin,))):
             raise error
         if not is_read and origin not in pool.transaction:

@@ -15,13 +15,7 @@ from msgspec.structs import replace
 
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import BackgroundCall, Moment
-from rayrdma.replication.executor.catch_up import (
-    CatchUp,
-    RecordedCall,
-    fingerprint_actor,
-    hash_result,
-    poll_fingerprint,
-)
+from rayrdma.replication.executor.catch_up import CatchUp, RecordedCall, hash_result
 from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES
 from rayrdma.replication.pools.member_table import MAX_UNPICKLED_BYTES
 from rayrdma.replication.pools.members import Member
@@ -54,8 +48,7 @@ class Recording:
         is_requested: whether a move has requested the recording.
         costs_ns: for each number of calls, an estimate of how long transferring and repeating them takes.
         size: the memory that the calls take, in bytes.
-        is_repeatable: whether every command so far can be repeated.
-        fingerprinting: the call that produces the frozen member's fingerprint, once that has been requested.
+        is_repeatable: whether every call so far can be repeated.
         exported: the range of calls that the new actor has fetched last, and their encoded `CatchUp`.
         next_call_ns: by `_lane`, the time before which the next call is delayed.
     """
@@ -69,7 +62,6 @@ class Recording:
         self.began_ns, self.is_requested, self.exported = now_ns, False, (0, 0, b"")
         self.next_call_ns: dict[tuple[str, bool], int] = {}
         self.is_repeatable = not self.base.since
-        self.fingerprinting: BackgroundCall | None = None
         self._slowdown, self._first_fetch_ns = 1.0, 0
         member.has_called_others = False
 
@@ -89,11 +81,6 @@ class Recording:
         rivals = sum(each > now_ns + MIN_THROTTLE_NS // 2 for each in self.next_call_ns.values())  # they share the rate
         cost_ns = int(cost_ns * self._slowdown * (1 + rivals))
         self.next_call_ns[lane] = max(began_ns + cost_ns, min(earlier_ns + cost_ns, now_ns + MAX_THROTTLE_NS))
-
-    @property
-    def needs_reads(self) -> bool:
-        """Whether a read might reveal what a recorded command has done. A primitive's commands are deterministic."""
-        return bool(self.commands) and self.is_repeatable and not self.member.pooled.ready_made
 
     @property
     def has_failed(self) -> bool:
@@ -171,18 +158,19 @@ class Recorder:
             self._add(recording, _describe(recording.member, method, arguments, moment, result), began_ns)
 
     def read(self, method: str, arguments: bytes, dry_run: bool) -> bytes:
-        """Execute a member's read, and record it if its recording `needs_reads`."""
+        """Execute a member's read, and record it if it might reveal what a recorded command has done."""
         pool, recording, execution = self._pool, self._recording_for(method), self._pool.execution
-        if recording is None:
+        # A primitive's commands determine all of its state.
+        if (
+            recording is None
+            or recording.member.pooled.ready_made
+            or not (recording.commands and recording.is_repeatable)
+        ):
             return pool.read(method, arguments, dry_run)
-        if not recording.needs_reads:
-            result, recording.member.has_called_others = pool.read(method, arguments, dry_run), False
-            return result
         key, times_ns, began_ns, execution.has_read_effect = next(self._secrets), list[int](), pool.clock(), False
         with execution.repeatable_read(key, times_ns):
             result = pool.read(method, arguments, False)
-        if execution.has_read_effect or recording.member.has_called_others:
-            key, recording.member.has_called_others = b"", False
+        recording.is_repeatable &= not execution.has_read_effect
         call = _describe(recording.member, method, arguments, None, result)
         self._add(recording, replace(call, read_key=key, read_times_ns=times_ns), began_ns)
         return result
@@ -191,12 +179,7 @@ class Recorder:
         recording.add(call, began_ns, now_ns := self._pool.clock())
         max_age_ns = MAX_RECORDING_NS if recording.is_requested else MAX_UNREQUESTED_NS
         if recording.size > MAX_UNPICKLED_BYTES or now_ns > recording.began_ns + max_age_ns:
-            self.recordings.pop(recording.base.origin, None)
-
-    def record_nested_read(self, origin: str, method: str) -> None:
-        """Record that another member's read has seen a member's state."""
-        if (recording := self._recording_for(origin)) is not None and recording.needs_reads:
-            self._add(recording, RecordedCall(method, b"", None, b"", 0), self._pool.clock())
+            del self.recordings[recording.base.origin]
 
     def require_state(self, origin: str) -> None:
         """Make a member's move copy its state again, because it has done something that cannot be repeated."""
@@ -254,20 +237,6 @@ class Recorder:
             recording.exported = position, end, data
         stop = start + EXPORT_PART_BYTES
         return data[start:stop], stop >= len(data), end, len(recording.calls) - end
-
-    def export_fingerprint(self, origin: str, token: bytes, max_bytes: int) -> bytes | None:
-        """Execute the read `EXPORT_FINGERPRINT`: return `poll_fingerprint` for a frozen member."""
-        recording = self._find(origin, token)
-        if recording is None or not (recording.member.record.leaves and self._is_complete(recording)):
-            return b""
-        member = recording.member
-
-        def compute() -> list[bytes]:
-            member.use_modules()
-            return fingerprint_actor(member, max_bytes)
-
-        recording.fingerprinting = recording.fingerprinting or self._pool.serialize_in_background(member, compute)
-        return poll_fingerprint(recording.fingerprinting)
 
     def _find(self, origin: str, token: bytes) -> Recording | None:
         recording = self.recordings.get(origin)

@@ -24,7 +24,6 @@ from rayrdma.replication.consensus.entries import (
 from rayrdma.replication.consensus.interface import (
     CATCH_UP,
     CLASS_VERSION,
-    FINGERPRINT,
     HUGE_SNAPSHOT_BYTES,
     READ_MOMENT,
     REFUSE,
@@ -38,7 +37,7 @@ from rayrdma.replication.consensus.sessions import Sessions, replaced
 from rayrdma.replication.consensus.snapshots import RENEWAL_SIZE_FACTOR
 from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.executor.auditor import COMMANDS_PER_LARGE_AUDIT, EARLY_DIGESTS, Host
-from rayrdma.replication.executor.catch_up import fingerprint_actor, poll_fingerprint, read_catch_up, repeat_calls
+from rayrdma.replication.executor.catch_up import read_catch_up, repeat_calls
 from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
     MAX_LOGGED_STATE_BYTES,
@@ -130,7 +129,6 @@ class StandAloneExecutor(Executor):
     """The sessions of an actor that has a log to itself."""
 
     machine: ActorMachine
-    _fingerprinting: BackgroundCall | None = None
 
     def __init__(self, machine: ActorMachine, most: int, memories: MemorySet, room: int, tidy: int, host: Host) -> None:
         super().__init__(machine, most, memories, room, tidy, host)
@@ -317,9 +315,9 @@ class StandAloneExecutor(Executor):
             self._methods, self.findings = {}, {}
         return result
 
-    def _catch_up(self, arguments: bytes, with_reads: bool) -> set[str]:
-        """Execute a `CATCH_UP` command, and return the methods that behave differently."""
-        catch_up, self._fingerprinting = read_catch_up(arguments), None
+    def _catch_up(self, arguments: bytes, with_reads: bool) -> str:
+        """Execute a `CATCH_UP` command. Return a method that behaves differently, or an empty string."""
+        catch_up = read_catch_up(arguments)
         self.time = max(self.time, catch_up.time_ns)
         if catch_up.state:
             self._load(SavedState(catch_up.state, catch_up.outbox))
@@ -330,24 +328,24 @@ class StandAloneExecutor(Executor):
         for method in dict.fromkeys(call.method for call in catch_up.calls):
             if (described := self.describe(method, b"")) is not None:
                 described[0].digests = 0 if method in different else EARLY_DIGESTS
-        return different
+        return min(different, default="")
 
     def _execute_catch_up(self, arguments: bytes) -> tuple[bytes, Outcome]:
-        """Execute a `CATCH_UP` command first. Its result lists the methods that differed, and is None if it failed."""
-        different = None
+        """Execute a `CATCH_UP` command first. Its result says whether nothing differed, and is None if it failed."""
+        is_equal = None
         with suppress(Exception):  # this process cannot load something; the move's last attempt reports what
-            different = sorted(self._catch_up(arguments, with_reads=True))
+            is_equal = not self._catch_up(arguments, with_reads=True)
         if self.is_user_actor(""):
             self._unaudited[""] = COMMANDS_PER_LARGE_AUDIT
-        return (result := dump(different, "the result", plain=True)), Outcome(result)
+        return (result := dump(is_equal, "the result")), Outcome(result)
 
     def _replay_catch_up(self, arguments: bytes) -> bytes:
         assert self._expected is not None
         stored = next(self._expected)
         assert stored is not None
-        known = load(stored.result)  # only the results of these methods vary, or a later command replaces the state
-        if known is not None and (different := self._catch_up(arguments, with_reads=False).difference(known)):
-            names = method_names(type(self.machine.value).__name__, min(different))
+        was_equal = load(stored.result)  # if not, a later command replaces the state
+        if was_equal is not None and (method := self._catch_up(arguments, with_reads=False)) and was_equal:
+            names = method_names(type(self.machine.value).__name__, method)
             text = f"replaying {''.join(names) or 'a call'} has another outcome than it had in the actor's pool"
             self.verifier.differences.setdefault("", Difference(text, self._slot, (names,) if names else ()))
         return stored.result
@@ -469,9 +467,6 @@ class StandAloneExecutor(Executor):
         growth.bytes_per_call = max(1, after.size - before.size - len(arguments) + len(NO_ARGUMENTS))
         self._vet(growth, arguments, moment.time_ns)
 
-    def reads_anywhere(self, method: str) -> bool:
-        return method != FINGERPRINT and super().reads_anywhere(method)
-
     def read(self, method: str, arguments: bytes) -> bytes:
         """Execute a read and return its result. Occasional dry runs check that the method really changes nothing.
 
@@ -481,10 +476,6 @@ class StandAloneExecutor(Executor):
         """
         if self.verifier.differences and method != CLASS_VERSION and (error := self.divergence_error(ITSELF)):
             return pack_exception(error)
-        if method == FINGERPRINT:
-            compute = partial(fingerprint_actor, self.machine, *load(arguments)[0])
-            self._fingerprinting = self._fingerprinting or self._fork(compute)
-            return dump(poll_fingerprint(self._fingerprinting), "the result")
         calls = self._read_counts[method] = self._read_counts.get(method, 0) + 1
         is_checked = is_power_of_two(calls) and self.size < (COSTLY_CHECK_BYTES if calls == 1 else CHEAP_CHECK_BYTES)
         if is_checked and (refused := self.machine.try_read(method, arguments)):

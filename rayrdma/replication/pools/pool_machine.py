@@ -46,8 +46,7 @@ START_MOVE, FINISH_MOVE, REPORT_MOVE_ERROR, REMOVE_EXPIRED, CLOSE_POOL = "move o
 """The method names of the pool's own commands, which `Pool` maps to its handlers. Stored logs contain them."""
 FIND_MEMBER, LIST_MEMBERS, EXPORT_MEMBER, GET_MAINTENANCE = "find", "list", "export", "chores"
 EXPORT_BASE, EXPORT_CALLS, EXPORT_STATE = "export the base", "export the calls", "export the state"
-EXPORT_FINGERPRINT = "export the fingerprint"
-EXPORTS = EXPORT_MEMBER, EXPORT_BASE, EXPORT_CALLS, EXPORT_STATE, EXPORT_FINGERPRINT
+EXPORTS = EXPORT_MEMBER, EXPORT_BASE, EXPORT_CALLS, EXPORT_STATE
 POOL_READS = FIND_MEMBER, LIST_MEMBERS, *EXPORTS, GET_MAINTENANCE, CLASS_VERSION
 """The method names of the pool's own reads."""
 

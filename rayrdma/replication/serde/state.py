@@ -229,11 +229,6 @@ def state_pieces(
     return _write(flattened or value, new_pickler, _Pass(is_strict, flattened, blocks), max_bytes)
 
 
-def pickle_in_one_pass(value: Any, new_pickler: NewPickler, max_bytes: int) -> list[bytes]:
-    """Return the pieces of the first pass of `state_pieces`. Raise an error if they reach ``max_bytes``."""
-    return _write(value, new_pickler, _Pass(False), max_bytes)
-
-
 def portable_pieces(value: Any, picklers: Sequence[NewPickler] = PICKLERS, is_strict: bool = False) -> list[bytes]:
     """Return `state_pieces` with the first pickler if other processes can load the result, and else with the second.
 

@@ -57,17 +57,6 @@ class Notes:
     def add_pid_quietly(self):
         self.add_pid()
 
-    def add_and_get_pid(self, item):
-        self.add(item)
-        return self.pid()
-
-    def send_only_pid(self):
-        rayrdma.send(self.add, self.pid(), after=1_000)
-
-    @rayrdma.read
-    def pid(self):
-        return SOURCES["undeclared"]()
-
     def send_pid(self):
         rayrdma.send(self.add, self.add_pid(), after=1_000)
 
@@ -225,31 +214,7 @@ def every_call_differs(world):
         move.is_paused = len(seen) < 3
         seen.append(move.notes.add_pid())
     assert move.finish()[: len(seen) - 1] == seen[:-1]  # the last call ran on the new actor's replicas
-    assert move.copies[-1] is True
-
-
-def repeat_until_moved(move, call):
-    """Call a function with 0, 1, 2... throughout a move, and return how often."""
-    count = 0
-    while move.notes._info.method_suffix:
-        move.is_paused = count < 3
-        call(count)
-        count += 1
-    return count
-
-
-def every_message_differs(world):
-    move = without_follower_reports(world)
-    repeat_until_moved(move, lambda _: move.notes.send_only_pid())
-    assert move.copies[-1:] == [True]
-
-
-def varying_results(world):
-    move = Move(world)
-    count = repeat_until_moved(move, lambda item: (move.notes.add(item), move.notes.pid()))
-    assert not any(move.copies)
-    os.kill(move.notes.status().leader.pid, 9)
-    assert move.finish() == move.restored() == [*range(count)]
+    assert move.copies == [False, True]
 
 
 def atomic(world):
@@ -381,7 +346,7 @@ SCENARIOS = {
         *(repeatable_calls, last_moment, different_result, different_read, different_nested_read, different_message),
         *(by_state, nested_call, lost_pool_leader, lost_manager, lost_cluster, early_delivery, clock_set_back),
         *(different_large_result, different_slow_read, random_read, upgrade, throttle),
-        *(every_call_differs, every_message_differs, varying_results, atomic, message_before_the_pickle),
+        *(every_call_differs, atomic, message_before_the_pickle),
     )
 }
 
@@ -398,26 +363,6 @@ def test_a_read_that_writes_a_file_is_not_repeated(world, tmp_path):
     written = file.read_text()
     move.finish()
     assert file.read_text() == written
-
-
-@pytest.mark.parametrize("kind", ["command", "file", "reads another", "is read"])
-@pytest.mark.parametrize("failure", [None, "no fork", "failed child"])
-def test_callers_wait_for_no_copy_of_a_state_that_is_equal(world, tmp_path, kind, failure):
-    def call(item):
-        move.notes.add_and_get_pid(item) if kind == "command" else move.notes.add(item)
-        with contextlib.suppress(rayrdma.UsageError):  # it has left its neighbour's pool
-            reads.get(kind, list)()
-
-    break_forks(world, failure)
-    move = without_follower_reports(world)
-    reads = {
-        "file": partial(move.notes.export, str(tmp_path / "export")),
-        "reads another": partial(move.notes.get, move.neighbour),
-        "is read": partial(move.neighbour.get, move.notes),
-    }
-    count = repeat_until_moved(move, call)
-    assert any(move.copies) == bool(failure)
-    assert move.finish() == move.restored() == [*range(count)]
 
 
 def test_a_slow_new_actor_catches_up_with_a_bulk_load(world):
