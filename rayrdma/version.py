@@ -8,5 +8,5 @@ Releases with the same `FORMAT` can host and call one actor together, so its pro
 while it runs. Increase it with any change to what processes send each other, what they keep in shared memory, or how a
 log or a primitive executes a command.
 """
-CONTENT = "0952bb25ddf6ea41"
+CONTENT = "42ab88e7473895bc"
 """A digest of everything that `FORMAT` covers. `tests/released/test_format.py` uses it to detect a change."""

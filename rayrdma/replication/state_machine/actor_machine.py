@@ -14,6 +14,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -46,7 +47,7 @@ from rayrdma.replication.state_machine.context import enter_context, forbidden_c
 from rayrdma.replication.state_machine.dry_run import dry_run_read, pack_refusal
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.interruption import find_interruption
-from rayrdma.replication.state_machine.methods import check_read_only, find_method
+from rayrdma.replication.state_machine.methods import check_read_only, find_method, is_marked_read_only
 from rayrdma.replication.state_machine.outbox import MAX_MESSAGES_PER_DELIVERY, Outbox
 from rayrdma.replication.state_machine.outbox_records import (
     OUTBOX_PREFIX,
@@ -298,8 +299,21 @@ class ActorMachine:
         # Look the method up on the class, not on the instance. Methods are cached, so if the instance shadowed one
         # later, only replicas that started from a later snapshot would see the replacement.
         cls: type = type(self.value)
-        found = self._methods[method] = find_method(cls, method).__get__(self.value, cls)
-        return found  # type: ignore[no-any-return]
+        found: Callable[..., Any] = find_method(cls, method).__get__(self.value, cls)
+        if self._cached_property_names and is_marked_read_only(cls, method):
+            found = partial(self._call_read, found)
+        self._methods[method] = found
+        return found
+
+    def _call_read(self, read: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Call a read-only method. If it has gone through the log, drop what it caches, or that would become state."""
+        attributes = getattr(self.value, "__dict__", {})
+        unset = () if self.moment is READ_MOMENT else self._cached_property_names - attributes.keys()
+        try:
+            return read(*args, **kwargs)
+        finally:
+            for name in unset:
+                attributes.pop(name, None)
 
     def try_read(self, method: str, arguments: bytes) -> bytes:
         """Execute a read on a copy of the actor. Return a refusal if it changed the state, and else empty bytes."""
