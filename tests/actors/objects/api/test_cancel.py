@@ -136,7 +136,7 @@ def test_a_message_in_flight_to_a_replicated_actor_stays(box):
     box.fail_over()
     assert box.call("cancel_all") == [False, True]
     assert box.collect(OTHER, attempt=2) == [replace(message, in_doubt=True)]
-    assert box.collect(OTHER, attempt=2, last=True) == []
+    assert box.collect(OTHER, attempt=2, last=True) is None  # no Forget may follow a message in doubt
     assert not box.call("cancel", "a"), "the first attempt may still deliver it"
 
 
