@@ -11,6 +11,7 @@ import rayrdma
 from rayrdma.actors.objects.direct.ray_hooks import SWITCH
 from rayrdma.replication.consensus import requests
 from rayrdma.replication.consensus.interface import StateTooLarge
+from rayrdma.replication.consensus.sessions import Sessions
 from tests.actors.objects.directory.test_name_races import wait_for
 from tests.simulated import in_client
 
@@ -89,8 +90,13 @@ def test_a_measurement_between_the_turns_does_not_hide_a_large_call_from_the_lim
     blobs = rayrdma.replicated(pool=pool, state_bytes=2_000_000)(Blobs).remote()
     for _ in range(10):
         blobs.add(bytes(70_000))
-    large = in_client(world, blobs.add, bytes(LARGE))
-    wait_for(lambda: len(turns) > 5)
-    blobs.touch()
+    apply_part = Sessions._apply_part
+
+    def measure_first(sessions, part, *args):
+        if part.index == part.parts - 1:
+            sessions.measure()
+        return apply_part(sessions, part, *args)
+
+    world.linker.patch(Sessions, "_apply_part", measure_first)
     with pytest.raises(StateTooLarge):
-        large.result()
+        blobs.add(bytes(LARGE))
