@@ -141,7 +141,7 @@ class Server:
         if (self._sessions.delay_ms or self._throttle.queues) and not is_due and self._delay(client, message):
             return
         if isinstance(message.request, (ReadCall, WaitCall)):
-            if self._is_batching:  # propose held-back commands first, so that a pipelined read sees the client's writes
+            if self._is_batching:  # commands were held back for this request, and no other may follow
                 self._replica.propose()
             self._nursery.start(self._serve_read(client, message.number, message.request))
             self._reads += 1
