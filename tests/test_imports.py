@@ -15,7 +15,7 @@ import rayrdma
 
 ROOT = Path(__file__).parents[1]
 REPLICATION = (
-    *("event_loop", "serde", "consensus", "client", "state_machine", "coroutines", "pools", "executor", "lifecycle"),
+    *("event_loop", "serde", "consensus", "state_machine", "coroutines", "pools", "client", "executor", "lifecycle"),
     "harness",
 )
 FRAMEWORK = (

@@ -15,7 +15,7 @@ from rayrdma.actors.objects.persistence.backups import accept_replay
 from rayrdma.actors.objects.primitives import claims
 from rayrdma.actors.objects.spec.actor_spec import NotRestored
 from tests.simulation.actors import Refused, ledger_class, variant
-from tests.simulation.configuration import MAX_MEMBER_BYTES, POOL
+from tests.simulation.configuration import MAX_MEMBER_BYTES, MAX_OUTGROWN_BYTES, POOL
 from tests.simulation.history import Watch, reports_divergence
 
 RETRY_DELAY_S = 0.3
@@ -239,7 +239,9 @@ class Caller(Client):
 
     def outgrow_pool(self):
         if self.configuration.dense or self.random.random() < 0.3:
-            self.call("write", self.pick_movable(), "append_and_keep", MAX_MEMBER_BYTES + 1)
+            growth = [("append_and_keep", size + 1) for size in (MAX_MEMBER_BYTES, MAX_OUTGROWN_BYTES)]
+            call = self.random.choice([*growth, ("append", bytes(MAX_OUTGROWN_BYTES))])
+            self.call("write", self.pick_movable(), *call)
 
     def write_awkwardly(self):
         name, size = self.pick(), self.random.choice([0, 0, 3_000, 100_000])

@@ -40,6 +40,8 @@ TTL_S = 3.0
 POOL = "simulated"
 MAX_MEMBER_BYTES = 300_000
 """Replaces the size at which a member outgrows its pool, so that runs stay quick."""
+MAX_OUTGROWN_BYTES = 500_000
+"""Replaces the size from which a write has to wait for that move."""
 WAITING_LEDGER = "a"
 """The stand-alone ledger that may have async methods."""
 

@@ -20,7 +20,7 @@ from rayrdma.testing.world.world import World
 from tests.simulation.auditor import Auditor
 from tests.simulation.checks import CHECKS, Violation, require
 from tests.simulation.clients import Caller, Founder, Witness
-from tests.simulation.configuration import MAX_MEMBER_BYTES, draw, draw_dense
+from tests.simulation.configuration import MAX_MEMBER_BYTES, MAX_OUTGROWN_BYTES, draw, draw_dense
 from tests.simulation.history import History
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.primitive_clients import Holder, Tenant, Worker
@@ -78,6 +78,7 @@ class Run:
         """Run the workload, and raise `Violation` if a guarantee is broken."""
         for module in member_checks, member_table, pooled:
             self.world.linker.patch(module, "MAX_MEMBER_BYTES", MAX_MEMBER_BYTES)
+        self.world.linker.patch(member_checks, "MAX_OUTGROWN_BYTES", MAX_OUTGROWN_BYTES)
         self.world.linker.patch(members, "SLOW_PICKLE_NS", 0)  # pickling takes no virtual time
         if self.configuration.max_tail:
             self.world.linker.patch(tail, "MAX_TAIL_COMMANDS", self.configuration.max_tail)

@@ -35,6 +35,7 @@ from rayrdma.replication.pools.pool_machine import (
     MAX_EXPIRED_PER_COMMAND,
     REMOVE_EXPIRED,
     REPORT_MOVE_ERROR,
+    START_MOVE,
     Chores,
 )
 from rayrdma.storage.journal import Moved
@@ -158,13 +159,16 @@ class PoolController:
         except Exception as error:  # after any error the member's record stays in the pool, and the move is retried
             background_failures.report(actor_id, MOVE_JOB, error)
             reason = str(error).strip().rpartition("\n")[2] or type(error).__name__
-            # Record the error in the pool, where the member's callers see it. If that fails, the next attempt repeats
-            # it.
-            with contextlib.suppress(RayError, RayrdmaError):
-                if (
-                    not is_outgrown or self._pool.call(LOCATE_MEMBER, actor_id) is not True
-                ):  # otherwise it still takes calls
-                    self._pool.call(
-                        REPORT_MOVE_ERROR, actor_id, f"it must leave its pool, but the move has failed so far: {reason}"
-                    )
+            with contextlib.suppress(RayError, RayrdmaError):  # the next attempt repeats this
+                self._on_move_failed(actor_id, reason, is_outgrown)
         self._move_retries[actor_id] = time.monotonic() + backoff, min(2 * backoff, MAX_MOVE_BACKOFF_S)
+
+    def _on_move_failed(self, actor_id: str, reason: str, is_outgrown: bool) -> None:
+        """Give an error to a frozen member's callers. If only diverted ones wait, freeze it for the next attempt."""
+        pool = self._pool
+        if is_outgrown:
+            if pool.call(LOCATE_MEMBER, actor_id) is True:
+                return
+            if (outline := pool.call(EXPORT_MEMBER, actor_id, False)) and not read_export(outline)[0].leaves:
+                pool.call(START_MOVE, actor_id, TOO_LARGE_REASON)  # it raises `NotHere`
+        pool.call(REPORT_MOVE_ERROR, actor_id, f"it must leave its pool, but the move has failed so far: {reason}")

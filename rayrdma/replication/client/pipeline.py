@@ -279,8 +279,9 @@ class Pipeline:
 
     def _dispatch(self, call: Call) -> None:
         # Only the log orders calls. A read enters it if a command is in flight, and otherwise later commands wait.
-        if call.read is not None and self._session.unsettled and not self._held and call.is_ordered_read:
-            call.method, call.arguments, call.read = call.read.method, call.read.arguments, None
+        read = call.read
+        if read is not None and self._session.must_log_read(read.method) and not self._held and call.is_ordered_read:
+            call.method, call.arguments, call.read = read.method, read.arguments, None
         if call.method and self._may_be_reading:
             self._may_be_reading = any(each.call and each.call.is_ordered_read for each in self._in_flight.values())
         if self._held or self._abandoned.pending or (call.method and (self._may_be_reading or not self._session.id)):

@@ -14,6 +14,8 @@ import msgspec
 from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.sessions import RequestRefused, UnknownSession
+from rayrdma.replication.pools.member_table import is_diversion
+from rayrdma.replication.serde.calls import may_have_raised
 
 
 class Session:
@@ -25,9 +27,11 @@ class Session:
         id: the id that the log has assigned; 0 if a session must be opened before the next command.
         last: the sequence number of the latest command.
         unsettled: the commands whose sequence numbers may not have been consumed, by number in ascending order.
+        diverted: the ids of the pooled actors that reject this client's commands (rule N4 in `pool_machine`).
     """
 
     def __init__(self) -> None:
+        self.diverted: set[str] = set()
         self.open(0)
 
     def open(self, session_id: int) -> None:
@@ -53,6 +57,10 @@ class Session:
         self.last += 1
         return Command(self.id, self.last, oldest or self.last, method, arguments)
 
+    def must_log_read(self, method: str) -> bool:
+        """Return whether a read that bypasses the log could overtake one of this client's commands."""
+        return bool(self.unsettled or (self.diverted and method.rpartition("@")[2] in self.diverted))
+
     def on_response(self, command: Command, response: Any, repeated: bool) -> bool:
         """Record the response to a command or its no-op, and return whether to make the call again in a new session.
 
@@ -68,6 +76,8 @@ class Session:
                 if command.number > self.last:  # `next_command` was interrupted
                     self.last = command.number
                 self.unsettled.pop(command.number, None)
+                if type(response) is bytes and may_have_raised(response) and is_diversion(response):
+                    self.diverted.add(command.method.rpartition("@")[2])
         return is_expired and not repeated
 
 

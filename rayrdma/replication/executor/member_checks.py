@@ -31,7 +31,7 @@ from rayrdma.replication.pools.member_table import (
     MISSING_IN_POOL_MARKER,
 )
 from rayrdma.replication.pools.members import Member
-from rayrdma.replication.pools.pool_machine import START_MOVE, TRANSACTION, Pool
+from rayrdma.replication.pools.pool_machine import DIVERT_SESSION, TRANSACTION, Pool
 from rayrdma.replication.serde.calls import error_in, largest_number, may_import, pack, raised_in, small_object_bytes
 from rayrdma.replication.serde.instance import load_state
 from rayrdma.replication.serde.values import check_copyable, load
@@ -73,7 +73,7 @@ class MemberChecks:
         self._saved: dict[str, MemberRecord] | None = None
 
     def must_stop_growing(self, origin: str, size: int, limit: int, arguments: bytes = b"") -> bool:
-        """Request a member's move if it is too large. Return whether it is too large even to take calls until then."""
+        """Request a member's move if it is too large. Return whether the call has to wait for that move."""
         if size <= MAX_MEMBER_BYTES or limit <= MIN_POOL_LIMIT_FOR_MOVES_BYTES:
             return False
         self._pool.outgrown.add(origin)
@@ -259,9 +259,9 @@ class MemberChecks:
             raise refusal(StateTooLarge(record.size, record.state_bytes))
         if full is not None and record.size > before.size:
             raise refusal(full)
-        # A call with an outside effect is kept, rather than repeated after the move. The next call starts the move.
+        # A call with an outside effect is kept, rather than repeated after the move. The next write is diverted.
         if self.must_stop_growing(record.origin, record.size, limit) and not pool.execution.effect:
-            raise Replaced(START_MOVE, pack((record.origin, TOO_LARGE_REASON)))
+            raise Replaced(DIVERT_SESSION, pack((record.origin,)))
 
 
 def missing_module_refusal(error: Exception) -> Replaced:

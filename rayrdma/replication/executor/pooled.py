@@ -47,6 +47,7 @@ from rayrdma.replication.pools.member_table import EXECUTE_TIMEOUT_S, MAX_MEMBER
 from rayrdma.replication.pools.members import Member, not_in_pool_error
 from rayrdma.replication.pools.pool_machine import (
     CREATE_MEMBER,
+    DIVERT_SESSION,
     EXPIRE_MEMBER,
     EXPORT_BASE,
     EXPORT_CALLS,
@@ -54,6 +55,7 @@ from rayrdma.replication.pools.pool_machine import (
     EXPORTS,
     GET_MAINTENANCE,
     LOCATE_MEMBER,
+    MAX_TICKET_SESSIONS,
     POOL_READS,
     START_MOVE,
     STOP_MEMBER,
@@ -307,10 +309,12 @@ class PoolExecutor(Executor):
             if method == TRANSACTION:
                 return any([self._admit_call(*each, moment) for each in self._transaction_calls(arguments)])  # noqa: C419
             record = pool.records[call[1][0]]
+            if record.origin in pool.tickets:
+                self._check_diverted_sessions(record.origin)
             if (size := record.size + len(arguments)) > MAX_MEMBER_BYTES:
                 self._check_may_stay(record, moment)
                 if self._checks.must_stop_growing(record.origin, size, self._limit, arguments):
-                    raise Replaced(START_MOVE, pack((record.origin, TOO_LARGE_REASON)))
+                    raise Replaced(DIVERT_SESSION, pack((record.origin,)))
             is_declared = self._admit_call(record, call[0].method, arguments, moment)
             if record.origin in pool.outgrown:
                 self._recorder.start_early(record.origin)
@@ -320,6 +324,15 @@ class PoolExecutor(Executor):
             raise refusal(EnvironmentProblem(str(error))) from None
         except CodeUnavailable as error:
             raise missing_module_refusal(ImportError(f"the call was not executed, because {error}")) from None
+
+    def _check_diverted_sessions(self, origin: str) -> None:
+        """Raise `Replaced` if the running command may follow one that was diverted (rule N4 in `pool_machine`)."""
+        sessions = self._pool.tickets[origin].keys()
+        if self._pool.caller in sessions:
+            raise Replaced(DIVERT_SESSION, pack((origin,)))
+        # The client of an expired session continues in a new one, which could be any.
+        if len(sessions) >= MAX_TICKET_SESSIONS // 2 or not sessions <= self._open.keys():
+            raise Replaced(START_MOVE, pack((origin, TOO_LARGE_REASON)))
 
     def _check_may_stay(self, record: MemberRecord, moment: Moment) -> None:
         """Raise `Replaced` if a member has expired, or must be moved out."""

@@ -34,7 +34,7 @@ from rayrdma.replication.pools.members import (
     MemberGroup,
     has_pooled_handle,
 )
-from rayrdma.replication.serde.calls import error_in, may_import, pack_exception
+from rayrdma.replication.serde.calls import error_in, may_import, pack_exception, raised_in
 from rayrdma.replication.serde.values import dump, load
 from rayrdma.replication.state_machine.actor_machine import lease_seconds_held
 from rayrdma.replication.state_machine.methods import NoLongerReadOnly
@@ -60,7 +60,7 @@ COMMANDS_PER_MAINTENANCE = 16
 MAX_MEMBER_BYTES = 4 << 20
 """The size above which a member is moved out of its pool, because its rollbacks and transactions would stall others."""
 MAX_OUTGROWN_BYTES = 64 << 20
-"""If such a member is found to exceed this size, it takes no more calls until its own processes have started."""
+"""If such a member is found to exceed this size, it takes no more writes until its own processes have started."""
 MAX_UNPICKLED_BYTES = 256 << 20
 """The total size of the calls after which such a member is pickled, although it is about to leave."""
 SLOW_CALL_NS = 100_000_000
@@ -80,13 +80,20 @@ class NotHere(RayrdmaError, RuntimeError):
     Attributes:
         ticket: 0 unless the actor was moved out of the pool. If it was, the pool numbers each session's rejected calls
             from 1, and this is the call's number. The calls are forwarded to the stand-alone actor in that order.
+        is_diverted: whether the actor still takes the calls of other sessions (rule N4 in `pool_machine`).
     """
 
     exit_code = 69
+    is_diverted = False
 
     def __init__(self, ticket: int = 0) -> None:
         super().__init__("the actor is no longer in its pool")
         self.ticket = ticket
+
+
+def is_diversion(response: bytes) -> bool:
+    """Return whether a command's response says that the pool has diverted its session."""
+    return raised_in(response, NotHere) and load(load(response).error).is_diverted
 
 
 class MemberTable(MemberGroup):

@@ -306,6 +306,7 @@ class MemberGroup(ABC):
         size: the total size of all members' records, in bytes.
         recently_read: the ids of members with a ttl that another member's read has reached on this replica. Reads are
             not logged, so a command has yet to renew their ttl.
+        tickets: for each member that is leaving or has left, how many of each session's commands were rejected.
     """
 
     def __init__(
@@ -319,6 +320,7 @@ class MemberGroup(ABC):
         self.guard: TransactionGuard | None = None
         self.size = 0
         self.recently_read: set[str] = set()
+        self.tickets: dict[str, dict[int, int]] = {}
         # An error that forces the current transaction to roll back, even if a method catches it.
         self._abort_error: Exception | None = None
         self._call_stack: list[tuple[str, str]] = []  # the stack of nested calls in progress, as (actor id, method)
@@ -335,6 +337,8 @@ class MemberGroup(ABC):
 
     def run(self, name: str, origin: str, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Call a member's method within the current transaction or read, and return its packed result."""
+        if origin in self.tickets:  # this call could overtake a rejected one of the same thread
+            raise not_in_pool_error(name)
         try:
             if self.guard is not None:
                 self.guard.before_nested_call(origin, method, moment is READ_MOMENT)

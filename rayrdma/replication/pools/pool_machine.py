@@ -7,7 +7,7 @@ actor id. A method name without ``@`` addresses the pool itself. A member that i
 
 Claims:
     P1  Each member returns the results that it would return alone. A transaction changes all its members, or none.
-    P2  A call that fails with `NotHere` was not executed, and the pool executes no later call to that member.
+    P2  A call that fails with `NotHere` was not executed, nor is any later call of its session to that member.
     P3  No member's behaviour or missing dependency prevents the others from being called, stored or restored.
 
 Rules:
@@ -19,6 +19,9 @@ Rules:
         and sends it to the stand-alone actor only if it was not.
     N3  If a replica cannot execute a command, it defers the command in the member's record and continues, unless the
         command may reach other members.
+    N4  If a call is too large for the pool, the leader *diverts* its session: the member rejects that session's
+        commands, and all transactions, but serves other callers until `START_MOVE`. A client with several calls in
+        flight must then send its reads of that member as commands, so that they cannot overtake a rejected call.
 """
 
 from __future__ import annotations
@@ -43,6 +46,7 @@ from rayrdma.replication.serde.values import dump, load
 
 CREATE_MEMBER, STOP_MEMBER, EXPIRE_MEMBER, TRANSACTION, LOCATE_MEMBER = "make", "stop", "expire", "together", "where"
 START_MOVE, FINISH_MOVE, REPORT_MOVE_ERROR, REMOVE_EXPIRED, CLOSE_POOL = "move out", "moved", "stuck", "tidy", "close"
+DIVERT_SESSION = "divert"
 """The method names of the pool's own commands, which `Pool` maps to its handlers. Stored logs contain them."""
 FIND_MEMBER, LIST_MEMBERS, EXPORT_MEMBER, GET_MAINTENANCE = "find", "list", "export", "chores"
 EXPORT_BASE, EXPORT_CALLS, EXPORT_STATE = "export the base", "export the calls", "export the state"
@@ -154,6 +158,7 @@ class Pool(MemberTable):
             TRANSACTION: lambda moment, calls: self.run_marked_transaction(calls, moment),
             LOCATE_MEMBER: self._locate,
             START_MOVE: self._start_move,
+            DIVERT_SESSION: self._divert,
             FINISH_MOVE: self._finish_move,
             REPORT_MOVE_ERROR: self._report_move_error,
             REMOVE_EXPIRED: self._remove_expired,
@@ -225,7 +230,7 @@ class Pool(MemberTable):
         if record is None or (record.leaves and not record.trouble):
             raise NotHere
         self.remove(origin)
-        self._tickets.pop(origin, None)
+        self.tickets.pop(origin, None)
 
     def _expire(self, moment: Moment, origin: str) -> None:
         """Remove a member and raise `NotHere`. The leader proposes this in place of a call after the ttl expired."""
@@ -244,7 +249,7 @@ class Pool(MemberTable):
             return origin in self.moved and self.moved[origin].home
         record.used = moment.time_ns
         self.recently_read.discard(origin)
-        return record.trouble if record.leaves else True
+        return record.trouble if origin in self.tickets else True
 
     def _start_move(self, moment: Moment, origin: str, why: str) -> None:
         """Stop a member from taking calls in the pool (N2), and raise `NotHere`.
@@ -253,11 +258,19 @@ class Pool(MemberTable):
         """
         if (record := self.records.get(origin)) is not None and not record.leaves:
             self.freeze(record, why)
-            self._tickets[origin] = {}
+            self.tickets.setdefault(origin, {})
         raise self._not_here(origin)
 
+    def _divert(self, moment: Moment, origin: str) -> None:
+        """Raise `NotHere` in place of a call that has to wait for its member's move (N4)."""
+        self.tickets.setdefault(origin, {})
+        self.outgrown.add(origin)
+        error = self._not_here(origin)
+        error.is_diverted = True
+        raise error
+
     def _not_here(self, origin: str) -> NotHere:
-        if (tickets := self._tickets.get(origin)) is None:
+        if (tickets := self.tickets.get(origin)) is None:
             return NotHere()
         tickets[self.caller] = tickets.pop(self.caller, 0) + 1
         if len(tickets) > MAX_TICKET_SESSIONS:
@@ -293,7 +306,7 @@ class Pool(MemberTable):
                 self.remove(record.origin)
         for origin in ended:
             if self.moved.pop(origin, None) is not None:
-                del self._tickets[origin]
+                del self.tickets[origin]
         return before - len(self.records)
 
     def _close(self, moment: Moment) -> bool:
@@ -346,7 +359,7 @@ class Pool(MemberTable):
             ]
         self.recently_read &= self.records.keys()
         needs_command = [origin for origin in (*self.markers.suspects, *self.recently_read) if origin in self.records]
-        leaving = [origin for origin in self._tickets if origin in self.records]
+        leaving = [origin for origin in self.tickets if origin in self.records]
         moved = {origin: departure.name for origin, departure in self.moved.items()}
         needs_command, seconds = sorted({*needs_command} - {*leaving}), (self._no_expiry_before_ns - time) / 1e9
         outgrown = tuple(sorted(self.outgrown - {*leaving}))
@@ -365,7 +378,7 @@ class Pool(MemberTable):
         for member in self.loaded.values():
             if member.unsaved_bytes:
                 self.pack(member)
-        return ENCODE(([*self.records.values()], self.classes, self.moved, self._tickets, "", self._closed))
+        return ENCODE(([*self.records.values()], self.classes, self.moved, self.tickets, "", self._closed))
 
     def pieces(self) -> Sequence[bytes]:
         """Return the snapshot as a single piece."""
@@ -373,8 +386,9 @@ class Pool(MemberTable):
 
     def restore(self, data: bytes) -> None:
         """Replace the pool's state with a snapshot's. No member's code runs, because members are loaded lazily."""
-        records, classes, self.moved, self._tickets, _, self._closed = _decode(data)
+        records, classes, self.moved, self.tickets, _, self._closed = _decode(data)
         self.replace_members(records, classes)
+        self.outgrown = {record.origin for record in records if record.origin in self.tickets and not record.leaves}
         self._no_expiry_before_ns = 0.0
 
 

@@ -1,0 +1,150 @@
+"""A call that is too large for the pool waits for its actor's move. Other callers continue (rule N4 of pools)."""
+
+import asyncio
+import os
+import time
+from pathlib import Path
+
+import pytest
+import ray
+from ray.exceptions import GetTimeoutError
+
+import rayrdma
+from rayrdma.actors.objects.direct.ray_hooks import SWITCH
+from rayrdma.actors.objects.refs.pooled_ref import MoveFailed
+from rayrdma.actors.objects.services import pool_controller
+from rayrdma.mutants.diff import read_patches
+from rayrdma.replication.executor import member_checks, pooled
+from tests.actors.objects.services.test_handover import LIMIT, Move, Notes
+from tests.mutation import rejecting_missing_names
+from tests.simulated import in_client
+from tests.simulation.mutants.mutant import Mutant
+from tests.simulation.test_execution_rules import install
+
+HUGE = bytes(10 * LIMIT)
+PATCHES = read_patches(Path(__file__).with_name("diverted_sessions.diff"))
+
+
+@pytest.fixture(autouse=True)
+def _low_limit(world):
+    world.linker.patch(member_checks, "MAX_OUTGROWN_BYTES", len(HUGE))
+
+
+def blocking(notes):
+    notes.add(HUGE)
+    first = notes.get()
+    notes.add("later")
+    return first
+
+
+def through_ray(notes, switch="0"):
+    os.environ[SWITCH] = switch
+    notes.add.remote(HUGE)
+    time.sleep(1)
+    return ray.get([notes.get.remote(), notes.add.remote("later")])[0]
+
+
+def remote(notes):
+    return through_ray(notes, "1")
+
+
+def awaited(notes):
+    async def main():
+        write = asyncio.ensure_future(notes.add.call_async(HUGE))
+        await asyncio.sleep(1)
+        return (await asyncio.gather(notes.get.call_async(), notes.add.call_async("later"), write))[0]
+
+    return asyncio.run(main())
+
+
+def only_the_caller_waits(world, caller=awaited, kills_leader=False):
+    move = Move(world)
+    read = in_client(world, caller, move.notes)
+    time.sleep(0.7)
+    if kills_leader:
+        os.kill(move.neighbour.status().leader.pid, 9)
+    time.sleep(2)
+    other = in_client(world, lambda notes: notes.add("other") and notes.get(), move.notes)
+    time.sleep(2)
+    assert other.done()
+    assert other.result() == ["other"]
+    move.finish()
+    assert read.result() == ["other", HUGE]
+    assert move.notes.get() == move.restored() == ["other", HUGE, "later"]
+
+
+def divert(notes):
+    with pytest.raises(GetTimeoutError):
+        notes.add.options(timeout=0.5)(HUGE)
+
+
+def reused_session(world):
+    move = Move(world)
+    divert(move.notes)
+    try:
+        move.notes.add.options(timeout=0.5)("other")
+    finally:
+        assert move.finish() == ["other"]
+
+
+def nested_call(world):
+    move = Move(world)
+    move.notes.add.remote(HUGE)
+    move.neighbour.copy_to(move.notes)
+    assert move.finish() == [HUGE]
+
+
+def expired_session(world):
+    move, admit = Move(world), pooled.PoolExecutor.admit
+
+    def expire_and_admit(self, *args):
+        for sessions in self.machine.tickets.values():
+            for session in sessions.keys() - {self.machine.caller}:
+                self._open.pop(session, None)
+        return admit(self, *args)
+
+    divert(move.notes)
+    world.linker.patch(pooled.PoolExecutor, "admit", expire_and_admit)
+    other = in_client(world, lambda notes: notes.add("other"), move.notes)
+    time.sleep(2)
+    assert not other.done()
+    move.finish()
+    assert other.result() == "other"
+
+
+SCENARIOS = {each.__name__: each for each in (only_the_caller_waits, reused_session, nested_call, expired_session)}
+
+
+@pytest.mark.parametrize("kills_leader", [False, True])
+@pytest.mark.parametrize("caller", [blocking, through_ray, remote, awaited])
+def test_only_the_caller_waits_and_its_calls_keep_their_order(world, caller, kills_leader):
+    only_the_caller_waits(world, caller, kills_leader)
+
+
+@pytest.mark.parametrize("scenario", [reused_session, nested_call, expired_session])
+def test_the_pool_rejects_exactly_the_calls_that_could_overtake(world, scenario):
+    scenario(world)
+
+
+def test_a_restore_finishes_the_move(world):
+    move = Move(world)
+    divert(move.notes)
+    move.notes.add(1)
+    assert move.restored() == move.finish() == [1]
+
+
+def test_the_caller_learns_why_the_move_fails(world):
+    for module in member_checks, pooled:
+        world.linker.patch(module, "MAX_MEMBER_BYTES", LIMIT)
+    world.linker.patch(pool_controller, "MIN_FREE_RAM_BYTES", 1 << 60)
+    notes = rayrdma.replicated(Notes).options(pool="pool").remote()
+    with pytest.raises(MoveFailed, match="free memory"):
+        notes.add.options(timeout=5)(HUGE)
+    notes.stop()
+
+
+@pytest.mark.parametrize("patch", PATCHES, ids=lambda patch: patch.name)
+def test_a_mutant_is_caught(world, patch, monkeypatch):
+    install(Mutant(patch.name, "", patch.edits), monkeypatch)
+    with rejecting_missing_names(), pytest.raises(AssertionError):
+        SCENARIOS[patch.told_by](world)
