@@ -16,6 +16,7 @@ import ray
 
 from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process
+from rayrdma.replication.serde import collector
 
 
 class Forkable(Protocol):
@@ -62,6 +63,7 @@ class ForkHooks:
             )
 
     def _after_fork_in_child(self) -> None:
+        collector.resume_in_child()
         self.parent_had_ray = ray.is_initialized()
         for forkable in list(self._registered):
             forkable.forked()

@@ -25,10 +25,12 @@ from hashlib import blake2b
 from itertools import chain
 from marshal import dumps
 from types import FunctionType, ModuleType
-from typing import Any
+from typing import Any, TypeAlias
 
+from rayrdma.replication.serde.collector import without_collections
+from rayrdma.replication.serde.frames import is_pandas
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
-from rayrdma.replication.serde.state_parts import kept_content
+from rayrdma.replication.serde.state_parts import kept_content, reducer_for
 
 MARSHAL_TYPES = frozenset({int, float, complex, str, bytes, bool, type(None)})
 """The scalar types, which marshal serializes to the same bytes in every process."""
@@ -44,9 +46,19 @@ MAX_QUICK_PARTS, MAX_QUICK_ITEMS = 5_000, 200_000
 """The number of containers and instances, and of the values in them, up to which callers can wait for a digest."""
 MARSHAL_VERSION = 2
 """The last marshal version whose output does not depend on whether two equal values are the same object."""
+HEAP_TYPE_FLAG = 1 << 9
+PICKLE_HOOKS = frozenset(
+    {"__new__", "__slots__", "__reduce__", "__reduce_ex__", "__getstate__", "__getnewargs__", "__getnewargs_ex__"}
+    | {"__class__", "__getattribute__"}
+)
+"""The attributes with which a class changes what pickle sees of its instances."""
+
+Opener: TypeAlias = Callable[[Any], tuple[str, Any]]
+_Links: TypeAlias = tuple[int, list[int], bool]
+"""The index of a part, those of the parts in it, and whether their order is ignored."""
 
 
-def digest(value: Any, opener: Callable[[Any], tuple[str, Any]] | None = None) -> int:
+def digest(value: Any, opener: Opener | None = None) -> int:
     """Return a 64-bit hash that is equal for equal values, regardless of PYTHONHASHSEED.
 
     Args:
@@ -54,33 +66,46 @@ def digest(value: Any, opener: Callable[[Any], tuple[str, Any]] | None = None) -
     Raises:
         TypeError: a part of the value cannot be pickled.
     """
-    opener = opener or decompose_part
+    return without_collections(lambda: _refine(*_first_colours(value, opener or decompose_part)))
+
+
+def _first_colours(value: Any, opener: Opener) -> tuple[list[int], list[_Links]]:
+    """Return the colour of each part's scalar content, and the links of the parts that contain other parts."""
     # All non-scalar parts. The list also keeps the temporaries from ``__reduce_ex__`` alive, so their ids stay unique.
     found: list[Any] = [[value]]
     indexes = {id(found[0]): 0}
-    parts: list[tuple[int, list[int], bool]] = []
+    hashes: list[bytes] = []
+    links: list[_Links] = []
+    are_scalars, new_hash = MARSHAL_TYPES.issuperset, blake2b(digest_size=8).copy
     for part in found:  # breadth-first: the loop appends to the list
         tag, content = opener(part)
-        inner: list[Any] = []
-        if not MARSHAL_TYPES.issuperset(map(type, content)):
-            inner = [each for each in content if type(each) not in MARSHAL_TYPES]
-            content = [each if type(each) in MARSHAL_TYPES else ... for each in content]
-            for each in inner:
-                if indexes.setdefault(id(each), len(found)) == len(found):
-                    found.append(each)
-        own = blake2b(digest_size=8)
-        for start in range(0, len(content) or 1, ITEMS_PER_CHUNK):
-            own.update(dumps((tag, content[start : start + ITEMS_PER_CHUNK]), MARSHAL_VERSION))
-        parts.append((int.from_bytes(own.digest(), "big"), [indexes[id(each)] for each in inner], tag == "set"))
+        if not are_scalars(map(type, content)):
+            inner, content = [], [*content]
+            for position, each in enumerate(content):
+                if type(each) not in MARSHAL_TYPES:
+                    content[position] = ...
+                    inner.append(index := indexes.setdefault(id(each), len(found)))
+                    if index == len(found):
+                        found.append(each)
+            links.append((len(hashes), inner, tag == "set"))
+        own = new_hash()
+        own.update(dumps((tag, content[:ITEMS_PER_CHUNK]), MARSHAL_VERSION))
+        if len(content) > ITEMS_PER_CHUNK:
+            for start in range(ITEMS_PER_CHUNK, len(content), ITEMS_PER_CHUNK):
+                own.update(dumps((tag, content[start : start + ITEMS_PER_CHUNK]), MARSHAL_VERSION))
+        hashes.append(own.digest())
+    return [*map(int.from_bytes, hashes)], links
 
-    colours = [own for own, _, _ in parts]
-    distinct = len(set(colours))
+
+def _refine(first: list[int], links: list[_Links]) -> int:
+    """Mix the colours of the parts along their links, and return the digest."""
+    colours, distinct = first, len(set(first))
     for _ in range(MAX_ROUNDS):
-        # hash() of integers, unlike that of strings, is the same in every process.
-        colours = [
-            hash((own, *(sorted if unordered else iter)([colours[i] for i in inner]))) if inner else own
-            for own, inner, unordered in parts
-        ]
+        previous, colours = colours.__getitem__, first.copy()
+        for index, inner, is_unordered in links:
+            mixed = map(previous, inner)
+            # hash() of integers, unlike that of strings, is the same in every process.
+            colours[index] = hash((first[index], *(sorted(mixed) if is_unordered else mixed)))
         distinct, distinct_before = len(set(colours)), distinct
         if distinct <= distinct_before:
             break
@@ -127,6 +152,8 @@ def decompose_part(part: Any, kept_cached: frozenset[str] = frozenset()) -> tupl
     if kind is set or kind is frozenset:
         plain = sorted(dumps(each, MARSHAL_VERSION) for each in part if type(each) in MARSHAL_TYPES)
         return "set", [*plain, *(each for each in part if type(each) not in MARSHAL_TYPES)]
+    if (names := _names_if_plain(kind)) and kind not in dispatch_table and (attributes := part.__getstate__()):
+        return "object", [*names, *attributes, *attributes.values()]  # a shortcut to the result at the end
     if isinstance(part, HASHED_BY_NAME_TYPES):
         return "name", [_stable_name(part)]
     if isinstance(part, ModuleType):
@@ -159,6 +186,17 @@ def decompose_part(part: Any, kept_cached: frozenset[str] = frozenset()) -> tupl
         *(items or ()),
         *chain.from_iterable(pairs or ()),
     ]
+
+
+@cache
+def _names_if_plain(kind: type) -> tuple[Any, ...]:
+    """Return the start of `decompose_part`'s content if a class has only a ``__dict__`` to pickle, and else nothing."""
+    is_plain = all(
+        each.__flags__ & HEAP_TYPE_FLAG and PICKLE_HOOKS.isdisjoint(vars(each)) for each in kind.__mro__[:-1]
+    )
+    if not is_plain or cached_property_names(kind) or reducer_for(kind) or is_pandas(kind):
+        return ()
+    return _stable_name(kind), "__newobj__"
 
 
 def _is_own(definition: Any) -> bool:

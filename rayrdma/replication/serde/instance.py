@@ -10,6 +10,7 @@ from typing import Any
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde import pickling
+from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.pickling import is_importable
 from rayrdma.replication.serde.state import PICKLERS
@@ -79,6 +80,6 @@ def load_state(state: bytes, kind: type, load: Callable[[bytes], Any] = load) ->
     """Load an instance that `pack_state` has pickled, given its class."""
     token = _LOADING_CLASS.set(kind)
     try:
-        return load(state)
+        return without_collections(load, state)
     finally:
         _LOADING_CLASS.reset(token)

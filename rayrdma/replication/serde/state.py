@@ -16,6 +16,7 @@ from types import FunctionType, MethodType, SimpleNamespace
 from typing import Any
 
 from rayrdma.replication.serde.awaitables import WithTasks
+from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.frames import is_frame, is_pandas
 from rayrdma.replication.serde.linked import Flattened
 from rayrdma.replication.serde.paths import path_to
@@ -176,7 +177,7 @@ def _write(value: Any, new_pickler: NewPickler, reducers: _Pass, max_bytes: floa
     root = root.value if isinstance(root, WithTasks) else root
     reducers.instance, cls = (None, root) if isinstance(root, type) else (root, type(root))
     reducers.actor_class = getattr(pickler, "omitted_class", cls)
-    pickler.dump(value)
+    without_collections(pickler.dump, value)
     return pieces
 
 

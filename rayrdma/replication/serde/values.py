@@ -17,6 +17,7 @@ import msgspec
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.frames import is_pandas
 from rayrdma.replication.serde.paths import named_parts
@@ -111,7 +112,7 @@ def load_own(data: bytes) -> Any:
 def load_snapshot(data: bytes) -> Any:
     """Load the state in a snapshot, even if release 5ff93e9 wrote an exception into it that pickle cannot recreate."""
     try:
-        return load(data)
+        return without_collections(load, data)
     except TypeError:
         return load_repairing(data)
 

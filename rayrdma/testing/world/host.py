@@ -73,7 +73,7 @@ class Host:
         linker.replace(atexit, "register", lambda function, *args: function)
         linker.replace(atexit, "unregister", lambda function: None)
         linker.replace(gc, "callbacks", [])
-        linker.allow(gc, "get_referents", "is_tracked")
+        linker.allow(gc, "disable", "enable", "isenabled", "get_referents", "is_tracked")
         linker.substitute(fork_call, lambda function, timeout_s: _ForkedCall(kernel, function))
         linker.substitute(release_free_heap, lambda: None)
         for module in signal, subprocess, tempfile:

@@ -14,6 +14,7 @@ import numpy
 import pytest
 from hypothesis import given
 
+from rayrdma.replication.serde import digest as digests
 from rayrdma.replication.serde.digest import digest
 from tests.replication.states import STATES, Colour, Order, Point, Slots
 
@@ -168,3 +169,23 @@ def test_an_instance_of_a_local_class_has_the_same_digest_in_another_process() -
     script = f"import pickle, sys, {digest.__module__} as module; print(module.digest(pickle.load(sys.stdin.buffer)))"
     output = subprocess.check_output([sys.executable, "-c", script], input=cloudpickle.dumps(state))
     assert int(output) == digest(state)
+
+
+@pytest.mark.parametrize("base", [object, dict, list, Exception, Slots, Decimal])
+@pytest.mark.parametrize(
+    "members",
+    [
+        {},
+        {"__slots__": ("b",)},
+        {"__getstate__": lambda self: 1},
+        {"__getnewargs__": lambda self: (1,)},
+        {"__reduce__": lambda self: (int, ())},
+    ],
+)
+def test_the_shortcut_for_plain_instances_changes_no_digest(base, members, monkeypatch):
+    kind = type("Kind", (type("Parent", (base,), members),), {})
+    empty, filled = kind.__new__(kind), kind.__new__(kind)
+    filled.a, filled.b = [empty], filled
+    quick = digest(filled)
+    monkeypatch.setattr(digests, "_names_if_plain", lambda kind: ())
+    assert digest(filled) == quick
