@@ -171,8 +171,14 @@ class Auditor(Follower):
             self.unverified = {}
         return super().apply(slot, batch)
 
-    def _digest_after(self, info: MethodInfo, actors: Actors, is_transaction: bool, is_sampled: bool, time: int) -> int:
-        """Return the digest for the outcome of a command that has just run, or 0 to leave it to an audit."""
+    def _digest_after(
+        self, info: MethodInfo, actors: Actors, is_transaction: bool, is_sampled: bool, time: int, known: int
+    ) -> int:
+        """Return the digest for the outcome of a command that has just run, or 0 to leave it to an audit.
+
+        Args:
+            known: the digest, if a trial has computed it; otherwise 0.
+        """
         if not info.names:
             return 0
         digest = 0
@@ -182,7 +188,7 @@ class Auditor(Follower):
             self._probation |= {actors[0]: left - 1} if left > 1 else {}
             is_sampled = True
         if must_verify or (is_sampled and self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES)):
-            digest = state_digest(lambda: self.state_digest(actors, is_transaction))
+            digest = known or state_digest(lambda: self.state_digest(actors, is_transaction))
         elif time >= self._call_digests.available_ns and info.is_user_code:
             with self._call_digests.spending(time):
                 if self._may_digest_call(info, actors):

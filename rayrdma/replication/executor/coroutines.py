@@ -29,7 +29,7 @@ from rayrdma.replication.serde.instance import load_state, pack_state
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outcomes import method_names
+from rayrdma.replication.state_machine.outcomes import StateDigester, method_names
 from rayrdma.replication.state_machine.verifier import Difference
 
 MAX_TRIAL_TAIL_COMMANDS = 256
@@ -166,11 +166,11 @@ class CoroutineExecutor(StandAloneExecutor):
         self.size, self._saved = saved.size, None
         self._on_new_state()
 
-    def _reproduces(self, command: Call, before: SavedState) -> bool:
+    def _reproduces(self, command: Call, before: SavedState, expected: StateDigester) -> bool:
         if before.image is not None and len(before.image.tail) > MAX_TRIAL_TAIL_COMMANDS:
             return True
         with self._copy_of(_without_digest(before)) as copy:
-            if reproduces(self.machine, command, copy):
+            if reproduces(self.machine, command, copy, expected):
                 return True
         with self._copy_of(_without_digest(before)) as copy:  # an earlier command may be at fault
             return not _has_reproduced_tail(copy, before)

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable
+from functools import cache, partial
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -45,7 +46,7 @@ from rayrdma.replication.executor.commands import (
     refusal,
     too_large_for_state,
 )
-from rayrdma.replication.state_machine.outcomes import outcome_of
+from rayrdma.replication.state_machine.outcomes import StateDigester, outcome_of, state_digest
 
 MAX_TRIAL_NS = 100_000_000
 """A call that took longer than this gets no trial, which would take as long again."""
@@ -62,11 +63,11 @@ class Savepoint(NamedTuple):
 
     Attributes:
         check: takes the command's result. If the command must not be logged, it rolls it back and raises `Replaced`.
-        reproduces: returns whether a trial on a copy of the earlier state leads to the same state.
+        reproduces: returns whether a trial on a copy of the earlier state leads to the given digest.
     """
 
     check: Callable[[bytes], None]
-    reproduces: Callable[[], bool]
+    reproduces: Callable[[StateDigester], bool]
 
 
 class Executor(Auditor):
@@ -174,7 +175,7 @@ class Executor(Auditor):
             raise self._step_down_error
         if execution.unreproduced and (error := self._abandon_rollback()):
             raise refusal(error)
-        effect, clock_ns, is_sampled = execution.effect, execution.clock_ns, False
+        effect, clock_ns, is_sampled, digest = execution.effect, execution.clock_ns, False, None
         if savepoint is not None:
             is_quick = self._host.clock() - began < MAX_TRIAL_NS
             savepoint.check(result)
@@ -187,7 +188,8 @@ class Executor(Auditor):
                 and not info.changes_globals
                 and self.is_below(addressed, MAX_AUTOMATIC_STATE_BYTES)
             ):
-                effect = "" if savepoint.reproduces() else TRIAL_DIFFERS
+                digest = cache(partial(state_digest, partial(self.state_digest, addressed, False)))
+                effect = "" if savepoint.reproduces(digest) else TRIAL_DIFFERS
         participants = self.take_participants()
         actors, findings = participants or addressed, NO_FINDINGS
         if effect and not by_state and info.names:
@@ -205,7 +207,8 @@ class Executor(Auditor):
             return result, Outcome(clock_ns=clock_ns, findings=findings) if clock_ns or findings else None
         if len(actors) > 1 and not participants:  # a transaction that was rolled back
             return result, outcome_of(info.method, result, clock_ns=clock_ns, findings=findings)
-        state_hash = self._digest_after(info, actors, bool(participants), is_sampled, command[2].time_ns)
+        known = 0 if digest is None or participants else digest()
+        state_hash = self._digest_after(info, actors, bool(participants), is_sampled, command[2].time_ns, known)
         return result, outcome_of(
             info.method, result, state_hash, self.sent_digest(actors), clock_ns, participants, findings
         )

@@ -37,6 +37,7 @@ from rayrdma.replication.serde.instance import load_state
 from rayrdma.replication.serde.values import check_copyable, load
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
+from rayrdma.replication.state_machine.outcomes import StateDigester
 
 TOO_LARGE_REASON = f"it has grown to more than {MAX_MEMBER_BYTES >> 20} MB"
 MIN_POOL_LIMIT_FOR_MOVES_BYTES = 256 << 20
@@ -193,7 +194,7 @@ class MemberChecks:
             info.number = max(info.number, 2 * largest_number(arguments)) if is_harmless else 0
             self._next_check_ns = moment.time_ns + CHECK_TIME_DIVISOR * (spent_ns + pool.clock() - began)
 
-        def trial() -> bool:
+        def trial(expected: StateDigester) -> bool:
             before = saved[origin]
             if len(saved) > 1 or before.since or pool.participants or member.has_called_others:
                 return True  # a copy cannot call other members, so only followers can check this command
@@ -201,7 +202,7 @@ class MemberChecks:
             try:
                 value = load_state(before.state, member.use_modules())
                 copy = copy_for_trial(member, value, before.mail, record.atomic)
-                return reproduces(member, (info.method, arguments, moment), copy)
+                return reproduces(member, (info.method, arguments, moment), copy, expected)
             finally:
                 pool.markers.end_call()
 

@@ -75,7 +75,7 @@ from rayrdma.replication.state_machine.dry_run import pack_refusal
 from rayrdma.replication.state_machine.methods import by_state_methods, is_marked_read_only
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, read_command
-from rayrdma.replication.state_machine.outcomes import call_name, method_names
+from rayrdma.replication.state_machine.outcomes import StateDigester, call_name, method_names
 from rayrdma.replication.state_machine.verifier import Difference
 from rayrdma.version import FORMAT
 
@@ -214,11 +214,11 @@ class StandAloneExecutor(Executor):
         self.machine.replace_state(load_state(saved.state, type(self.machine.value)), Outbox(saved.outbox))
         self.size, self._saved = saved.size, None
 
-    def _reproduces(self, command: Call, before: SavedState) -> bool:
+    def _reproduces(self, command: Call, before: SavedState, expected: StateDigester) -> bool:
         """Return whether a command that has just run leaves the same state on a copy of the state before it."""
         machine, value = self.machine, load_state(before.state, type(self.machine.value))
         copy = copy_for_trial(machine, value, before.outbox, isinstance(machine, AtomicMachine))
-        return reproduces(machine, command, copy)
+        return reproduces(machine, command, copy, expected)
 
     def export_state(self, actors: Actors) -> bytes:
         try:

@@ -7,7 +7,6 @@ the same differences.
 from __future__ import annotations
 
 import gc
-from collections.abc import Iterator
 from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
@@ -16,7 +15,7 @@ from rayrdma.replication.serde.awaitables import LOOP_TYPES
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outcomes import state_digest
+from rayrdma.replication.state_machine.outcomes import StateDigester, state_digest
 
 MAX_SEARCHED_PARTS = 200_000
 """How many objects of a state are searched for sets."""
@@ -32,31 +31,32 @@ def copy_for_trial(actor: ActorMachine, value: Any, outbox: bytes, is_atomic: bo
     return copy
 
 
-def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine) -> bool:
+def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine, expected: StateDigester) -> bool:
     """Return whether a command that ``actor`` has just executed leaves the same state when a copy replays it.
 
     Args:
         copy: a copy of the actor from before the command.
+        expected: returns the actor's digest, or 0 if it has none.
     """
-    shared = {id(each) for each in _sets_in(actor.value)}  # for example in an enum's member, which is not copied
-    for each in _sets_in(copy.value):
+    sets = _sets_in(copy.value)
+    shared = {*map(id, sets and _sets_in(actor.value))}  # for example in an enum's member, which is not copied
+    for each in sets:
         if id(each) not in shared:
             _reorder(each)
     copy.execution = actor.execution
     with actor.execution.replaying():
         copy.call(*call)
-    return state_digest(copy.digest) == state_digest(actor.digest)
+    return state_digest(copy.digest) == expected() or not expected()
 
 
-def _sets_in(value: Any) -> Iterator[set[Any]]:
-    found, seen = [value], {id(value)}
-    for part in found:  # breadth-first: the loop appends to the list
-        if type(part) is set and len(part) > 1:
-            yield part
-        for inner in filter(gc.is_tracked, gc.get_referents(part) if len(found) < MAX_SEARCHED_PARTS else ()):
-            if id(inner) not in seen and not isinstance(inner, _SHARED_TYPES):
-                seen.add(id(inner))
-                found.append(inner)
+def _sets_in(value: Any) -> list[set[Any]]:
+    seen, level = {id(value): value}, [value]
+    while level and len(seen) < MAX_SEARCHED_PARTS:
+        inner = {id(each): each for each in filter(gc.is_tracked, gc.get_referents(*level))}
+        skipped = {kind for kind in {*map(type, inner.values())} if issubclass(kind, _SHARED_TYPES)}
+        level = [each for key, each in inner.items() if key not in seen and type(each) not in skipped]
+        seen |= inner
+    return [each for each in seen.values() if type(each) is set and len(each) > 1]
 
 
 def _reorder(elements: set[Any]) -> None:

@@ -67,5 +67,5 @@ def test_a_rollback_reports_a_tail_that_it_has_not_reproduced(earlier):
 
 @pytest.mark.parametrize(("earlier", "method"), [("add", "add"), ("add", "draw"), ("draw", "add")])
 def test_a_trial_blames_a_method_only_for_its_own_difference(earlier, method):
-    _, savepoint, _ = executed(earlier, method)
-    assert savepoint.reproduces() == (method == "add")
+    sessions, savepoint, _ = executed(earlier, method)
+    assert savepoint.reproduces(sessions.machine.digest) == (method == "add")
