@@ -47,8 +47,8 @@ def row(key):
     return [key, str(key), 0.5]
 
 
-def one_large(key):
-    return bytes(30 << 20 if key == 100 else 1)
+def one_large(key, megabytes=30):
+    return bytes(megabytes << 20 if key == 100 else 1)
 
 
 def timed(call, *args):
@@ -99,6 +99,7 @@ CASES = {
     "dict-stored": {"keys_per_call": 10, "is_stored": True},
     "dict-bulk": {"keys_per_call": BULK_KEYS},
     "dict-30MB": {"keys_per_call": 1, "value": one_large},
+    "dict-70MB": {"keys_per_call": 1, "value": partial(one_large, megabytes=70)},
     "class": {"keys_per_call": 1, "read": "count"},
     "class-bulk": {"keys_per_call": BULK_KEYS, "read": "count"},
     "atomic": {"keys_per_call": 10, "read": "count", "atomic": True},

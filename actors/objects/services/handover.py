@@ -26,6 +26,7 @@ from rayrdma.replication.executor.catch_up import CatchUp
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import (
+    DIVERT_SESSION,
     EXPORT_BASE,
     EXPORT_CALLS,
     EXPORT_MEMBER,
@@ -51,13 +52,14 @@ class Base(NamedTuple):
     token: bytes
 
 
-def fetch_base(pool: PoolRef, actor_id: str, used_token: bytes = b"") -> Base | None:
+def fetch_base(pool: PoolRef, actor_id: str, used_token: bytes = b"", diverted: list[str] | None = None) -> Base | None:
     """Copy a member while its pool keeps serving. Return None if it is gone, or is frozen and no longer loaded.
 
     Args:
         used_token: the token of a base that is too old.
+        diverted: as for `Recorder.export_base`.
     """
-    while found := pool.call(EXPORT_BASE, actor_id, used_token, timeout=REQUEST_TIMEOUT_S):
+    while found := pool.call(EXPORT_BASE, actor_id, used_token, diverted, timeout=REQUEST_TIMEOUT_S):
         token, (record, pooled), state = found[0], read_export(found[1]), bytearray()
         while exported := pool.call(EXPORT_STATE, actor_id, token, len(state), timeout=REQUEST_TIMEOUT_S):
             part, is_last = exported
@@ -82,6 +84,8 @@ class PoolHandover:
     def __init__(self, pool: PoolRef, base: MemberRecord, token: bytes, reason: str) -> None:
         self._pool_ref, self._actor_id, self._class_key = pool.ref, base.origin, base.key
         self._token, self._reason, self._position = token, reason, 0
+        self._is_verified = base.verify
+        self._different: set[str] = set()  # the methods that have behaved differently in the new actor
 
     @cached_property
     def _pool(self) -> PoolRef:
@@ -93,7 +97,12 @@ class PoolHandover:
     def catch_up(self, log: LogClient) -> None:
         """Freeze the member, and give the new actor's log its final state. Raise an error if that is impossible."""
         if not (is_repeated := self._approach(log)):
-            self._copy_state(log)  # the cause may not recur, so copy the member once more while it takes calls
+            # The cause may not recur, so copy the member once more while it takes calls.
+            is_repeated = self._copy_state(log) or self._approach(log)
+        if not (is_repeated or self._is_verified):  # it does recur, so the calls that cause it have to wait
+            with contextlib.suppress(NotHere):  # the normal result
+                self._call(DIVERT_SESSION)
+            self._copy_state(log, sorted(self._different))
             is_repeated = self._approach(log)
         with contextlib.suppress(NotHere):  # the normal result
             self._call(START_MOVE, self._reason)
@@ -120,16 +129,17 @@ class PoolHandover:
             calls += part
             if not is_last:
                 continue
-            if not _submit(log, bytes(calls)):
+            if (verdict := _submit(log, bytes(calls))) is not True:
+                self._different.update(verdict or ())
                 break
             self._position, calls = end, bytearray()
             if not remaining or time.monotonic() > deadline:
                 return True
         return False
 
-    def _copy_state(self, log: LogClient) -> bool:
+    def _copy_state(self, log: LogClient, diverted: list[str] | None = None) -> bool:
         """Replace the new actor's state by a newer copy of the member. Return whether that copy is from its freeze."""
-        if (base := fetch_base(self._pool, self._actor_id, self._token)) is not None:
+        if (base := fetch_base(self._pool, self._actor_id, self._token, diverted)) is not None:
             record, self._token, self._position = base.record, base.token, 0
         elif (export := self._call(EXPORT_MEMBER)) is not None:
             record, self._token = read_export(export)[0], b""
@@ -148,7 +158,7 @@ class PoolHandover:
         self._call(FINISH_MOVE, cloudpickle.dumps(ActorRef(name, spec, directory_name)), timeout=ANNOUNCE_TIMEOUT_S)
 
 
-def _submit(log: LogClient, catch_up: bytes) -> bool | None:
-    """Execute a `CATCH_UP` command. Return whether the new actor has matched the member, or None if it has failed."""
-    is_equal: bool | None = result(log.command(CATCH_UP, catch_up, REQUEST_TIMEOUT_S))
-    return is_equal
+def _submit(log: LogClient, catch_up: bytes) -> list[str] | bool | None:
+    """Execute a `CATCH_UP` command. Return True, the methods that behave differently, or None if it has failed."""
+    verdict: list[str] | bool | None = result(log.command(CATCH_UP, catch_up, REQUEST_TIMEOUT_S))
+    return verdict

@@ -11,7 +11,7 @@ keeps taking calls, so its move has another order:
 2. A stand-alone actor is created from that pickle. Neither lookups nor restores see it yet.
 3. Its manager repeats the recorded calls until few are left (``handover.py``). If one differs, it takes a new pickle.
 4. The manager commits `START_MOVE`, repeats the last calls, makes the actor visible, and commits `FINISH_MOVE`. The
-   member's callers wait only for this step, unless a call is too large for the pool (rule N4).
+   member's callers wait only for this step, unless their own calls are too large or unrepeatable (rule N4).
 
 Every step is idempotent, so a restarted pool controller or the next cluster can repeat it. If the stand-alone actor has
 been stopped by then, only `FINISH_MOVE` is repeated (``persistence/interrupted_moves.py``). There are no locks.

@@ -220,7 +220,9 @@ class Pipeline:
             self.stop_waiting(call, now)
         else:
             del self._in_flight[reply.number]
-            if call is not None:
+            if call is not None and self._is_diverted_read(call, response):
+                self._held.append(call)  # it is sent again as a command, which diverts the later ones too
+            elif call is not None:
                 call.on_response(response)
             elif isinstance(response, Opened):
                 self._session.open(response.session)
@@ -276,6 +278,11 @@ class Pipeline:
             return now >= pending.call.reorder_until
         # An abandoned command of another session is early only after a rejection, so it can never execute.
         return pending.command is not None and pending.command.session != self._session.id
+
+    def _is_diverted_read(self, call: Call, response: Any) -> bool:
+        if call.read is None or type(response) is not bytes:
+            return False
+        return self._session.record_diversion(call.read.method, response) and call.is_ordered_read
 
     def _dispatch(self, call: Call) -> None:
         # Only the log orders calls. A read enters it if a command is in flight, and otherwise later commands wait.

@@ -57,6 +57,12 @@ class Session:
         self.last += 1
         return Command(self.id, self.last, oldest or self.last, method, arguments)
 
+    def record_diversion(self, method: str, response: bytes) -> bool:
+        """Return whether a pool has diverted a call, and record its actor if so."""
+        if is_diverted := is_diversion(response):
+            self.diverted.add(method.rpartition("@")[2])
+        return is_diverted
+
     def must_log_read(self, method: str) -> bool:
         """Return whether a read that bypasses the log could overtake one of this client's commands."""
         return bool(self.unsettled or (self.diverted and method.rpartition("@")[2] in self.diverted))
@@ -76,8 +82,8 @@ class Session:
                 if command.number > self.last:  # `next_command` was interrupted
                     self.last = command.number
                 self.unsettled.pop(command.number, None)
-                if type(response) is bytes and may_have_raised(response) and is_diversion(response):
-                    self.diverted.add(command.method.rpartition("@")[2])
+                if type(response) is bytes and may_have_raised(response):
+                    self.record_diversion(command.method, response)
         return is_expired and not repeated
 
 

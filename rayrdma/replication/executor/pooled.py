@@ -310,7 +310,7 @@ class PoolExecutor(Executor):
                 return any([self._admit_call(*each, moment) for each in self._transaction_calls(arguments)])  # noqa: C419
             record = pool.records[call[1][0]]
             if record.origin in pool.tickets:
-                self._check_diverted_sessions(record.origin)
+                self._check_diverted(record.origin, call[0].method)
             if (size := record.size + len(arguments)) > MAX_MEMBER_BYTES:
                 self._check_may_stay(record, moment)
                 if self._checks.must_stop_growing(record.origin, size, self._limit, arguments):
@@ -325,10 +325,10 @@ class PoolExecutor(Executor):
         except CodeUnavailable as error:
             raise missing_module_refusal(ImportError(f"the call was not executed, because {error}")) from None
 
-    def _check_diverted_sessions(self, origin: str) -> None:
-        """Raise `Replaced` if the running command may follow one that was diverted (rule N4 in `pool_machine`)."""
+    def _check_diverted(self, origin: str, method: str) -> None:
+        """Raise `Replaced` if the running command has to wait for its member's move (rule N4 in `pool_machine`)."""
         sessions = self._pool.tickets[origin].keys()
-        if self._pool.caller in sessions:
+        if self._pool.caller in sessions or self._recorder.is_diverted(origin, method):
             raise Replaced(DIVERT_SESSION, pack((origin,)))
         # The client of an expired session continues in a new one, which could be any.
         if len(sessions) >= MAX_TICKET_SESSIONS // 2 or not sessions <= self._open.keys():
@@ -372,7 +372,7 @@ class PoolExecutor(Executor):
         result = self._pool.call(*command)
         self._recorder.record(*command, result, began_ns)
         if call is not None and (self._execution.effect or any(name in self.findings for name in call[0].names)):
-            self._recorder.require_state(call[1][0])
+            self._recorder.require_state(call[1][0], call[0].method)
         self.delay_ms = self._recorder.delay_ms if self._recordings else None
         return result
 

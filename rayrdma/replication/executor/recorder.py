@@ -7,7 +7,7 @@ throttles the member's calls so that the new actor can repeat them faster than t
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from hashlib import blake2b
 from itertools import count
 
@@ -17,9 +17,10 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import BackgroundCall, Moment
 from rayrdma.replication.executor.catch_up import CatchUp, RecordedCall, hash_result
 from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES
-from rayrdma.replication.pools.member_table import MAX_UNPICKLED_BYTES
+from rayrdma.replication.pools.member_table import MAX_UNPICKLED_BYTES, NotHere
 from rayrdma.replication.pools.members import Member
 from rayrdma.replication.pools.pool_machine import Pool
+from rayrdma.replication.serde.calls import pack_exception
 
 MAX_RECORDING_NS, MAX_UNREQUESTED_NS = 60_000_000_000, 10_000_000_000
 """The age at which a recording is dropped because its move has evidently failed, and because no move has begun."""
@@ -49,6 +50,8 @@ class Recording:
         costs_ns: for each number of calls, an estimate of how long transferring and repeating them takes.
         size: the memory that the calls take, in bytes.
         is_repeatable: whether every call so far can be repeated.
+        unrepeatable: the methods that have spoiled this recording, or an earlier one of the member.
+        diverts: whether the calls of those methods have to wait for the move.
         exported: the range of calls that the new actor has fetched last, and their encoded `CatchUp`.
         next_call_ns: by `_lane`, the time before which the next call is delayed.
     """
@@ -62,6 +65,7 @@ class Recording:
         self.began_ns, self.is_requested, self.exported = now_ns, False, (0, 0, b"")
         self.next_call_ns: dict[tuple[str, bool], int] = {}
         self.is_repeatable = not self.base.since
+        self.unrepeatable, self.diverts = set[str](), False
         self._slowdown, self._first_fetch_ns = 1.0, 0
         member.has_called_others = False
 
@@ -72,8 +76,9 @@ class Recording:
         transfer_ns = size * THROTTLE_NS_PER_BYTE * (self.size + THROTTLE_STEP_BYTES) // THROTTLE_STEP_BYTES
         cost_ns = max(2 * (now_ns - began_ns), transfer_ns)
         self.size, self.commands = self.size + size, self.commands + (call.moment is not None)
-        # A verified actor may not depend on an unverified replay.
-        self.is_repeatable &= not (self.member.has_called_others or self.base.verify)
+        if self.is_repeatable and self.member.has_called_others:
+            self.spoil(call.method)
+        self.is_repeatable &= not self.base.verify  # a verified actor may not depend on an unverified replay
         if self.is_repeatable:
             self.calls.append(call)
             self.costs_ns.append(self.costs_ns[-1] + cost_ns)
@@ -81,6 +86,11 @@ class Recording:
         rivals = sum(each > now_ns + MIN_THROTTLE_NS // 2 for each in self.next_call_ns.values())  # they share the rate
         cost_ns = int(cost_ns * self._slowdown * (1 + rivals))
         self.next_call_ns[lane] = max(began_ns + cost_ns, min(earlier_ns + cost_ns, now_ns + MAX_THROTTLE_NS))
+
+    def spoil(self, *methods: str) -> None:
+        """Record that a call cannot be repeated, and its method if callers address it directly."""
+        self.is_repeatable = False
+        self.unrepeatable.update(methods)
 
     @property
     def has_failed(self) -> bool:
@@ -146,6 +156,7 @@ class Recorder:
         if pickling is None:
             pool.pack(member)
         recording = self.recordings[origin] = Recording(member, next(self._secrets), pickling, pool.clock())
+        recording.unrepeatable.update(old.unrepeatable if old else ())
         return recording
 
     def _recording_for(self, method: str) -> Recording | None:
@@ -167,10 +178,13 @@ class Recorder:
             or not (recording.commands and recording.is_repeatable)
         ):
             return pool.read(method, arguments, dry_run)
+        if self.is_diverted(recording.base.origin, called := method.rpartition("@")[0]):
+            return pack_exception(NotHere(is_diverted=True))
         key, times_ns, began_ns, execution.has_read_effect = next(self._secrets), list[int](), pool.clock(), False
         with execution.repeatable_read(key, times_ns):
             result = pool.read(method, arguments, False)
-        recording.is_repeatable &= not execution.has_read_effect
+        if execution.has_read_effect:
+            recording.spoil(called)
         call = _describe(recording.member, method, arguments, None, result)
         self._add(recording, replace(call, read_key=key, read_times_ns=times_ns), began_ns)
         return result
@@ -181,10 +195,15 @@ class Recorder:
         if recording.size > MAX_UNPICKLED_BYTES or now_ns > recording.began_ns + max_age_ns:
             del self.recordings[recording.base.origin]
 
-    def require_state(self, origin: str) -> None:
+    def require_state(self, origin: str, *methods: str) -> None:
         """Make a member's move copy its state again, because it has done something that cannot be repeated."""
         if (recording := self.recordings.get(origin)) is not None:
-            recording.is_repeatable = False
+            recording.spoil(*methods)
+
+    def is_diverted(self, origin: str, method: str) -> bool:
+        """Return whether a method's calls have to wait for their member's move, because it could not repeat them."""
+        recording = self.recordings.get(origin)
+        return recording is not None and recording.diverts and method in recording.unrepeatable
 
     def _is_complete(self, recording: Recording) -> bool:
         """Return whether a recording has everything that has changed its member. A rollback replaces the member."""
@@ -202,15 +221,20 @@ class Recorder:
         delay_ns = recording.next_call_ns.get(_lane(method.rpartition("@")[0], arguments), 0) - self._pool.clock()
         return delay_ns / 1e6 if delay_ns > MIN_THROTTLE_NS else 0.0
 
-    def export_base(self, origin: str, used_token: bytes) -> tuple[bytes, bytes] | None:
+    def export_base(
+        self, origin: str, used_token: bytes, diverted: Sequence[str] | None = None
+    ) -> tuple[bytes, bytes] | None:
         """Execute the read `EXPORT_BASE`: return the token of a recording, and its exported base without the state.
 
         Args:
             used_token: the token of a recording that is of no more use to the new actor, or empty.
+            diverted: if given, these methods and the other unrepeatable ones wait for the move. The member must
+                already have executed `DIVERT_SESSION`.
         """
         if (recording := self._start(origin, used_token)) is None:
             return None
-        recording.is_requested = True
+        recording.is_requested, recording.diverts = True, diverted is not None
+        recording.unrepeatable.update(diverted or ())
         return recording.token, ENCODE((replace(recording.base, state=b""), recording.member.pooled))
 
     def export_state(self, origin: str, token: bytes, start: int) -> tuple[bytes, bool] | None:

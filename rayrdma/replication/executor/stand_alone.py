@@ -315,8 +315,8 @@ class StandAloneExecutor(Executor):
             self._methods, self.findings = {}, {}
         return result
 
-    def _catch_up(self, arguments: bytes, with_reads: bool) -> str:
-        """Execute a `CATCH_UP` command. Return a method that behaves differently, or an empty string."""
+    def _catch_up(self, arguments: bytes, with_reads: bool) -> list[str]:
+        """Execute a `CATCH_UP` command, and return the methods that behave differently."""
         catch_up = read_catch_up(arguments)
         self.time = max(self.time, catch_up.time_ns)
         if catch_up.state:
@@ -328,24 +328,24 @@ class StandAloneExecutor(Executor):
         for method in dict.fromkeys(call.method for call in catch_up.calls):
             if (described := self.describe(method, b"")) is not None:
                 described[0].digests = 0 if method in different else EARLY_DIGESTS
-        return min(different, default="")
+        return sorted(different)
 
     def _execute_catch_up(self, arguments: bytes) -> tuple[bytes, Outcome]:
-        """Execute a `CATCH_UP` command first. Its result says whether nothing differed, and is None if it failed."""
-        is_equal = None
+        """Execute a `CATCH_UP` command first. Its result is True, the methods that differed, or None if it failed."""
+        verdict: list[str] | bool | None = None
         with suppress(Exception):  # this process cannot load something; the move's last attempt reports what
-            is_equal = not self._catch_up(arguments, with_reads=True)
+            verdict = self._catch_up(arguments, with_reads=True) or True
         if self.is_user_actor(""):
             self._unaudited[""] = COMMANDS_PER_LARGE_AUDIT
-        return (result := dump(is_equal, "the result")), Outcome(result)
+        return (result := dump(verdict, "the result")), Outcome(result)
 
     def _replay_catch_up(self, arguments: bytes) -> bytes:
         assert self._expected is not None
         stored = next(self._expected)
         assert stored is not None
-        was_equal = load(stored.result)  # if not, a later command replaces the state
-        if was_equal is not None and (method := self._catch_up(arguments, with_reads=False)) and was_equal:
-            names = method_names(type(self.machine.value).__name__, method)
+        verdict = load(stored.result)  # unless it is True, a later command replaces the state
+        if verdict is not None and (methods := self._catch_up(arguments, with_reads=False)) and verdict is True:
+            names = method_names(type(self.machine.value).__name__, methods[0])
             text = f"replaying {''.join(names) or 'a call'} has another outcome than it had in the actor's pool"
             self.verifier.differences.setdefault("", Difference(text, self._slot, (names,) if names else ()))
         return stored.result

@@ -84,15 +84,15 @@ class NotHere(RayrdmaError, RuntimeError):
     """
 
     exit_code = 69
-    is_diverted = False
+    is_diverted = False  # for the stored results of earlier releases
 
-    def __init__(self, ticket: int = 0) -> None:
+    def __init__(self, ticket: int = 0, is_diverted: bool = False) -> None:
         super().__init__("the actor is no longer in its pool")
-        self.ticket = ticket
+        self.ticket, self.is_diverted = ticket, is_diverted
 
 
 def is_diversion(response: bytes) -> bool:
-    """Return whether a command's response says that the pool has diverted its session."""
+    """Return whether a response says that its call has to wait for a move, although other calls continue."""
     return raised_in(response, NotHere) and load(load(response).error).is_diverted
 
 

@@ -19,9 +19,9 @@ Rules:
         and sends it to the stand-alone actor only if it was not.
     N3  If a replica cannot execute a command, it defers the command in the member's record and continues, unless the
         command may reach other members.
-    N4  If a call is too large for the pool, the leader *diverts* its session: the member rejects that session's
-        commands, and all transactions, but serves other callers until `START_MOVE`. A client with several calls in
-        flight must then send its reads of that member as commands, so that they cannot overtake a rejected call.
+    N4  If a call is too large for the pool, or a move cannot repeat it, the leader *diverts* its session: the member
+        rejects that session's commands, and all transactions, but serves other callers until `START_MOVE`. A client
+        with several calls in flight must then send its reads of that member as commands, so that they keep their order.
 """
 
 from __future__ import annotations
@@ -263,11 +263,10 @@ class Pool(MemberTable):
 
     def _divert(self, moment: Moment, origin: str) -> None:
         """Raise `NotHere` in place of a call that has to wait for its member's move (N4)."""
-        self.tickets.setdefault(origin, {})
-        self.outgrown.add(origin)
-        error = self._not_here(origin)
-        error.is_diverted = True
-        raise error
+        if origin in self.records:
+            self.tickets.setdefault(origin, {})
+            self.outgrown.add(origin)
+        raise NotHere(self._not_here(origin).ticket, is_diverted=True)
 
     def _not_here(self, origin: str) -> NotHere:
         if (tickets := self.tickets.get(origin)) is None:

@@ -1,4 +1,4 @@
-"""A call that is too large for the pool waits for its actor's move. Other callers continue (rule N4 of pools)."""
+"""A call that is too large or unrepeatable waits for its actor's move. Other callers continue (rule N4 of pools)."""
 
 import asyncio
 import os
@@ -12,7 +12,7 @@ from ray.exceptions import GetTimeoutError
 import rayrdma
 from rayrdma.actors.objects.direct.ray_hooks import SWITCH
 from rayrdma.actors.objects.refs.pooled_ref import MoveFailed
-from rayrdma.actors.objects.services import pool_controller
+from rayrdma.actors.objects.services import handover, pool_controller
 from rayrdma.mutants.diff import read_patches
 from rayrdma.replication.executor import member_checks, pooled
 from tests.actors.objects.services.test_handover import LIMIT, Move, Notes
@@ -112,7 +112,61 @@ def expired_session(world):
     assert other.result() == "other"
 
 
-SCENARIOS = {each.__name__: each for each in (only_the_caller_waits, reused_session, nested_call, expired_session)}
+def read_then_write(notes, neighbour, number):
+    read = notes.get_with_pid.remote()
+    ray.get(notes.add.remote(-number))
+    assert -number not in ray.get(read)[0]
+
+
+def await_read_then_write(notes, neighbour, number):
+    async def main():
+        return await asyncio.gather(notes.get_with_pid.call_async(), notes.add.call_async(-number))
+
+    assert -number not in asyncio.run(main())[0][0]
+
+
+def read(notes, neighbour, number):
+    notes.get_with_pid()
+
+
+def write_by_state(notes, neighbour, number):
+    notes.add_declared()
+
+
+def call_neighbour(notes, neighbour, number):
+    notes.copy_to(neighbour)
+
+
+def call_from_neighbour(notes, neighbour, number):
+    neighbour.copy_to(notes)
+
+
+def unrepeatable(world, call=await_read_then_write):
+    def repeat(notes, neighbour):
+        for number in range(1, 100):
+            call(notes, neighbour, number)
+            time.sleep(0.05)
+
+    move, submit, seconds = Move(world), handover._submit, []
+    world.linker.patch(
+        handover, "_submit", lambda log, data: time.sleep(0.5 * (bytes(LIMIT) in data)) or submit(log, data)
+    )
+    other = in_client(world, repeat, move.notes, move.neighbour)
+    while move.notes._info.method_suffix:
+        move.is_paused, began = len(seconds) < 50, time.monotonic()
+        move.notes.add(len(seconds))
+        seconds.append(time.monotonic() - began)
+        time.sleep(0.02)
+    other.result()
+    assert max(seconds) < 0.25
+    assert move.copies == [False, False]
+    assert [each for each in move.finish() if type(each) is int and each >= 0] == [*range(len(seconds))]
+    assert move.notes.get() == move.restored()
+
+
+SCENARIOS = {
+    each.__name__: each for each in (unrepeatable, only_the_caller_waits, reused_session, nested_call, expired_session)
+}
 
 
 @pytest.mark.parametrize("kills_leader", [False, True])
@@ -124,6 +178,13 @@ def test_only_the_caller_waits_and_its_calls_keep_their_order(world, caller, kil
 @pytest.mark.parametrize("scenario", [reused_session, nested_call, expired_session])
 def test_the_pool_rejects_exactly_the_calls_that_could_overtake(world, scenario):
     scenario(world)
+
+
+@pytest.mark.parametrize(
+    "call", [read, read_then_write, await_read_then_write, write_by_state, call_neighbour, call_from_neighbour]
+)
+def test_an_unrepeatable_call_stops_no_other_caller(world, call):
+    unrepeatable(world, call)
 
 
 def test_a_restore_finishes_the_move(world):

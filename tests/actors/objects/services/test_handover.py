@@ -79,6 +79,10 @@ class Notes:
         return self.items if other is None else other.get()
 
     @rayrdma.read
+    def get_with_pid(self):
+        return self.items, SOURCES["undeclared"]()
+
+    @rayrdma.read
     def get_slowly(self):
         time.sleep(1)
         return self.items
@@ -210,11 +214,12 @@ def random_read(world):
 
 def every_call_differs(world):
     move, seen = without_follower_reports(world), []
+    world.linker.patch(recorder.Recorder, "is_diverted", lambda *args: False)  # as if each call had a new method
     while move.notes._info.method_suffix:
         move.is_paused = len(seen) < 3
         seen.append(move.notes.add_pid())
     assert move.finish()[: len(seen) - 1] == seen[:-1]  # the last call ran on the new actor's replicas
-    assert move.copies == [False, True]
+    assert move.copies == [False, False, True]
 
 
 def atomic(world):
