@@ -135,6 +135,7 @@ def _restore(ref: ActorRef, error: Exception) -> ActorRef:
     receiver = receiver_of(ref)
     if ref.spec.is_pool:  # a pool's Ray actor name has a suffix that its stored name lacks
         receiver = msgspec.structs.replace(receiver, name=ref.spec.storage.name)
+    has_lost_majority = isinstance(error, MajorityLost) or isinstance(error.__cause__, MajorityLost)
     deadline = time.monotonic() + TEARDOWN_TIMEOUT_S
     while time.monotonic() < deadline:
         _require_ray(ref, error)
@@ -146,7 +147,7 @@ def _restore(ref: ActorRef, error: Exception) -> ActorRef:
                 return found
             if found is None and not isinstance(error, ActorDiedError):
                 error = ActorStopped(f"{ref.name!r} was stopped, or was lost before it was stored")
-            if found is None or not (isinstance(error, MajorityLost) or _is_being_torn_down(found)):
+            if found is None or not (has_lost_majority or _is_being_torn_down(found)):
                 break
         time.sleep(TEARDOWN_POLL_INTERVAL_S)
     else:

@@ -151,12 +151,12 @@ async def collect_result(ref: ActorRef, ticket: int) -> bytes:
         collector = _collectors[key] = ResultCollector(ref.wait_async, partial(submit_tick, ref))
     try:
         return await collector.collect(ticket)
-    except ActorStopped:
+    except (ActorStopped, MajorityLost) as error:
         if ref.spec.storage is None:
             raise
         why = f"{ref.name!r} was stopped or lost while the call was waiting"
         advice = "call it again, which restores a lost actor; what this call changed before it waited may remain"
-        raise ActorStopped(why, advice) from None
+        raise ActorStopped(why, advice) from (error if isinstance(error, MajorityLost) else None)
     finally:
         if collector.is_idle:
             _collectors.pop(key, None)

@@ -11,6 +11,8 @@ from ray.exceptions import GetTimeoutError, TaskCancelledError
 import rayrdma
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.direct.ray_hooks import SWITCH
+from rayrdma.actors.objects.node.errors import MajorityLost
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.replication.coroutines import scheduler, tail
 from rayrdma.testing import SimulatedCluster
 from rayrdma.testing.world.world import World
@@ -474,3 +476,15 @@ def test_a_call_that_waits_when_its_stored_actor_is_lost_says_to_call_again(worl
         ray.get(waiting)
     box.put("item")
     assert box.get() == "item"
+
+
+@pytest.mark.parametrize("is_direct", ["0", "1"])
+def test_a_waiting_call_gets_the_same_error_if_a_majority_of_the_log_is_lost(world, is_direct):
+    async def lose_majority(*args):
+        raise MajorityLost
+
+    world.kernel.process.environ[SWITCH] = is_direct
+    world.linker.patch(ActorRef, "wait_async", lose_majority)
+    box = rayrdma.replicated(storage_path=world.disk.path)(Mailbox).options(name="box").remote()
+    with pytest.raises(ray.exceptions.ActorDiedError, match="lost while the call was waiting; call it again"):
+        ray.get(box.get.remote())
