@@ -368,7 +368,7 @@ class PoolExecutor(Executor):
         return result
 
     def _run_recorded(self, command: Call) -> bytes:
-        call, began_ns = self.describe(*command[:2]), self._pool.clock()
+        call, began_ns = self.describe(*command[:2]), self._recorder.clock()
         result = self._pool.call(*command)
         self._recorder.record(*command, result, began_ns)
         if call is not None and (self._execution.effect or any(name in self.findings for name in call[0].names)):

@@ -131,6 +131,10 @@ class Recorder:
         self._started: set[str] = set()
         pool.recorded = self.recordings.keys()
 
+    def clock(self) -> int:
+        """Return the time without garbage collections, whose pauses the throttle would otherwise multiply."""
+        return self._pool.clock() - self._pool.markers.gc_ns
+
     def start_early(self, origin: str) -> None:
         """Start a member's first recording now, because it may grow much before the pool controller requests one."""
         if origin not in self._started:
@@ -155,7 +159,7 @@ class Recorder:
             pickling = pool.serialize_in_background(member, lambda: [member.pickled(is_checked=False)])
         if pickling is None:
             pool.pack(member)
-        recording = self.recordings[origin] = Recording(member, next(self._secrets), pickling, pool.clock())
+        recording = self.recordings[origin] = Recording(member, next(self._secrets), pickling, self.clock())
         recording.unrepeatable.update(old.unrepeatable if old else ())
         return recording
 
@@ -180,7 +184,7 @@ class Recorder:
             return pool.read(method, arguments, dry_run)
         if self.is_diverted(recording.base.origin, called := method.rpartition("@")[0]):
             return pack_exception(NotHere(is_diverted=True))
-        key, times_ns, began_ns, execution.has_read_effect = next(self._secrets), list[int](), pool.clock(), False
+        key, times_ns, began_ns, execution.has_read_effect = next(self._secrets), list[int](), self.clock(), False
         with execution.repeatable_read(key, times_ns):
             result = pool.read(method, arguments, False)
         if execution.has_read_effect:
@@ -190,7 +194,7 @@ class Recorder:
         return result
 
     def _add(self, recording: Recording, call: RecordedCall, began_ns: int) -> None:
-        recording.add(call, began_ns, now_ns := self._pool.clock())
+        recording.add(call, began_ns, now_ns := self.clock())
         max_age_ns = MAX_RECORDING_NS if recording.is_requested else MAX_UNREQUESTED_NS
         if recording.size > MAX_UNPICKLED_BYTES or now_ns > recording.began_ns + max_age_ns:
             del self.recordings[recording.base.origin]
@@ -218,7 +222,7 @@ class Recorder:
         """Return how long the leader should wait before it accepts a call."""
         if (recording := self._recording_for(method)) is None:
             return 0.0
-        delay_ns = recording.next_call_ns.get(_lane(method.rpartition("@")[0], arguments), 0) - self._pool.clock()
+        delay_ns = recording.next_call_ns.get(_lane(method.rpartition("@")[0], arguments), 0) - self.clock()
         return delay_ns / 1e6 if delay_ns > MIN_THROTTLE_NS else 0.0
 
     def export_base(
@@ -256,7 +260,7 @@ class Recorder:
         if position < first:  # a delayed duplicate must not replace what the new actor is reading
             return None
         if position == end:
-            calls = recording.fetch(position, self._pool.clock())
+            calls = recording.fetch(position, self.clock())
             end, data = position + len(calls), ENCODE(CatchUp(self._log_time_ns(), calls))
             recording.exported = position, end, data
         stop = start + EXPORT_PART_BYTES

@@ -458,3 +458,17 @@ def test_slow_calls_do_not_freeze_a_member_that_is_already_moving(world):
     world.linker.patch(member_table, "SLOW_CALL_NS", -1)
     assert [ray.get(move.notes.add.remote(item), timeout=2) for item in range(6)] == [*range(6)]
     assert move.finish() == [*range(6)]
+
+
+def test_a_garbage_collection_does_not_delay_the_next_call(world):
+    def collect_and_call(pool, *args):
+        if pool.recorded and not pool.markers.gc_ns:
+            pool.markers.gc_ns, clock = 10**9, pool.clock
+            pool.clock = lambda: clock() + 10**9
+        return call(pool, *args)
+
+    move, call = Move(world), Pool.call_member
+    world.linker.patch(Pool, "call_member", collect_and_call)
+    began = time.monotonic()
+    assert [move.notes.add(1), move.notes.add(2)] == [1, 2]
+    assert time.monotonic() < began + 0.1
