@@ -422,7 +422,9 @@ class StandAloneExecutor(Executor):
     def _vet(self, growth: Growth, arguments: bytes, time: int) -> None:
         """Exempt a method from checks, unless its growth is large relative to the state and may double it each time."""
         growth.number = max(growth.number, 2 * largest_number(arguments))
-        if 4 * growth.bytes_per_call > (self.size if self.size >= COSTLY_CHECK_BYTES else growth.total_bytes):
+        is_new = 4 * growth.bytes_per_call > growth.total_bytes
+        is_costly = self.size >= COSTLY_CHECK_BYTES or (is_new and self._has_costly_snapshot())
+        if 4 * growth.bytes_per_call > (self.size if is_costly else growth.total_bytes):
             growth.vetted_until_ns = 0
         elif time >= growth.vetted_until_ns:
             growth.vetted_until_ns = time + RECHECK_INTERVAL_NS if self.size < CHEAP_CHECK_BYTES else float("inf")

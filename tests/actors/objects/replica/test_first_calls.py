@@ -1,0 +1,42 @@
+"""A state of many objects is checked in a method's first call only, even if it is small in bytes."""
+
+import pytest
+
+import rayrdma
+from rayrdma.replication.executor import member_checks
+from rayrdma.replication.executor.executor import Executor
+from rayrdma.replication.pools import members
+
+
+class Row:
+    pass
+
+
+class Table:
+    def __init__(self, rows):
+        self.rows, self.count = [Row() for _ in range(rows)], 0
+
+    def add(self):
+        self.count += 1
+
+
+@pytest.mark.parametrize("pool", [None, "pool"])
+@pytest.mark.parametrize("rows", [10, 15_000])
+def test_only_a_quick_state_is_checked_again(world, pool, rows):
+    def execute_first(self, command):
+        result = original(self, command)
+        if command[0].startswith("add"):
+            infos.append(self.describe(*command[:2])[0])
+            has_digest.append(bool(result[1].state))
+        return result
+
+    infos, has_digest, original = [], [], Executor.execute_first
+    world.linker.patch(Executor, "execute_first", execute_first)
+    if is_slow := rows > 10:  # pickling takes no virtual time
+        world.linker.patch(members, "SLOW_PICKLE_NS", 0)
+        world.linker.patch(member_checks, "VERY_SLOW_PICKLE_NS", 0)
+    table = rayrdma.replicated(pool=pool)(Table).remote(rows)
+    for _ in range(3):
+        table.add()
+    assert (infos[0].checks == 1) == is_slow
+    assert has_digest == [True, not is_slow, not is_slow]
