@@ -152,8 +152,10 @@ def decompose_part(part: Any, kept_cached: frozenset[str] = frozenset()) -> tupl
     if kind is set or kind is frozenset:
         plain = sorted(dumps(each, MARSHAL_VERSION) for each in part if type(each) in MARSHAL_TYPES)
         return "set", [*plain, *(each for each in part if type(each) not in MARSHAL_TYPES)]
-    if (names := _names_if_plain(kind)) and kind not in dispatch_table and (attributes := part.__getstate__()):
-        return "object", [*names, *attributes, *attributes.values()]  # a shortcut to the result at the end
+    if (names := _names_if_plain(kind)) and kind not in dispatch_table:  # a shortcut to the result at the end
+        attributes = part.__getstate__()
+        if type(attributes) is dict and PICKLE_HOOKS.isdisjoint(attributes):
+            return "object", [*names, *attributes, *attributes.values()]
     if isinstance(part, HASHED_BY_NAME_TYPES):
         return "name", [_stable_name(part)]
     if isinstance(part, ModuleType):

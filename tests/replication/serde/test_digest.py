@@ -4,6 +4,7 @@ import os
 import pickle
 import subprocess
 import sys
+from collections import OrderedDict
 from collections.abc import Iterator
 from decimal import Decimal
 from pathlib import Path
@@ -189,3 +190,14 @@ def test_the_shortcut_for_plain_instances_changes_no_digest(base, members, monke
     quick = digest(filled)
     monkeypatch.setattr(digests, "_names_if_plain", lambda kind: ())
     assert digest(filled) == quick
+
+
+@pytest.mark.parametrize(
+    "attributes", [OrderedDict(a=1), {"__getstate__": lambda: 1}, {"__reduce_ex__": lambda _: (int, ())}]
+)
+def test_the_shortcut_respects_an_instance_that_pickles_differently(attributes, monkeypatch):
+    instance = type("Kind", (), {})()
+    instance.__dict__ = attributes
+    quick = digest(instance)
+    monkeypatch.setattr(digests, "_names_if_plain", lambda kind: ())
+    assert digest(instance) == quick
