@@ -160,15 +160,19 @@ class PoolController:
             background_failures.report(actor_id, MOVE_JOB, error)
             reason = str(error).strip().rpartition("\n")[2] or type(error).__name__
             with contextlib.suppress(RayError, RayrdmaError):  # the next attempt repeats this
-                self._on_move_failed(actor_id, reason, is_outgrown)
+                if self._on_move_failed(actor_id, reason, is_outgrown):
+                    backoff = MIN_MOVE_BACKOFF_S
         self._move_retries[actor_id] = time.monotonic() + backoff, min(2 * backoff, MAX_MOVE_BACKOFF_S)
 
-    def _on_move_failed(self, actor_id: str, reason: str, is_outgrown: bool) -> None:
-        """Give an error to a frozen member's callers. If only diverted ones wait, freeze it for the next attempt."""
+    def _on_move_failed(self, actor_id: str, reason: str, is_outgrown: bool) -> bool:
+        """Give an error to a frozen member's callers. If only diverted ones wait, freeze it and return True."""
         pool = self._pool
         if is_outgrown:
             if pool.call(LOCATE_MEMBER, actor_id) is True:
-                return
+                return False
             if (outline := pool.call(EXPORT_MEMBER, actor_id, False)) and not read_export(outline)[0].leaves:
-                pool.call(START_MOVE, actor_id, TOO_LARGE_REASON)  # it raises `NotHere`
+                with contextlib.suppress(NotHere):  # a frozen member's move has fewer ways to fail
+                    pool.call(START_MOVE, actor_id, TOO_LARGE_REASON)
+                return True
         pool.call(REPORT_MOVE_ERROR, actor_id, f"it must leave its pool, but the move has failed so far: {reason}")
+        return False
