@@ -5,7 +5,7 @@ the actor is elsewhere, `resolve` finds the new location. The call is then repea
 already have been executed.
 
 Any number of threads may share a router, which has no thread lock. Calls from an event loop run their probes and
-recoveries on a temporary thread, under one ``asyncio.Lock`` per loop that keeps the calls in order.
+recoveries on a temporary thread, and `AsyncCallOrder` keeps those calls in order.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ import math
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
-from weakref import WeakValueDictionary
 
 import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
@@ -30,6 +29,7 @@ from rayrdma.actors.objects.direct.handle_queue import HandleQueue
 from rayrdma.actors.objects.direct.object_ref import DirectObjectRef, has_real_refs
 from rayrdma.actors.objects.direct.ray_hooks import can_call_directly
 from rayrdma.actors.objects.direct.sender import sender
+from rayrdma.actors.objects.directory.async_order import AsyncCallOrder
 from rayrdma.actors.objects.directory.recovery import (
     ACTOR_GONE_ERRORS,
     NOT_IN_POOL_ERRORS,
@@ -59,23 +59,6 @@ PROBE_AFTER_IDLE_S = 2.0
 """A router that has been idle for longer than this probes its stored actor before it sends a command."""
 ASYNC_PROBE_TIMEOUT_S = 2.0
 """The timeout of each probe on behalf of an event loop. It is short because the process cannot exit during a probe."""
-
-
-class AsyncCallOrder:
-    """Keeps the order of a handle's calls from event loops while they wait for a probe or a recovery.
-
-    Attributes:
-        probing: how many calls wait for a probe. Later calls queue behind them.
-        waiting: how many calls wait for ``.remote()`` calls. Later calls queue behind them too.
-    """
-
-    def __init__(self) -> None:
-        self.probing = self.waiting = 0
-        self._locks: WeakValueDictionary[asyncio.AbstractEventLoop, asyncio.Lock] = WeakValueDictionary()
-
-    def lock(self) -> asyncio.Lock:
-        """Return the lock of the running event loop."""
-        return self._locks.setdefault(asyncio.get_running_loop(), asyncio.Lock())
 
 
 class CallRouter:
@@ -192,6 +175,7 @@ class CallRouter:
     async def call_async(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], stale: bool) -> Any:
         """Call a method wherever the actor is and return its result, without blocking the event loop."""
         forbid_call_in_method()
+        order, key, has_refs = self._order, object(), has_object_refs(args, kwargs)
 
         async def attempt(router: CallRouter, logged: bool) -> Any:
             ref = router.ref
@@ -199,13 +183,15 @@ class CallRouter:
                 return await start(router, logged)
             except CallSuspended as suspended:
                 ticket = suspended.ticket
+            order.direct.pop(key, None)
             return unpack(await collect_result(ref, ticket))
 
         async def start(router: CallRouter, logged: bool) -> Any:
             ref = router.ref
             if ray_calls.pending and not stale:
                 await ray_calls.wait_async(ref.spec.origin, router)
-            if ref.callers is None or has_object_refs(args, kwargs) or router.remote_calls.any_in_flight:
+            if ref.callers is None or has_refs or router.remote_calls.any_in_flight:
+                order.direct.pop(key, None)
                 submitted = router.remote_calls.call(method, args, kwargs)
                 try:
                     return await submitted
@@ -224,16 +210,23 @@ class CallRouter:
                 raise
             return result(response.result())
 
-        if sender.channels and not stale and (self._queue.unanswered or self._order.waiting):
-            await self._wait_for_sender_async()
-        return await self.with_recovery_async(attempt, self.ref.spec.is_read_only(method))
+        if not stale:
+            if order.waiting or (sender.channels and self._queue.unanswered) or (has_refs and order.direct):
+                await self._wait_for_other_paths(has_refs)
+            order.direct[key] = asyncio.get_running_loop()
+        try:
+            return await self.with_recovery_async(attempt, self.ref.spec.is_read_only(method))
+        finally:
+            order.direct.pop(key, None)
 
-    async def _wait_for_sender_async(self) -> None:
-        """Wait for this handle's direct ``.remote()`` calls. Later calls wait too, so that they keep their order."""
+    async def _wait_for_other_paths(self, is_through_ray: bool) -> None:
+        """Wait for this handle's earlier calls that take another path. Later calls wait too, to keep their order."""
         order = self._order
         order.waiting += 1
         try:
-            async with order.lock():
+            async with order.entry_lock():
+                if is_through_ray:
+                    await order.wait_for_direct_calls()
                 if self._queue.unanswered and self.ref.callers is not None:
                     await DirectObjectRef(self._queue.barrier(self.ref, self._find_again))
         finally:
@@ -356,32 +349,37 @@ class CallRouter:
                 router = router.recover(ref, error, repeatable, timeout)
 
     async def with_recovery_async(
-        self, attempt: Callable[[CallRouter, bool], Awaitable[T]], repeatable: bool = False, again: bool = False
+        self, attempt: Callable[[CallRouter, bool], Awaitable[T]], repeatable: bool = False
     ) -> T:
         """Await ``attempt``, and repeat it at the new location whenever the actor has moved.
 
         Recovery does not block the event loop, and calls keep their order through it.
 
         Args:
-            attempt: takes the router that reaches the actor now, and ``again``.
+            attempt: takes the router that reaches the actor now, and whether the previous attempt has failed there.
             repeatable: whether ``attempt`` may run again if the actor was lost while it ran.
-            again: whether the previous attempt has failed at the same location.
         """
         if self.ref.spec.storage is not None:
             await self._probe_if_idle_async(repeatable)
+        return await self._attempt_async(attempt, repeatable, False)
+
+    async def _attempt_async(
+        self, attempt: Callable[[CallRouter, bool], Awaitable[T]], repeatable: bool, again: bool
+    ) -> T:
         ref = self.ref
         ref.async_calls_in_flight += 1
         try:
             return await attempt(self, again)
         except RECOVERABLE_ERRORS as error:
             reraise_if_from_method(error)
-            async with self._order.lock():
+            async with self._order.recovery_lock():
                 router = await in_new_thread(self.recover, ref, error, repeatable)
+                await router._probe_in_thread(repeatable)  # queueing for the lock again would let later calls overtake
         finally:
             ref.async_calls_in_flight -= 1
         if router is not self and not (ref.async_calls_in_flight or self.remote_calls.any_in_flight):
             self.switch_to(router.ref)
-        return await router.with_recovery_async(attempt, repeatable, router.ref is ref)
+        return await router._attempt_async(attempt, repeatable, router.ref is ref)
 
     def recover(self, ref: ActorRef, error: Exception, repeatable: bool, timeout: float | None = None) -> CallRouter:
         """Return the router with which to repeat a call through ``ref`` that has raised one of `RECOVERABLE_ERRORS`.
@@ -446,10 +444,13 @@ class CallRouter:
                 return
         order.probing += 1
         try:
-            async with order.lock():
-                while not repeatable and time.monotonic() > self._last_used + PROBE_AFTER_IDLE_S:
-                    with contextlib.suppress(GetTimeoutError):
-                        await in_new_thread(self.probe_if_idle, ASYNC_PROBE_TIMEOUT_S)
-                        break
+            async with order.recovery_lock():
+                await self._probe_in_thread(repeatable)
         finally:
             order.probing -= 1
+
+    async def _probe_in_thread(self, repeatable: bool) -> None:
+        is_needed = not repeatable and self.ref.spec.storage is not None
+        while is_needed and time.monotonic() > self._last_used + PROBE_AFTER_IDLE_S:
+            with contextlib.suppress(GetTimeoutError):
+                return await in_new_thread(self.probe_if_idle, ASYNC_PROBE_TIMEOUT_S)

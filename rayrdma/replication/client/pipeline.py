@@ -280,9 +280,11 @@ class Pipeline:
         return pending.command is not None and pending.command.session != self._session.id
 
     def _is_diverted_read(self, call: Call, response: Any) -> bool:
+        """Return whether a pool has diverted a read, or an earlier one that this response would overtake."""
         if call.read is None or type(response) is not bytes:
             return False
-        return self._session.record_diversion(call.read.method, response) and call.is_ordered_read
+        self._session.record_diversion(call.read.method, response)
+        return self._session.is_diverted(call.read.method) and call.is_ordered_read
 
     def _dispatch(self, call: Call) -> None:
         # Only the log orders calls. A read enters it if a command is in flight, and otherwise later commands wait.

@@ -57,15 +57,18 @@ class Session:
         self.last += 1
         return Command(self.id, self.last, oldest or self.last, method, arguments)
 
-    def record_diversion(self, method: str, response: bytes) -> bool:
-        """Return whether a pool has diverted a call, and record its actor if so."""
-        if is_diverted := is_diversion(response):
+    def record_diversion(self, method: str, response: bytes) -> None:
+        """Record a call's actor if the response says that its pool has diverted the call."""
+        if is_diversion(response):
             self.diverted.add(method.rpartition("@")[2])
-        return is_diverted
+
+    def is_diverted(self, method: str) -> bool:
+        """Return whether a pool has diverted one of this client's calls to a method's actor."""
+        return bool(self.diverted) and method.rpartition("@")[2] in self.diverted
 
     def must_log_read(self, method: str) -> bool:
         """Return whether a read that bypasses the log could overtake one of this client's commands."""
-        return bool(self.unsettled or (self.diverted and method.rpartition("@")[2] in self.diverted))
+        return bool(self.unsettled) or self.is_diverted(method)
 
     def on_response(self, command: Command, response: Any, repeated: bool) -> bool:
         """Record the response to a command or its no-op, and return whether to make the call again in a new session.

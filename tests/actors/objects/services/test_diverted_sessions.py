@@ -125,6 +125,14 @@ def await_read_then_write(notes, neighbour, number):
     assert -number not in asyncio.run(main())[0][0]
 
 
+def await_two_reads(notes, neighbour, number):
+    async def main():
+        return await asyncio.gather(notes.get_with_pid.call_async(), notes.get.call_async())
+
+    (first, _), second = asyncio.run(main())
+    assert len(first) <= len(second)
+
+
 def read(notes, neighbour, number):
     notes.get_with_pid()
 
@@ -181,10 +189,52 @@ def test_the_pool_rejects_exactly_the_calls_that_could_overtake(world, scenario)
 
 
 @pytest.mark.parametrize(
-    "call", [read, read_then_write, await_read_then_write, write_by_state, call_neighbour, call_from_neighbour]
+    "call",
+    [
+        read,
+        await_two_reads,
+        read_then_write,
+        await_read_then_write,
+        write_by_state,
+        call_neighbour,
+        call_from_neighbour,
+    ],
 )
 def test_an_unrepeatable_call_stops_no_other_caller(world, call):
     unrepeatable(world, call)
+
+
+@pytest.mark.parametrize("pause_s", [0, 1, 2.2])
+@pytest.mark.parametrize("is_reference", [False, True])
+def test_awaited_writes_keep_their_order_through_probes_and_through_ray(world, pause_s, is_reference):
+    async def main(notes):
+        first = asyncio.ensure_future(notes.add.call_async(HUGE))
+        await asyncio.sleep(pause_s)
+        await asyncio.gather(first, notes.add.call_async(ray.put(1) if is_reference else 1), notes.add.call_async(2))
+
+    move = Move(world)
+    caller = in_client(world, lambda notes: asyncio.run(main(notes)), move.notes)
+    time.sleep(4)
+    move.finish()
+    caller.result()
+    assert move.notes.get() == [HUGE, 1, 2]
+
+
+def test_a_diverted_call_ends_the_backoff_of_failed_moves(world):
+    def fail(*args):
+        attempts.append(args)
+        time.sleep(2)
+        raise RuntimeError("no processes")
+
+    for module in member_checks, pooled:
+        world.linker.patch(module, "MAX_MEMBER_BYTES", LIMIT)
+    world.linker.patch(pool_controller, "move_out", fail)
+    attempts, notes = [], rayrdma.replicated(Notes).options(pool="pool").remote()
+    notes.pad(bytes(LIMIT))
+    while len(attempts) < 5:
+        time.sleep(0.1)
+    with pytest.raises(MoveFailed, match="no processes"):
+        notes.add.options(timeout=8)(HUGE)
 
 
 def test_a_restore_finishes_the_move(world):
