@@ -22,6 +22,7 @@ from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.hosting.reorder_buffer import ReorderBuffer
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.client.failover import ARGUMENT_BYTES_PER_S
 from rayrdma.replication.client.session import noop_for
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.interface import UPGRADE
@@ -35,7 +36,7 @@ MAX_BLOCKED_FORWARDS, FORWARD_OVERFLOW_TIMEOUT_S = 16, 0.05
 retry it. The limit leaves threads for the pool's other actors.
 """
 FORWARD_ATTEMPT_TIMEOUT_S = 1.0
-"""The timeout of each request to the actor's new log. After it, the request is retried."""
+"""The timeout of each request to the actor's new log, besides the time for its arguments. A retry follows."""
 
 
 class Forwarder:
@@ -78,7 +79,7 @@ class Forwarder:
             callers, session = self._session(command.session)
             forwarded = Command(session, command.number, command.done_below, command.method, command.arguments)
             with callers.borrow() as caller:
-                return caller.ask(forwarded, FORWARD_ATTEMPT_TIMEOUT_S)
+                return caller.ask(forwarded, FORWARD_ATTEMPT_TIMEOUT_S + len(command.arguments) / ARGUMENT_BYTES_PER_S)
         raise AskAgain(early=True)
 
     def _open_session(self, session_key: int) -> tuple[SessionPool, int]:

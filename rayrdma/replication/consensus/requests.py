@@ -42,6 +42,7 @@ class RequestQueue:
 
     Args:
         is_alone: returns whether a request must not share a batch.
+        has_result: returns whether a command has been executed, and its result is cached.
     Attributes:
         waiting: the requests that are ready to be proposed, each with its size in bytes.
         backlog: the commands of more than `TURN_BYTES`, and the later commands of their sessions. Each item has the
@@ -50,7 +51,12 @@ class RequestQueue:
         batch_capacity_bytes: the capacity in bytes of a batch with several requests.
     """
 
-    def __init__(self, shape: LogShape, is_alone: Callable[[Request], bool]) -> None:
+    def __init__(
+        self,
+        shape: LogShape,
+        is_alone: Callable[[Request], bool],
+        has_result: Callable[[Command], bool] = lambda _: False,
+    ) -> None:
         self.waiting: deque[tuple[Request, int]] = deque()
         self.backlog: deque[tuple[int, Iterator[tuple[Request, int]]]] = deque()
         self._backlog_counts: Counter[int] = Counter()  # by session
@@ -60,7 +66,7 @@ class RequestQueue:
         # The size limit for a request that has a slot to itself.
         self._max_request_bytes = shape.entry_bytes - Entry.OVERHEAD_BYTES
         self._shape = shape
-        self._is_alone = is_alone
+        self._is_alone, self._has_result = is_alone, has_result
         self._outcome_bytes = TYPICAL_OUTCOME_BYTES if shape.batch_bytes else 0
         # The callback of each queued request, by the request's `_identity`, which a retry shares.
         self._callbacks: dict[Any, ResultCallback] = {}
@@ -92,8 +98,11 @@ class RequestQueue:
         if size <= self._max_request_bytes:
             yield command, size
             return
+        # The last part fetches a cached result. A retry that took as long as the original could time out forever.
+        is_retry = self._has_result(command)
         for part in split_command(command, self._max_request_bytes - CommandPart.OVERHEAD_BYTES):
-            yield part, self._max_request_bytes
+            if not is_retry or part.index == part.parts - 1:
+                yield part, self._max_request_bytes
 
     def admit_turn(self) -> None:
         """Make the next `TURN_BYTES` of the backlog ready to be proposed."""

@@ -12,6 +12,7 @@ from rayrdma.actors.objects.direct.ray_hooks import SWITCH
 from rayrdma.replication.consensus import requests
 from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.replication.consensus.sessions import Sessions
+from rayrdma.replication.serde.calls import pack
 from tests.actors.objects.directory.test_name_races import wait_for
 from tests.simulated import in_client
 
@@ -100,3 +101,13 @@ def test_a_measurement_between_the_turns_does_not_hide_a_large_call_from_the_lim
     world.linker.patch(Sessions, "_apply_part", measure_first)
     with pytest.raises(StateTooLarge):
         blobs.add(bytes(LARGE))
+
+
+def test_a_retry_of_an_executed_call_does_not_log_its_arguments_again(world, turns, pool):
+    blobs, issued = rayrdma.replicated(pool=pool)(Blobs).remote(), []
+    with blobs._info.callers.borrow() as client:
+        response = client.command("add" + blobs._info.method_suffix, pack((bytes(LARGE),)), issued=issued)
+        turns.clear()
+        assert client.ask(issued[0]) == response
+    assert len(turns) == 1
+    assert blobs.sizes() == [LARGE]
