@@ -33,6 +33,11 @@ class AsyncCallOrder:
         """Return the running loop's lock for probes and recoveries."""
         return self._locks.setdefault((asyncio.get_running_loop(), "recovery"), asyncio.Lock())
 
+    def follows_direct_call(self, key: object) -> bool:
+        """Return whether a call in `direct` has an earlier one of its loop there, and so must take the same path."""
+        calls = self.direct.copy()
+        return key in calls and next(each for each, loop in calls.items() if loop is calls[key]) is not key
+
     async def wait_for_direct_calls(self) -> None:
         """Wait until the running loop has no `direct` calls. This is rare, so it polls to keep those calls cheap."""
         interval_s = FIRST_POLL_S

@@ -190,7 +190,8 @@ class CallRouter:
             ref = router.ref
             if ray_calls.pending and not stale:
                 await ray_calls.wait_async(ref.spec.origin, router)
-            if ref.callers is None or has_refs or router.remote_calls.any_in_flight:
+            follows_ray = router.remote_calls.any_in_flight and not order.follows_direct_call(key)
+            if ref.callers is None or has_refs or follows_ray:
                 order.direct.pop(key, None)
                 submitted = router.remote_calls.call(method, args, kwargs)
                 try:
@@ -211,7 +212,8 @@ class CallRouter:
             return result(response.result())
 
         if not stale:
-            if order.waiting or (sender.channels and self._queue.unanswered) or (has_refs and order.direct):
+            changes_path = order.direct and (has_refs or self.remote_calls.any_in_flight)
+            if order.waiting or changes_path or (sender.channels and self._queue.unanswered):
                 await self._wait_for_other_paths(has_refs)
             order.direct[key] = asyncio.get_running_loop()
         try:
@@ -219,13 +221,13 @@ class CallRouter:
         finally:
             order.direct.pop(key, None)
 
-    async def _wait_for_other_paths(self, is_through_ray: bool) -> None:
+    async def _wait_for_other_paths(self, has_refs: bool) -> None:
         """Wait for this handle's earlier calls that take another path. Later calls wait too, to keep their order."""
         order = self._order
         order.waiting += 1
         try:
             async with order.entry_lock():
-                if is_through_ray:
+                if has_refs or self.remote_calls.any_in_flight:
                     await order.wait_for_direct_calls()
                 if self._queue.unanswered and self.ref.callers is not None:
                     await DirectObjectRef(self._queue.barrier(self.ref, self._find_again))

@@ -222,6 +222,20 @@ def test_awaited_writes_keep_their_order_through_probes_and_through_ray(world, p
     assert move.notes.get() == [HUGE, 1, 2]
 
 
+def test_awaited_writes_keep_their_order_around_a_call_through_ray(world):
+    async def main(notes):
+        first = asyncio.ensure_future(notes.add.call_async(HUGE))
+        await asyncio.sleep(0.5)
+        await asyncio.gather(first, notes.pad.remote(ray.put(b"")), notes.add.call_async(1))
+
+    move = Move(world)
+    caller = in_client(world, lambda notes: asyncio.run(main(notes)), move.notes)
+    time.sleep(4)
+    move.finish()
+    caller.result()
+    assert move.notes.get() == [HUGE, 1]
+
+
 def test_a_diverted_call_ends_the_backoff_of_failed_moves(world):
     def fail(*args):
         attempts.append(args)
