@@ -140,8 +140,8 @@ def test_getting_started_prints_what_the_page_says(on_ray: str, tmp_path: Path) 
     (program,) = re.findall(r"```python\n(.*?)```", PAGES["getting-started.md"], re.DOTALL)
     (tmp_path / "shop.py").write_text(program)
     printed, shown = run_in_shell("getting-started.md", tmp_path)
-    # Ray's report of the killed worker may come in between.
-    assert re.findall(r"(?m)^(?:\w+ the kill: )?\d+$", printed) == shown.splitlines()
+    # Ray's report of the killed worker may come in between, even before the end of a line.
+    assert re.findall(r"(?m)(?:before|after) the kill: \d+|^\d+$", printed) == shown.splitlines(), printed
 
 
 @pytest.mark.live
