@@ -93,7 +93,10 @@ class NotHere(RayrdmaError, RuntimeError):
 
 def is_diversion(response: bytes) -> bool:
     """Return whether a response says that its call has to wait for a move, although other calls continue."""
-    return raised_in(response, NotHere) and load(load(response).error).is_diverted
+    if raised_in(response, NotHere):
+        with suppress(Exception):  # a user's exception of the same name may not load
+            return bool(load(load(response).error).is_diverted)
+    return False
 
 
 class MemberTable(MemberGroup):
