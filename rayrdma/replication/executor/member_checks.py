@@ -60,8 +60,11 @@ UNCHECKED_NS_PER_BYTE = 25
 """A member is checked once its slow calls have taken this long per byte of its state, which a check pickles twice."""
 EARLY_CHECKS = 4
 """How many of a method's first calls can be checked if the member is small, but slow to pickle."""
-VERY_SLOW_PICKLE_NS = 100_000_000
-"""If a member takes this long to pickle, only a method's first call is checked, as for a large member."""
+VERY_SLOW_PICKLE_NS, MIN_VERY_SLOW_BYTES = 100_000_000, 1 << 16
+"""If a member takes this long to pickle, only a method's first call is checked, as for a large member.
+
+Below that size, the cause is more likely a busy node, which must not reduce the checks.
+"""
 CHECK_TIME_DIVISOR = 50
 """A leader spends about 1 / `CHECK_TIME_DIVISOR` of its time on routine checks."""
 
@@ -156,7 +159,7 @@ class MemberChecks:
             if may_import(arguments):
                 self._check_arguments(member, info.method, arguments, moment.time_ns)
             return None
-        is_costly = size >= COSTLY_CHECK_BYTES or member.pickle_ns >= VERY_SLOW_PICKLE_NS
+        is_costly = size >= (MIN_VERY_SLOW_BYTES if member.pickle_ns >= VERY_SLOW_PICKLE_NS else COSTLY_CHECK_BYTES)
         if not is_needed and (is_costly or (member.is_slow_to_pickle and info.calls > EARLY_CHECKS)):
             has_room = 2 * (size + number) < MAX_OUTGROWN_BYTES < record.state_bytes
             is_too_slow = member.is_slow_to_pickle and has_room

@@ -32,9 +32,9 @@ def test_only_a_quick_state_is_checked_again(world, pool, rows):
 
     infos, has_digest, original = [], [], Executor.execute_first
     world.linker.patch(Executor, "execute_first", execute_first)
-    if is_slow := rows > 10:  # pickling takes no virtual time
-        world.linker.patch(members, "SLOW_PICKLE_NS", 0)
-        world.linker.patch(member_checks, "VERY_SLOW_PICKLE_NS", 0)
+    is_slow = rows > 10
+    world.linker.patch(members, "SLOW_PICKLE_NS", 0)  # as on a busy node, where any pickle may take long
+    world.linker.patch(member_checks, "VERY_SLOW_PICKLE_NS", 0)
     table = rayrdma.replicated(pool=pool)(Table).remote(rows)
     for _ in range(3):
         table.add()
