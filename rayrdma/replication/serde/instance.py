@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
@@ -30,11 +30,15 @@ class _OmitsOwnClass:
     Otherwise a class that is pickled by value would be repeated in every state.
     """
 
+    ordinary: Container[type]
+
     def __init__(self, kind: type, file: Any, protocol: int) -> None:
         super().__init__(file, protocol)  # type: ignore[call-arg]
         self.omitted_class = kind
 
     def reducer_override(self, part: Any) -> Any:
+        if type(part) in self.ordinary:
+            return NotImplemented
         if part is self.omitted_class:
             return own_class, ()
         return super().reducer_override(part)  # type: ignore[misc]

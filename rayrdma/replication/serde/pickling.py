@@ -10,7 +10,7 @@ from __future__ import annotations
 import copyreg
 import pickle
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from io import BytesIO
 from types import FunctionType
 from typing import Any, ClassVar
@@ -45,11 +45,15 @@ class Pickler(pickle.Pickler):
 
     Attributes:
         reducers: maps any type to a replacement for its ``__reduce__``, or to None. Only a state's pickler has it.
+        ordinary: the types that are known to need no special treatment. A state may hold a million instances of them.
     """
 
     reducers: Mapping[type, Callable[[Any], Any] | None] | None = None
+    ordinary: Container[type] = ()
 
     def reducer_override(self, part: Any) -> Any:
+        if type(part) in self.ordinary:
+            return NotImplemented
         reduce = None if self.reducers is None else self.reducers[type(part)]
         if reduce is not None and (reduced := reduce(part)) is not NotImplemented:
             return reduced
@@ -62,14 +66,30 @@ class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
     """A `Pickler` that is based on cloudpickle, and so includes non-importable classes and functions."""
 
     reducers: Mapping[type, Callable[[Any], Any] | None] | None = None
+    ordinary: Container[type] = ()
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        # cloudpickle's table is a ChainMap. Each miss in it takes longer than pickling a small instance.
+        self.dispatch_table: dict[type, Any] = {}
+        for table in reversed(cloudpickle.CloudPickler.dispatch_table.maps):
+            self.dispatch_table.update(table)
+        super().__init__(*args, **kwargs)
 
     def reducer_override(self, part: Any) -> Any:
+        if type(part) in self.ordinary:
+            return NotImplemented
         reduce = None if self.reducers is None else self.reducers[type(part)]
         if reduce is not None and (reduced := reduce(part)) is not NotImplemented:
             return reduced
         if type(part) in METHOD_TYPES:
             return reduce_generator_function(part)
         return _reduce_exception(part) if isinstance(part, BaseException) else super().reducer_override(part)
+
+
+def is_ordinary(kind: type) -> bool:
+    """Return whether these picklers leave a type's instances to pickle, unless it has one of their ``reducers``."""
+    is_proxy = any("__class__" in vars(base) for base in kind.__mro__[:-1])
+    return not (is_proxy or kind in METHOD_TYPES or issubclass(kind, type | FunctionType | BaseException))
 
 
 def is_importable(kind: type | FunctionType) -> bool:

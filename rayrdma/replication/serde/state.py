@@ -20,7 +20,7 @@ from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.frames import is_frame, is_pandas
 from rayrdma.replication.serde.linked import Flattened
 from rayrdma.replication.serde.paths import path_to
-from rayrdma.replication.serde.pickling import CloudPickler, Pickler
+from rayrdma.replication.serde.pickling import CloudPickler, Pickler, is_ordinary
 from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, warn_safely
 from rayrdma.replication.serde.sentinels import (
     Name,
@@ -58,12 +58,14 @@ class _Pass(dict[type, Reducer | None]):
     Attributes:
         instance: the state that is pickled; None if a class is.
         actor_class: the class whose sentinels are pickled by name.
+        ordinary: the types that this pass has met and that need no reducer.
         arrays, pandas_objects: those that this pass has met.
         losses: for each way in which a copy will differ, with its remedy, the first part that is affected.
     """
 
     def __init__(self, is_strict: bool, flattened: Flattened | None = None, blocks: Blocks | None = None) -> None:
         self._is_strict, self._flattened, self._blocks = is_strict, flattened, blocks
+        self.ordinary: set[type] = set()
         self.arrays: list[Any] = []
         self._storages: dict[tuple[int, int], TensorStorage] = {}
         self.pandas_objects: list[Any] = []
@@ -94,6 +96,8 @@ class _Pass(dict[type, Reducer | None]):
             reducer = reduce_with_attributes
         elif kind is not self.actor_class and may_be_sentinel(kind):
             reducer = self._reduce_sentinel
+        elif is_ordinary(kind):
+            self.ordinary.add(kind)
         self[kind] = reducer
         return reducer
 
@@ -183,7 +187,7 @@ def _write(value: Any, new_pickler: NewPickler, reducers: _Pass, max_bytes: floa
 
 def _pickler(new_pickler: NewPickler, write: Callable[[Any], object], reducers: _Pass) -> Any:
     pickler = new_pickler(SimpleNamespace(write=write), pickle.HIGHEST_PROTOCOL)
-    pickler.reducers = reducers
+    pickler.reducers, pickler.ordinary = reducers, reducers.ordinary
     return pickler
 
 
@@ -250,6 +254,8 @@ def dump_with_code(value: Any, new_pickler: NewPickler = CloudPickler) -> bytes:
 
 class _Measure(Pickler):
     def reducer_override(self, part: Any) -> Any:
+        if type(part) in self.ordinary:
+            return NotImplemented
         return (len, ("",)) if isinstance(part, type | FunctionType) else super().reducer_override(part)
 
 

@@ -106,4 +106,6 @@ class _CostMeter(Pickler):
 
     def reducer_override(self, part: Any) -> Any:
         self._budget.charge(INSTANCE_COST_BYTES)
+        if type(part) in self.ordinary:
+            return NotImplemented
         return (len, ("",)) if isinstance(part, type | FunctionType) else super().reducer_override(part)
