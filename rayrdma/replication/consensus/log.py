@@ -116,7 +116,9 @@ class Replica:
         clock = clock if isinstance(clock, LogClock) else LogClock(clock, clock)
         self.state = ReplicaState(process, machine, self.snapshots, shape, clock, diverged, first, room, new_sessions)
         sessions = self.state.sessions
-        self.requests = RequestQueue(shape, sessions.is_alone, lambda each: sessions.cached_result(each) is not None)
+        self.requests = RequestQueue(
+            shape, sessions.is_alone, lambda each: sessions.cached_result(each) is not None, sessions.substitute
+        )
         self.highest_term_seen = life * COUNTS_PER_INCARNATION
         self.announced_memories = memories
         self._announce = tell

@@ -43,6 +43,7 @@ class RequestQueue:
     Args:
         is_alone: returns whether a request must not share a batch.
         has_result: returns whether a command has been executed, and its result is cached.
+        substitute: `Sessions.substitute`.
     Attributes:
         waiting: the requests that are ready to be proposed, each with its size in bytes.
         backlog: the commands of more than `TURN_BYTES`, and the later commands of their sessions. Each item has the
@@ -56,6 +57,7 @@ class RequestQueue:
         shape: LogShape,
         is_alone: Callable[[Request], bool],
         has_result: Callable[[Command], bool] = lambda _: False,
+        substitute: Callable[[Command], Command | None] = lambda _: None,
     ) -> None:
         self.waiting: deque[tuple[Request, int]] = deque()
         self.backlog: deque[tuple[int, Iterator[tuple[Request, int]]]] = deque()
@@ -66,7 +68,7 @@ class RequestQueue:
         # The size limit for a request that has a slot to itself.
         self._max_request_bytes = shape.entry_bytes - Entry.OVERHEAD_BYTES
         self._shape = shape
-        self._is_alone, self._has_result = is_alone, has_result
+        self._is_alone, self._has_result, self._substitute = is_alone, has_result, substitute
         self._outcome_bytes = TYPICAL_OUTCOME_BYTES if shape.batch_bytes else 0
         # The callback of each queued request, by the request's `_identity`, which a retry shares.
         self._callbacks: dict[Any, ResultCallback] = {}
@@ -100,6 +102,9 @@ class RequestQueue:
             return
         # The last part fetches a cached result. A retry that took as long as the original could time out forever.
         is_retry = self._has_result(command)
+        if not is_retry and (short := self._substitute(command)) is not None:
+            yield short, encoded_size(short)
+            return
         for part in split_command(command, self._max_request_bytes - CommandPart.OVERHEAD_BYTES):
             if not is_retry or part.index == part.parts - 1:
                 yield part, self._max_request_bytes

@@ -337,6 +337,13 @@ class Sessions:
         """Whether this replica has diverged, and should apply nothing until it has installed a snapshot."""
         return False
 
+    def substitute(self, command: Command) -> Command | None:
+        """Return a short command to log in place of a large one that would not be executed, or else None.
+
+        Other commands may be applied first, so the substitute must be correct in every later state.
+        """
+        return None
+
     def working(self, task: str) -> AbstractContextManager[None]:
         """Return a context for work that may take long, so that the other replicas do not suspect this one."""
         return nullcontext()

@@ -80,10 +80,9 @@ class MemberChecks:
 
     def must_stop_growing(self, origin: str, size: int, limit: int, arguments: bytes = b"") -> bool:
         """Request a member's move if it is too large. Return whether the call has to wait for that move."""
-        if size <= MAX_MEMBER_BYTES or limit <= MIN_POOL_LIMIT_FOR_MOVES_BYTES:
-            return False
-        self._pool.outgrown.add(origin)
-        return size > MAX_OUTGROWN_BYTES or small_object_bytes(arguments) > MAX_ARGUMENT_BYTES
+        if _must_move(size, limit):
+            self._pool.outgrown.add(origin)
+        return is_oversized(size, limit, arguments)
 
     def check_create(self, full: StateTooLarge | None, data: bytes, given: bytes) -> None:
         """Raise `Replaced` if a new member does not fit into the pool, and `CodeUnavailable` if it cannot be loaded."""
@@ -269,6 +268,15 @@ class MemberChecks:
         # A call with an outside effect is kept, rather than repeated after the move. The next write is diverted.
         if self.must_stop_growing(record.origin, record.size, limit) and not pool.execution.effect:
             raise Replaced(DIVERT_SESSION, pack((record.origin,)))
+
+
+def _must_move(size: int, limit: int) -> bool:
+    return size > MAX_MEMBER_BYTES and limit > MIN_POOL_LIMIT_FOR_MOVES_BYTES
+
+
+def is_oversized(size: int, limit: int, arguments: bytes) -> bool:
+    """Return whether a call that brings its member to ``size`` has to wait for a move, given the pool's size limit."""
+    return _must_move(size, limit) and (size > MAX_OUTGROWN_BYTES or small_object_bytes(arguments) > MAX_ARGUMENT_BYTES)
 
 
 def missing_module_refusal(error: Exception) -> Replaced:

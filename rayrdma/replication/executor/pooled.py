@@ -27,6 +27,7 @@ from rayrdma.replication.consensus.interface import (
     Moment,
     StateTooLarge,
 )
+from rayrdma.replication.consensus.sessions import replaced
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
@@ -39,7 +40,12 @@ from rayrdma.replication.executor.commands import (
     refusal,
 )
 from rayrdma.replication.executor.executor import Executor, Savepoint
-from rayrdma.replication.executor.member_checks import TOO_LARGE_REASON, MemberChecks, missing_module_refusal
+from rayrdma.replication.executor.member_checks import (
+    TOO_LARGE_REASON,
+    MemberChecks,
+    is_oversized,
+    missing_module_refusal,
+)
 from rayrdma.replication.executor.recorder import Recorder
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord
@@ -83,6 +89,7 @@ class PoolExecutor(Executor):
         super().__init__(pool, most, memories, room, tidy, host)
         self._pool, self._checks = pool, MemberChecks(pool)
         self._methods: dict[tuple[str, str], MethodInfo] = {}  # by class key and method
+        self._limit = 0  # until the first batch brings the real limit, assume that there is no memory for a move
         self._read_counts: dict[str, int] = {}
         self._replayed_moment: Moment | None = None
         self._recorder = recorder = Recorder(pool, lambda: max(self.time, self.clock_ns), host.key)
@@ -288,6 +295,17 @@ class PoolExecutor(Executor):
             self.forget_findings(call_name(record.kind, ""))
 
     # First execution
+
+    def substitute(self, command: Command) -> Command | None:
+        """Divert an oversized call as `admit` would, but before its arguments have passed through the pool's log."""
+        pool, arguments, origin = self._pool, command.arguments, command.method.rpartition("@")[2]
+        record = pool.records.get(origin)
+        if record is None or record.leaves or origin in self.verifier.differences or origin in pool.markers.suspects:
+            return None
+        if record.ttl and pool.is_expired(record, self.current_moment()):
+            return None
+        must_wait = is_oversized(record.size + len(arguments), self._limit, arguments)
+        return replaced(command, DIVERT_SESSION, pack((origin,))) if must_wait else None
 
     def admit(self, call: tuple[MethodInfo, Actors] | None, command: Call) -> bool:
         method, arguments, moment = command
