@@ -6,7 +6,6 @@ from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.replication.executor.commands import Actors
 from rayrdma.replication.executor.stand_alone import StandAloneExecutor
 from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 
 
 class AtomicExecutor(StandAloneExecutor):
@@ -15,7 +14,7 @@ class AtomicExecutor(StandAloneExecutor):
     machine: AtomicMachine
 
     def exempt_from_rollbacks(self, actors: Actors) -> None:
-        if self.is_below(actors, MIN_BACKGROUND_BYTES) or self.machine.begin_checkpoint(self.size) is None:
+        if not self.machine.is_worth_a_fork() or self.machine.begin_checkpoint(self.size) is None:
             self.machine.forget_calls()
 
     def digest_in_background(self, actor: str) -> BackgroundCall | None:

@@ -83,10 +83,10 @@ ITSELF: Actors = ("",)
 CHEAP_CHECK_BYTES = 1 << 16
 """The state size in bytes below which every method is checked again after `RECHECK_INTERVAL_NS`."""
 RECHECK_INTERVAL_NS = 1_000_000_000
+MEASURE_TIME_DIVISOR = 50
+"""Confirming that a state is still large takes at most one part in this many of the time."""
 SLOW_SNAPSHOT_BYTES = RENEWAL_SIZE_FACTOR * MIN_BACKGROUND_BYTES
 """A snapshot that is as much work as this size of built-in values is taken in the background."""
-MIN_COST_AGE_NS, COST_AGE_NS_PER_BYTE = 250_000_000, 4000
-"""The cost of a snapshot is estimated again once the last estimate is older than both."""
 SIZE_MARGIN_BYTES = 1536
 """A call that may bring the state this close to its limit is checked."""
 MAX_KNOWN_METHODS = 1024
@@ -182,13 +182,15 @@ class StandAloneExecutor(Executor):
         # The size is an estimate that grows with every call's arguments, so measure before giving up.
         if max_bytes <= self._at_least[0] and self.time < self._at_least[1] and not is_exact:
             return False
+        began_ns = self._host.clock()
         try:
             if is_smaller(self.machine.value, max_bytes):
                 self._at_least = 0, 0
                 return True
         except Exception:  # the next snapshot reports a state that cannot be pickled
             return self.size < max_bytes
-        self._at_least, self.size = (max_bytes, self.time + RECHECK_INTERVAL_NS), max(self.size, max_bytes)
+        valid_ns = max(RECHECK_INTERVAL_NS, MEASURE_TIME_DIVISOR * (self._host.clock() - began_ns))
+        self._at_least, self.size = (max_bytes, self.time + valid_ns), max(self.size, max_bytes)
         return False
 
     def _save(self) -> SavedState:
@@ -411,8 +413,10 @@ class StandAloneExecutor(Executor):
         number = largest_number(arguments)
         if self.size >= COSTLY_CHECK_BYTES:
             is_known = 4 * growth.bytes_per_call <= self.size
-        else:
-            is_known = time < growth.vetted_until_ns and number <= growth.number
+        else:  # a rising key must not cause a slow check whenever it doubles
+            is_known = time < growth.vetted_until_ns and (
+                number <= growth.number or (number <= self.size and self._has_costly_snapshot())
+            )
         more = SIZE_MARGIN_BYTES + len(arguments) + growth.bytes_per_call + (number if number > growth.number else 0)
         if is_known and self.size + more > self._limit:
             with suppress(UsageError):  # if the state cannot be pickled, the savepoint reports that

@@ -16,12 +16,12 @@ class Table:
     def __init__(self, rows):
         self.rows, self.count = [Row() for _ in range(rows)], 0
 
-    def add(self):
+    def add(self, key=0):
         self.count += 1
 
 
 @pytest.mark.parametrize("pool", [None, "pool"])
-@pytest.mark.parametrize("rows", [10, 15_000])
+@pytest.mark.parametrize("rows", [10, 30_000])
 def test_only_a_quick_state_is_checked_again(world, pool, rows):
     def execute_first(self, command):
         result = original(self, command)
@@ -40,3 +40,6 @@ def test_only_a_quick_state_is_checked_again(world, pool, rows):
         table.add()
     assert (infos[0].checks == 1) == is_slow
     assert has_digest == [True, not is_slow, not is_slow]
+    for key in 1_000, 5_000, 20_000:  # each might be a size to allocate
+        table.add(key)
+    assert (infos[0].checks == 1) == is_slow
