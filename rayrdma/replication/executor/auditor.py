@@ -28,7 +28,6 @@ from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.replication.consensus.log import AUDIT_INTERVAL_MS
 from rayrdma.replication.executor.budget import TimeBudget
 from rayrdma.replication.executor.commands import (
-    COSTLY_CHECK_BYTES,
     MAX_AUTOMATIC_STATE_BYTES,
     MAX_LOGGED_STATE_BYTES,
     Actors,
@@ -154,9 +153,6 @@ class Auditor(Follower):
 
     def exempt_from_rollbacks(self, actors: Actors) -> None:
         """Make sure that no rollback replays the calls that some actors have executed so far."""
-
-    def in_background(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
-        return self._fork(function) if self.size >= COSTLY_CHECK_BYTES else None
 
     def _fork(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
         fork = self._host.fork

@@ -15,7 +15,7 @@ Rules:
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import Any, NamedTuple
 
@@ -32,11 +32,12 @@ from rayrdma.replication.consensus.entries import (
     Outcome,
     Request,
 )
-from rayrdma.replication.consensus.interface import ACCEPT_STATE, Call, Moment
+from rayrdma.replication.consensus.interface import ACCEPT_STATE, BackgroundCall, Call, Moment
 from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT, Sessions, replaced
 from rayrdma.replication.coroutines.planner import Planner
 from rayrdma.replication.executor.auditor import NO_FINDINGS, Auditor, Host, StateDiverged
 from rayrdma.replication.executor.commands import (
+    COSTLY_CHECK_BYTES,
     MAX_AUTOMATIC_STATE_BYTES,
     MAX_LOGGED_STATE_BYTES,
     Actors,
@@ -46,6 +47,7 @@ from rayrdma.replication.executor.commands import (
     refusal,
     too_large_for_state,
 )
+from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 from rayrdma.replication.state_machine.outcomes import StateDigester, outcome_of, state_digest
 
 MAX_TRIAL_NS = 100_000_000
@@ -56,6 +58,8 @@ TRIAL_DIFFERS = (
 )
 MAX_SHARED_SLOT_STATE_BYTES = 1 << 12
 """A method that has logged a larger state than this gets a slot to itself, so that a batch never holds many states."""
+MIN_COST_AGE_NS, COST_AGE_NS_PER_BYTE = 250_000_000, 4000
+"""The cost of a snapshot is estimated again once the last estimate is older than both."""
 
 
 class Savepoint(NamedTuple):
@@ -83,6 +87,7 @@ class Executor(Auditor):
         self._logs_large_states: set[str] = set()  # method names, without an actor id
         self._replacements: dict[int, Replaced] = {}  # by position in that batch
         self._needs_state = False  # whether the running command did something that only the leader can know
+        self._is_slow, self._cost_expiry_ns = False, 0  # the result of `is_slow_to_copy`, and until when it holds
 
     @abstractmethod
     def admit(self, call: tuple[MethodInfo, Actors] | None, command: Call) -> bool:
@@ -95,6 +100,26 @@ class Executor(Auditor):
     @abstractmethod
     def run(self, command: Call) -> bytes:
         """Execute a command for the first time, and return its packed result."""
+
+    @abstractmethod
+    def _has_costly_snapshot(self) -> bool:
+        """Return whether a snapshot is enough work for the background now, whatever its size."""
+
+    def is_slow_to_copy(self) -> bool:
+        if self.copies_in_background and self.time >= self._cost_expiry_ns:
+            with self.working("a snapshot"):
+                self._is_slow = self._has_costly_snapshot()
+            age_ns = min(self.size, MIN_BACKGROUND_BYTES) * COST_AGE_NS_PER_BYTE
+            self._cost_expiry_ns = self.time + max(MIN_COST_AGE_NS, age_ns)
+        return self._is_slow
+
+    def in_background(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
+        is_slow = self.size >= COSTLY_CHECK_BYTES or self._is_slow
+        return self._fork(function) if self.copies_in_background and (is_slow or self._has_costly_snapshot()) else None
+
+    def prefers_background_copy(self, min_bytes: int) -> bool:
+        self._cost_expiry_ns = 0
+        return self.is_slow_to_copy()
 
     def may_log_state(self, info: MethodInfo) -> bool:
         """Return whether a call that is about to be replicated by state can be. Raise `Replaced` if it has to be."""

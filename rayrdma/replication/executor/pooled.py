@@ -127,7 +127,10 @@ class PoolExecutor(Executor):
         return result
 
     def prefers_background_copy(self, min_bytes: int) -> bool:
-        return self.copies_in_background and self.size >= min_bytes
+        return (self.copies_in_background and self.size >= min_bytes) or super().prefers_background_copy(min_bytes)
+
+    def _has_costly_snapshot(self) -> bool:
+        return self._pool.is_slow_to_pickle
 
     def _fork(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
         pool = self._pool

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import NamedTuple
@@ -138,7 +138,6 @@ class StandAloneExecutor(Executor):
         self._read_counts: dict[str, int] = {}
         self._saved: SavedState | None = None  # the current state, if it was pickled for the log after the last command
         self._at_least: tuple[int, int] = 0, 0  # a size that the state was found to reach, and until when to assume so
-        self._is_slow, self._cost_expiry_ns = False, 0  # the result of `is_slow_to_copy`, and until when it holds
 
     def describe(self, method: str, arguments: bytes) -> tuple[MethodInfo, Actors] | None:
         if (call := self._methods.get(method)) is None:
@@ -258,25 +257,11 @@ class StandAloneExecutor(Executor):
         finally:
             self._markers.end_call()
 
-    def is_slow_to_copy(self) -> bool:
-        """Return whether a snapshot is enough work for the background, whatever its size. The result may lag."""
-        if self.copies_in_background and self.time >= self._cost_expiry_ns:
-            with self.working("a snapshot"):
-                self._is_slow = self._has_costly_snapshot()
-            age_ns = min(self.size, MIN_BACKGROUND_BYTES) * COST_AGE_NS_PER_BYTE
-            self._cost_expiry_ns = self.time + max(MIN_COST_AGE_NS, age_ns)
-        return self._is_slow
-
     def _has_costly_snapshot(self) -> bool:
         return self.size >= CHEAP_CHECK_BYTES and is_slow_to_pickle(self.machine.value, SLOW_SNAPSHOT_BYTES)
 
-    def in_background(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
-        is_slow = self.size >= COSTLY_CHECK_BYTES or self._is_slow
-        return self._fork(function) if self.copies_in_background and (is_slow or self._has_costly_snapshot()) else None
-
     def prefers_background_copy(self, min_bytes: int) -> bool:
-        self._cost_expiry_ns = 0
-        if self.is_slow_to_copy():
+        if super().prefers_background_copy(min_bytes):
             return True
         if not self.copies_in_background or self.size < min_bytes or min_bytes >= SLOW_SNAPSHOT_BYTES:
             return False

@@ -12,6 +12,7 @@ import pickle
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from itertools import accumulate
 from typing import NamedTuple, Protocol, TypeAlias
 
 from msgspec.structs import replace
@@ -329,6 +330,15 @@ class MemberGroup(ABC):
     @abstractmethod
     def load_member(self, origin: str) -> Member | None:
         """Return the member with this actor id, loading it if necessary; None if it cannot take calls in this pool."""
+
+    @property
+    def is_slow_to_pickle(self) -> bool:
+        """Whether the members that have changed since their last pickle are, together, enough work for a fork."""
+        costs_ns = accumulate(member.pickle_ns for member in self.loaded.values() if member.calls_since_pickle)
+        return self.size >= MIN_SLOW_PICKLE_BYTES and any(total_ns >= SLOW_PICKLE_NS for total_ns in costs_ns)
+
+    def before_rollback(self, member: Member) -> None:  # noqa: B027
+        """Give a member's record the pickle from which a rollback has to start."""
 
     def record_command(self, member: Member, time: int) -> None:
         """Record that a member has executed a command at the log time ``time``."""
