@@ -49,7 +49,7 @@ from rayrdma.replication.executor.member_checks import (
 from rayrdma.replication.executor.recorder import Recorder
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord
-from rayrdma.replication.pools.member_table import EXECUTE_TIMEOUT_S, MAX_MEMBER_BYTES
+from rayrdma.replication.pools.member_table import MAX_MEMBER_BYTES
 from rayrdma.replication.pools.members import Member, not_in_pool_error
 from rayrdma.replication.pools.pool_machine import (
     CREATE_MEMBER,
@@ -233,11 +233,8 @@ class PoolExecutor(Executor):
 
     def _inspect(self, member: Member, function: Callable[[], int]) -> int:
         """Call a function that may run a member's pickling code, under the watchdog."""
-        self._pool.markers.start_call(member.record.origin, "the pickling of its state", EXECUTE_TIMEOUT_S)
-        try:
+        with self._pool.pickling(member):
             return function()
-        finally:
-            self._pool.markers.end_call()
 
     def is_quick_to_digest(self, actors: Actors) -> bool:
         members = filter(None, map(self._pool.loaded.get, actors))
@@ -254,9 +251,9 @@ class PoolExecutor(Executor):
     def exempt_from_rollbacks(self, actors: Actors) -> None:
         for member in filter(None, map(self._pool.loaded.get, actors)):
             if member.rolls_back:  # any other member is pickled when it joins a transaction
-                self._forget_calls(member)
+                self._forget_calls(member, self._pool.pack if member.record.verify else self._pool.checkpoint)
 
-    def _forget_calls(self, member: Member | None) -> None:
+    def _forget_calls(self, member: Member | None, pickle: Callable[[Member], None]) -> None:
         """Pickle a member, so that no rollback replays its calls so far. They may not be repeatable."""
         if (
             member is not None
@@ -265,7 +262,7 @@ class PoolExecutor(Executor):
             and self._pool.may_pickle
             and not member.running
         ):
-            self._pool.pack(member)
+            pickle(member)
 
     def sent_digest(self, actors: Actors) -> int:
         total = 0
@@ -416,7 +413,7 @@ class PoolExecutor(Executor):
         if is_read and self.verifier.differences and (error := self.divergence_error((origin,))):
             raise error
         if not is_read and origin not in pool.transaction:
-            self._forget_calls(pool.loaded.get(origin))  # a commit pickles the member anyway
+            self._forget_calls(pool.loaded.get(origin), pool.pack)  # a commit pickles the member anyway
         if self._outcomes is None or (record := pool.records.get(origin)) is None or record.leaves:
             return
         needed_state, self._needs_state = self._needs_state, True  # followers cannot foresee the errors below

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import zip_longest
 
@@ -141,7 +141,7 @@ class MemberTable(MemberGroup):
         self.touched: set[str] | None = None
         self.outgrown: set[str] = set()
         self.postponed: dict[str, Member] = {}
-        self._pickles = BackgroundPickles(self.serialize_in_background, self.pack)
+        self._pickles = BackgroundPickles(self.serialize_in_background, self.pack, self.wait_for_pickle)
         self.may_verify = any(record.verify for record in records)
         self.outboxes: dict[str, Outbox] = {}
         self._changed_outboxes: dict[str, None] | None = None  # see `take_changed_outboxes`
@@ -497,25 +497,39 @@ class MemberTable(MemberGroup):
         origin, is_watched = member.record.origin, member.record.watched
         if is_watched and not must_pickle and (origin in self.markers.suspects or not self.may_pickle):
             return member.save_without_pickling()
-        if is_watched:
-            self.markers.start_call(origin, "the pickling of its state", EXECUTE_TIMEOUT_S)
         try:
-            member.update_record()
+            with self.pickling(member) if is_watched else nullcontext():
+                member.update_record()
         except UsageError:
             if must_pickle:
                 raise
+
+    @contextmanager
+    def pickling(self, member: Member, timeout_s: float = EXECUTE_TIMEOUT_S) -> Iterator[None]:
+        """Put a member's pickling code under the watchdog. The deadline of a running call starts again afterwards."""
+        self.markers.start_call(member.record.origin, "the pickling of its state", timeout_s)
+        try:
+            yield
         finally:
-            if is_watched:
-                self.markers.end_call()
+            self.markers.end_call()
             if self._marked is not None:
                 self.mark_call(*self._marked)
 
     def pack_soon(self, member: Member) -> None:
         """Pickle a member, in the background if that is slow. In that case, its record is updated later."""
-        if member.calls_since_pickle and member.is_slow_to_pickle and member.unsaved_bytes < MAX_UNPICKLED_BYTES:
-            self._pickles.request(member)
-        else:
-            self.pack(member)
+        (self._pickles.request if _is_worth_a_fork(member) else self.pack)(member)
+
+    def checkpoint(self, member: Member) -> None:
+        """Pickle a member's current state, in the background if that is slow. Every later rollback starts from it."""
+        (self._pickles.checkpoint if _is_worth_a_fork(member) else self.pack)(member)
+
+    def before_rollback(self, member: Member) -> None:
+        self._pickles.finish_checkpoint(member)
+
+    def wait_for_pickle(self, member: Member, call: BackgroundCall) -> int:
+        """Wait for a background pickle, and return its size. The wait does not count towards a call's deadline."""
+        with self.pickling(member, LOAD_MEMBER_TIMEOUT_S):
+            return call.wait()
 
     def serialize_in_background(self, member: Member, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
         """Start a function that runs a member's pickling code on a frozen copy of this process, or return None."""
@@ -554,6 +568,10 @@ class MemberTable(MemberGroup):
             if self.classes[record.key].ready_made and (member := self.load_member(record.origin)) is not None:
                 return lease_seconds_held(member.value, moment) <= 0
         return True
+
+
+def _is_worth_a_fork(member: Member) -> bool:
+    return bool(member.calls_since_pickle) and member.is_slow_to_pickle and member.unsaved_bytes < MAX_UNPICKLED_BYTES
 
 
 def run_deferred(member: Member) -> None:

@@ -132,6 +132,7 @@ class Member(ActorMachine):
             CodeUnavailable: this process cannot load the state.
         """
         self.outgoing = []
+        self.group.before_rollback(self)
         try:
             self._set_state(load_state(self.record.state, self.use_modules()), b"")
         except Exception as error:

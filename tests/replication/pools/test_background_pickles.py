@@ -1,5 +1,7 @@
 """A background pickle changes no member, whenever it finishes or fails."""
 
+import itertools
+import math
 import random
 import weakref
 from contextlib import suppress
@@ -10,6 +12,7 @@ import pytest
 from rayrdma.mutants.diff import read_patches
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.pools import member_table, members
+from rayrdma.replication.pools.background_pickles import MAX_FORKS
 from rayrdma.replication.pools.pool_machine import TRANSACTION
 from rayrdma.replication.serde.calls import pack, unpack
 from tests.mutation import rejecting_missing_names
@@ -19,6 +22,7 @@ from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install
 
 SEEDS, STEPS = 20, 150
+TICKS = itertools.count()
 
 
 class Fork:
@@ -28,6 +32,9 @@ class Fork:
     def poll(self):
         self._polls_left -= 1
         return len(self._result) if self._polls_left < 0 else None
+
+    def wait(self):
+        return len(self._result)
 
     def read(self, start, stop):
         return self._result[start:stop]
@@ -64,7 +71,7 @@ def run(seed):
             balances[origin] += 1
             assert call(f"put@{origin}", 1) == balances[origin], "the balance"
             if action < 7:
-                pool.pack_soon(pool.loaded[origin])
+                (pool.pack_soon if action < 6 else pool.checkpoint)(pool.loaded[origin])
         assert not pool.execution.unreproduced, "the balance"
         assert pool.size == sum(record.size for record in pool.records.values())
 
@@ -72,6 +79,36 @@ def run(seed):
 def test_rollbacks_snapshots_and_reloads_keep_every_call():
     for seed in range(SEEDS):
         run(seed)
+
+
+class Clocked:
+    def stamp(self):
+        self.stamped = next(TICKS)
+
+    def fail(self):
+        raise ValueError
+
+
+class EndlessFork(Fork):
+    def __init__(self, function):
+        self._result, self._polls_left = b"".join(function()), math.inf
+
+
+def test_a_rollback_replays_no_call_from_before_a_checkpoint():
+    led = Led()
+    pool, origins = led.pool, [led.make(Clocked(), atomic=True) for _ in range(MAX_FORKS + 1)]
+    pool.in_background, moment = EndlessFork, Moment(led.time, 1, key=b"key")
+    for calls_during_a_routine_pickle in range(2):
+        for origin in origins:
+            for _ in range(1 + calls_during_a_routine_pickle):
+                pool.call(f"stamp@{origin}", pack(()), moment)
+                pool.pack_soon(pool.loaded[origin])
+            pool.checkpoint(pool.loaded[origin])
+        assert sum(bool(each.calls_since_pickle) for each in pool.loaded.values()) == MAX_FORKS, "the checkpoint"
+        for origin in origins:
+            stamped = pool.loaded[origin].value.stamped
+            pool.call(f"fail@{origin}", pack(()), moment)
+            assert pool.loaded[origin].value.stamped == stamped, "the checkpoint"
 
 
 def test_removing_a_member_releases_its_fork():
@@ -95,5 +132,9 @@ def test_removing_a_member_releases_its_fork():
 )
 def test_a_mutant_is_caught(patch, monkeypatch):
     install(Mutant(patch.name, "", patch.edits), monkeypatch)
+    tests = {
+        "the balance": test_rollbacks_snapshots_and_reloads_keep_every_call,
+        "the checkpoint": test_a_rollback_replays_no_call_from_before_a_checkpoint,
+    }
     with rejecting_missing_names(), pytest.raises(AssertionError, match=patch.told_by):
-        test_rollbacks_snapshots_and_reloads_keep_every_call()
+        tests[patch.told_by]()
