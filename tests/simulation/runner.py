@@ -80,6 +80,7 @@ class Run:
             self.world.linker.patch(module, "MAX_MEMBER_BYTES", MAX_MEMBER_BYTES)
         self.world.linker.patch(member_checks, "MAX_OUTGROWN_BYTES", MAX_OUTGROWN_BYTES)
         self.world.linker.patch(members, "SLOW_PICKLE_NS", 0)  # pickling takes no virtual time
+        self.world.linker.patch(member_checks, "FORKED_CHECK_NS", 0)
         if self.configuration.max_tail:
             self.world.linker.patch(tail, "MAX_TAIL_COMMANDS", self.configuration.max_tail)
             self.world.linker.patch(planner, "SILENT_NS", SILENT_NS)

@@ -22,6 +22,7 @@ from rayrdma.replication.executor.commands import (
     watch_class,
 )
 from rayrdma.replication.executor.executor import Savepoint
+from rayrdma.replication.executor.forked_savepoint import ForkedSavepoint
 from rayrdma.replication.executor.trial import copy_for_trial, reproduces
 from rayrdma.replication.pools.member_record import MemberRecord, read_class, read_record
 from rayrdma.replication.pools.member_table import (
@@ -65,6 +66,8 @@ VERY_SLOW_PICKLE_NS, MIN_VERY_SLOW_BYTES = 100_000_000, 1 << 16
 
 Below that size, the cause is more likely a busy node, which must not reduce the checks.
 """
+FORKED_CHECK_NS = 25_000_000
+"""If a large member takes this long to pickle, the check of a method's first call uses a `ForkedSavepoint`."""
 CHECK_TIME_DIVISOR = 50
 """A leader spends about 1 / `CHECK_TIME_DIVISOR` of its time on routine checks."""
 
@@ -168,13 +171,21 @@ class MemberChecks:
                 info.number = max(info.number, 2 * number * may_grow)
                 self._measure(member, moment.time_ns, limit)
                 return None
+            if is_too_slow and size >= COSTLY_CHECK_BYTES and member.pickle_ns >= FORKED_CHECK_NS:
+                return self._begin_check(info, member, command, full, limit, ForkedSavepoint(pool, member))
         return self._begin_check(info, member, command, full, limit)
 
     def _begin_check(
-        self, info: MethodInfo, member: Member, command: Call, full: StateTooLarge | None, limit: int
+        self,
+        info: MethodInfo,
+        member: Member,
+        command: Call,
+        full: StateTooLarge | None,
+        limit: int,
+        forked: ForkedSavepoint | None = None,
     ) -> Savepoint:
         pool, record, origin, (_, arguments, moment) = self._pool, member.record, member.record.origin, command
-        began, saved = pool.clock(), dict[str, MemberRecord]()
+        began, saved = pool.clock(), {} if forked is None else {origin: forked.record}
         self._saved = saved
         self.save_participant(member)
         # Copying the class attributes is slow, so they are compared only on a method's 1st, 2nd, 4th, 8th... call.
@@ -186,10 +197,14 @@ class MemberChecks:
             # The pool may have evicted this member as idle and reloaded it for the call, so use the current instance.
             member = pool.loaded.get(origin, member)
             began, self._saved = pool.clock(), None
+            pickles = forked is None or forked.may_be_unpicklable(member)
             try:
-                self._check(info, member, saved[origin], check_class, result, full, limit)
+                self._check_copy(info, member, check_class, pickles)
+                self._check_size(member, saved[origin], result, full, limit)
             except Replaced:
                 info.calls = 0
+                if forked is not None:
+                    forked.complete()
                 for each in saved.values():
                     pool.replace_record(each)
                 raise
@@ -198,8 +213,12 @@ class MemberChecks:
             is_harmless = not (member.may_have_grown or error_in(result))
             info.number = max(info.number, 2 * largest_number(arguments)) if is_harmless else 0
             self._next_check_ns = moment.time_ns + CHECK_TIME_DIVISOR * (spent_ns + pool.clock() - began)
+            if not pickles:
+                self._measure(member, moment.time_ns, limit)
 
         def trial(expected: StateDigester) -> bool:
+            if forked is not None:  # the call has made a large state small
+                forked.complete()
             before = saved[origin]
             if len(saved) > 1 or before.since or pool.participants or member.has_called_others:
                 return True  # a copy cannot call other members, so only followers can check this command
@@ -242,23 +261,23 @@ class MemberChecks:
                 self._pool.pack(member)
             self._saved[member.record.origin] = replace(member.record)
 
-    def _check(
-        self,
-        info: MethodInfo,
-        member: Member,
-        before: MemberRecord,
-        check_class: Callable[[], None] | None,
-        result: bytes,
-        full: StateTooLarge | None,
-        limit: int,
+    def _check_copy(
+        self, info: MethodInfo, member: Member, check_class: Callable[[], None] | None, pickles: bool
     ) -> None:
-        pool, record = self._pool, member.record
+        """Raise `Replaced` if a call has changed a class attribute, or has left a state that cannot be pickled."""
         try:
             if check_class is not None:
                 check_class()
-            pool.pack(member, must_pickle=True)
+            if pickles:
+                self._pool.pack(member, must_pickle=True)
         except UsageError as error:
             raise refusal(not_executed(type(member.value), info.method, error)) from None
+
+    def _check_size(
+        self, member: Member, before: MemberRecord, result: bytes, full: StateTooLarge | None, limit: int
+    ) -> None:
+        """Raise `Replaced` if a call has run out of memory, or has made its member too large."""
+        pool, record = self._pool, member.record
         if raised_in(result, MemoryError):  # the call might succeed on a follower with more memory
             raise Replaced(REFUSE, pack((result,)))
         if record.size > max(before.size, record.state_bytes):

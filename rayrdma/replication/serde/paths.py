@@ -16,10 +16,13 @@ def named_parts(name: str, value: Any) -> Iterator[tuple[str, Any]]:
         yield from ((f"{name}[{key!r}]", part) for key, part in value.items())
     if isinstance(value, list | tuple):
         yield from ((f"{name}[{index}]", part) for index, part in enumerate(value))
+    yield from ((f"{name}.{attribute}", part) for attribute, part in attributes_of(value).items())
+
+
+def attributes_of(value: Any) -> dict[str, Any]:
+    """Return the attributes of an instance, including those in slots."""
     slots = (slot for cls in type(value).__mro__ for slot in getattr(cls, "__slots__", ()))
-    for attribute in [*slots, *getattr(value, "__dict__", ())]:
-        if hasattr(value, attribute):
-            yield f"{name}.{attribute}", getattr(value, attribute)
+    return {name: getattr(value, name) for name in [*slots, *getattr(value, "__dict__", ())] if hasattr(value, name)}
 
 
 def path_to(part: Any, value: Any) -> str:
