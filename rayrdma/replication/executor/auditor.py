@@ -205,10 +205,10 @@ class Auditor(Follower):
         return digest
 
     def _may_digest_call(self, info: MethodInfo, actors: Actors) -> bool:
-        if info.digests >= EARLY_DIGESTS:
-            return self.is_below(actors, MAX_CALL_DIGEST_BYTES)
-        if self.is_below(actors, MAX_CALL_DIGEST_BYTES if info.digests else MAX_AUTOMATIC_STATE_BYTES):
+        if self.is_below(actors, MAX_CALL_DIGEST_BYTES):
             return True
+        if info.digests >= EARLY_DIGESTS:
+            return False
         # Count first, because measuring that many bytes of small objects can take a second.
         if self.is_quick_to_digest(actors) and self.is_below(actors, MAX_LOGGED_STATE_BYTES):
             return True
