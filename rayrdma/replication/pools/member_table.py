@@ -1,4 +1,4 @@
-"""One replica's table of a pool's members. It loads, calls and unloads them.
+"""One replica's table of a pool's members. It loads, pickles and unloads them.
 
 Every member has a serialized *record*, and is *loaded* while its Python instance is also in memory. ``origin`` is a
 member's actor id. A *suspect* is a member whose code has hung or killed a process, or is otherwise due to be moved out
@@ -13,11 +13,8 @@ from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import zip_longest
 
-from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
+from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.replication.consensus.interface import (
-    CLASS_VERSION,
-    READ_MOMENT,
-    REFUSE,
     UPGRADE,
     BackgroundCall,
     CodeUnavailable,
@@ -25,7 +22,7 @@ from rayrdma.replication.consensus.interface import (
 )
 from rayrdma.replication.pools.background_pickles import BackgroundPickles
 from rayrdma.replication.pools.markers import ExecutionMarkers
-from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, read_class
+from rayrdma.replication.pools.member_record import MemberRecord, PooledClass
 from rayrdma.replication.pools.members import (
     CALL_OVERHEAD_BYTES,
     REPICKLE_AFTER_BYTES,
@@ -34,12 +31,10 @@ from rayrdma.replication.pools.members import (
     MemberGroup,
     has_pooled_handle,
 )
-from rayrdma.replication.serde.calls import error_in, may_import, pack_exception, raised_in
-from rayrdma.replication.serde.values import dump, load
+from rayrdma.replication.serde.calls import raised_in
+from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.actor_machine import lease_seconds_held
-from rayrdma.replication.state_machine.methods import NoLongerReadOnly
 from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.replication.state_machine.outcomes import ReplayDiffers, call_name, read_outcomes
 from rayrdma.replication.state_machine.verifier import Verifier
 
@@ -55,18 +50,12 @@ MAX_LOADED_MEMBERS = 25_000
 """The limit on loaded members. Beyond it they are unloaded in turn, or Python's garbage collector would stall calls."""
 BUSY_MEMBER_NS = 5_000_000
 """Maintenance does not pickle a member that was called this recently. `REPICKLE_AFTER_BYTES` bounds its calls."""
-COMMANDS_PER_MAINTENANCE = 16
-"""The number of commands between two maintenance checks, each of which may pickle or unload one member."""
 MAX_MEMBER_BYTES = 4 << 20
 """The size above which a member is moved out of its pool, because its rollbacks and transactions would stall others."""
 MAX_OUTGROWN_BYTES = 64 << 20
 """If such a member is found to exceed this size, it takes no more writes until its own processes have started."""
 MAX_UNPICKLED_BYTES = 256 << 20
 """The total size of the calls after which such a member is pickled, although it is about to leave."""
-SLOW_CALL_NS = 100_000_000
-"""The duration above which a call counts towards `MAX_CONSECUTIVE_SLOW_CALLS`."""
-MAX_CONSECUTIVE_SLOW_CALLS = 3
-"""A member without its own ``call_deadline`` is moved out of its pool after this many consecutive slow calls."""
 MISSING_IN_POOL_MARKER = "lacking_in_pool"
 """The attribute that marks an error as caused by a module that the pool's processes lack, but other processes may have.
 """
@@ -111,7 +100,6 @@ class MemberTable(MemberGroup):
         in_background: starts a function on a frozen copy of this process, or returns None.
         may_pickle: whether user code may run to pickle a state. It is False during a restore, which such code could
             crash.
-        refused_reads: the number of reads that were refused because they changed the state in a dry run.
         outgrown: the members that this replica, as the leader, has found to exceed `MAX_MEMBER_BYTES`.
         recorded: the members whose calls this replica, as the leader, is recording for their move.
         postponed: by actor id, the members that are not pickled as they grow, because they are about to leave.
@@ -127,9 +115,8 @@ class MemberTable(MemberGroup):
         self.in_background: Callable[[Callable[[], Sequence[bytes]]], BackgroundCall | None] = lambda function: None
         self.on_removed: Callable[[str], None] = lambda origin: None
         self.recorded: Collection[str] = ()
-        self._nested_ns = 0  # the nanoseconds that the running method has spent in calls to other members
         self._marked: tuple[MemberRecord, str, bytes] | None = None  # the call that the execution marker names
-        self.outbox_changes = self.refused_reads = self._command_count = 0
+        self.outbox_changes = 0
         self.replace_members([], {})
 
     def replace_members(self, records: Sequence[MemberRecord], classes: dict[str, PooledClass]) -> None:
@@ -238,41 +225,6 @@ class MemberTable(MemberGroup):
             self.markers.pardon(record.origin)
         return self.markers.suspects.get(record.origin, "")
 
-    def _count_duration(self, member: Member, method: str, took_ns: int) -> None:
-        """Record how long a member's own code took for a command, and mark it as a suspect if it is often slow."""
-        if took_ns <= SLOW_CALL_NS or method == UPGRADE or member.record.call_deadline or self.execution.is_replay:
-            member.slow_calls = 0
-            return
-        member.slow_calls += 1
-        # A recorded member is throttled and is leaving anyway. As a suspect, it would take no calls until it has left.
-        if member.slow_calls >= MAX_CONSECUTIVE_SLOW_CALLS and member.record.origin not in self.recorded:
-            reason = f"{method.removeprefix(OUTBOX_PREFIX)} takes {took_ns / 1e9:.2f} s"
-            self.markers.mark_suspect(member.record.origin, reason)
-
-    def _run(self, member: Member, method: str, arguments: bytes, moment: Moment) -> bytes:
-        others, self._nested_ns, started = self._nested_ns, 0, self.clock()
-        try:
-            return super()._run(member, method, arguments, moment)
-        finally:
-            took = self.clock() - started
-            if moment is not READ_MOMENT:
-                self._count_duration(member, method, took - self._nested_ns)
-            self._nested_ns = others + took
-
-    def run_marked_transaction(self, calls: Iterable[tuple[str, str, str, bytes]], moment: Moment) -> list[bytes]:
-        """Execute `run_transaction`, with each of its calls under the watchdog."""
-
-        def marked() -> Iterator[tuple[str, str, str, bytes]]:
-            for call in calls:
-                if (record := self.records.get(call[1])) is not None:
-                    self.mark_call(record, *call[2:])
-                yield call
-
-        try:
-            return self.run_transaction(marked(), moment)
-        finally:
-            self.end_call()
-
     def freeze(self, record: MemberRecord, why: str) -> None:
         """Stop a member from taking calls, so that it can be moved out."""
         if (member := self.loaded.get(record.origin)) is not None and not self._postpones_pickling(member):
@@ -280,80 +232,6 @@ class MemberTable(MemberGroup):
         record.leaves = why
         self._index_outbox(record.origin, None)
         self._touch(record.origin)
-
-    def call_member(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bytes:
-        """Execute a command on a member, and return the packed result or exception."""
-        self._command_count += 1
-        if self._pickles.waiting:
-            self._pickles.advance()
-        if self._command_count % COMMANDS_PER_MAINTENANCE == 0 or len(self.loaded) > MAX_LOADED_MEMBERS:
-            self._maintain_next_member(moment.time_ns)
-        if record.watched or may_import(arguments):
-            record.watched = True
-            return self._call_watched(record, method, arguments, moment)
-        member = self.loaded.get(record.origin) or self._load_member(record)
-        result = member.call(method, arguments, moment)
-        self._account_for_command(member, arguments, moment)
-        return result
-
-    def _call_watched(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bytes:
-        """Execute a command that may run user code, under the watchdog. Defer it if this process cannot execute it."""
-        is_unsafe = self.markers.suspects and not self.markers.may_execute(record.origin)
-        if is_unsafe and self._defer(record, method, arguments, moment):
-            message = f"the call was executed, but this replica cannot run {record.name!r} to return its result"
-            return pack_exception(EnvironmentProblem(message))
-        key = record.key
-        try:
-            member = self.loaded.get(record.origin) or self._load_member(record)
-            self.mark_call(record, method, arguments)
-            member.use_modules()
-            # Check the whole batch of messages first, or a load error could leave it half executed.
-            if method.startswith(OUTBOX_PREFIX) and member.try_arguments(method, arguments):
-                raise CodeUnavailable(f"this process cannot load the arguments of a message for {record.name!r}")
-            self._nested_ns, started = 0, self.clock()
-            result = member.call(method, arguments, moment)
-            took = self.clock() - started
-            if took > SLOW_CALL_NS or member.slow_calls:
-                self._count_duration(member, method, took - self._nested_ns)
-            # If the call took over 1 ms, have the state pickled early, so that a rollback need not replay the call.
-            if took > 1_000_000 and not member.pooled.ready_made:
-                member.unchecked_ns += took
-                member.unsaved_bytes += REPICKLE_AFTER_BYTES
-            self._account_for_command(member, arguments, moment)
-        except CodeUnavailable as error:
-            if not self._defer(record, method, arguments, moment):
-                raise
-            return pack_exception(EnvironmentProblem(f"the call was executed, but its result is lost: {error}"))
-        finally:
-            self.end_call()
-        if method == UPGRADE and (self.execution.is_replay or not error_in(result)):
-            self._finish_upgrade(member, key, load(arguments)[0][0])
-        return result
-
-    def _defer(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bool:
-        """Append a command that this process cannot run to the member's record. Return False if that is not allowed.
-
-        The command is executed when the member is next loaded, and the other members keep working meanwhile (rule N3 in
-        `pool_machine`). An upgrade cannot be deferred. Neither can a command that may call other members, through a
-        handle in the state (``social``) or in the arguments, because those members would miss its effects.
-        """
-        if method == UPGRADE or record.social or has_pooled_handle(arguments):
-            return False
-        member = self.loaded.get(record.origin)
-        if member is not None:
-            member.save_without_pickling()
-            del self.loaded[record.origin]
-        record.deferred += ((method, arguments, moment),)
-        record.used, record.changes = moment.time_ns, record.changes + 1
-        return True
-
-    def _finish_upgrade(self, member: Member, before: str, version: bytes) -> None:
-        if member.pooled != read_class(version):
-            raise CodeUnavailable(
-                f"the upgrade of {member.record.name!r} succeeded on the leader, but fails in this process"
-            )
-        self._retain_class(member.record.key, member.pooled)
-        self._release_class(before)
 
     def _account_for_command(self, member: Member, arguments: bytes, moment: Moment) -> None:
         """Account for an executed command, and pickle the state if that is now cheaper than replaying its calls."""
@@ -404,42 +282,6 @@ class MemberTable(MemberGroup):
         """Return the ids of the members whose outboxes may have changed since the previous call; None if any may."""
         changed, self._changed_outboxes = self._changed_outboxes, {}
         return changed
-
-    def read_member(self, origin: str, called: str, arguments: bytes, dry_run: bool) -> bytes:
-        """Execute a read on a member, and return the packed result or exception.
-
-        Args:
-            called: the name of the read-only method.
-            dry_run: whether to check first, on a copy, that the method does not change the state.
-        """
-        record = self.records.get(origin)
-        if record is None or record.leaves or (self.markers.suspects and self.suspicion(record)):
-            return pack_exception(NotHere())
-        pooled = self.classes[record.key]
-        if called == CLASS_VERSION:
-            return dump(pooled.code, "the result")
-        if len(self.loaded) > MAX_LOADED_MEMBERS:
-            self._maintain_next_member(0)
-        if not (record.watched or may_import(arguments)):
-            return (self.loaded.get(origin) or self._load_member(record)).call(called, arguments, READ_MOMENT)
-        if not (pooled.ready_made or pooled.methods.get(called)):
-            return pack_exception(NoLongerReadOnly(called))
-        try:
-            member = self.loaded.get(origin) or self._load_member(record)
-            self.mark_call(record, called, arguments)
-            member.use_modules()
-            if dry_run and not pooled.ready_made and (refusal := member.try_read(called, arguments)):
-                self.refused_reads += 1
-                return member.call(REFUSE, refusal, READ_MOMENT)
-            return member.call(called, arguments, READ_MOMENT)
-        except ReplayDiffers as error:
-            return pack_exception(EnvironmentProblem(str(error)))
-        # This process cannot load the member. `NotHere` makes the caller send the command `LOCATE_MEMBER`, which the
-        # leader answers by loading the member or by moving it out of the pool.
-        except CodeUnavailable:
-            return pack_exception(NotHere())
-        finally:
-            self.end_call()
 
     def load_member(self, origin: str) -> Member | None:
         record = self.records.get(origin)

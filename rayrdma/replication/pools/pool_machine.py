@@ -38,8 +38,9 @@ from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE, CodeUnavailable, Moment
 from rayrdma.replication.consensus.outages import downtime_ns
 from rayrdma.replication.pools.markers import ExecutionMarkers
+from rayrdma.replication.pools.member_calls import MemberCalls
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, read_class, read_record
-from rayrdma.replication.pools.member_table import MemberTable, NotHere
+from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.members import ClassLoader
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack_exception, unpack
 from rayrdma.replication.serde.values import dump, load
@@ -129,7 +130,7 @@ class Chores(Record, frozen=True):
     outgrown: tuple[str, ...] = ()
 
 
-class Pool(MemberTable):
+class Pool(MemberCalls):
     """The state machine of a pool: its member table, and the commands that create, move and remove members.
 
     Attributes:

@@ -11,7 +11,7 @@ import pytest
 
 from rayrdma.mutants.diff import read_patches
 from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.pools import member_table, members
+from rayrdma.replication.pools import member_calls, member_table, members
 from rayrdma.replication.pools.background_pickles import MAX_FORKS
 from rayrdma.replication.pools.pool_machine import TRANSACTION
 from rayrdma.replication.serde.calls import pack, unpack
@@ -43,7 +43,7 @@ class Fork:
 @pytest.fixture(autouse=True)
 def every_member_is_slow(monkeypatch):
     monkeypatch.setattr(members.Member, "is_slow_to_pickle", True)
-    monkeypatch.setattr(member_table, "COMMANDS_PER_MAINTENANCE", 3)
+    monkeypatch.setattr(member_calls, "COMMANDS_PER_MAINTENANCE", 3)
 
 
 def run(seed):

@@ -18,13 +18,8 @@ from rayrdma.replication.consensus.interface import UPGRADE, CodeUnavailable, St
 from rayrdma.replication.executor import member_checks, recorder
 from rayrdma.replication.pools import pool_machine as pools
 from rayrdma.replication.pools.markers import ExecutionMarkers
-from rayrdma.replication.pools.member_table import (
-    COMMANDS_PER_MAINTENANCE,
-    MAX_MEMBER_BYTES,
-    SLOW_CALL_NS,
-    UNLOAD_AFTER_IDLE_NS,
-    NotHere,
-)
+from rayrdma.replication.pools.member_calls import COMMANDS_PER_MAINTENANCE, SLOW_CALL_NS
+from rayrdma.replication.pools.member_table import MAX_MEMBER_BYTES, UNLOAD_AFTER_IDLE_NS, NotHere
 from rayrdma.replication.pools.members import POOLED_REF_MODULE, Member
 from rayrdma.replication.pools.pool_machine import (
     CLOSE_POOL,

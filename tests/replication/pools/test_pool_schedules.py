@@ -18,7 +18,7 @@ from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Ope
 from rayrdma.replication.consensus.interface import REFUSE
 from rayrdma.replication.executor import member_checks, pooled
 from rayrdma.replication.executor.factory import NO_HOST
-from rayrdma.replication.pools import member_table, members, pool_machine
+from rayrdma.replication.pools import member_calls, member_table, members, pool_machine
 from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, STOP_MEMBER, TRANSACTION
 from rayrdma.replication.serde.calls import error_in, pack, unpack
 from rayrdma.replication.state_machine.context import call_within_pool
@@ -197,7 +197,13 @@ def test_a_transaction_that_fails_early_adds_no_outcome_to_deferred_calls():
 
 @pytest.mark.parametrize("mistake", read_patches(Path(__file__).with_name("pool.diff")), ids=lambda each: each.name)
 def test_a_mistake_is_caught(mistake):
-    names = mutate(pooled, mistake.name, mistake.edits, {}, parts=(members, member_table, pool_machine, member_checks))
+    names = mutate(
+        pooled,
+        mistake.name,
+        mistake.edits,
+        {},
+        parts=(members, member_table, member_calls, pool_machine, member_checks),
+    )
     with rejecting_missing_names(), pytest.raises(AssertionError, match=mistake.told_by):  # noqa: PT012
         for seed in range(2_000):
             World(seed, names).run()

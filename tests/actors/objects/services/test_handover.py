@@ -20,7 +20,7 @@ from rayrdma.actors.objects.services import handover
 from rayrdma.actors.objects.services.handover import PoolHandover
 from rayrdma.mutants.diff import read_patches
 from rayrdma.replication.executor import member_checks, pooled, recorder
-from rayrdma.replication.pools import member_table
+from rayrdma.replication.pools import member_calls, member_table
 from rayrdma.replication.pools.pool_machine import Pool
 from tests.actors.objects.directory.test_name_races import before, wait_for
 from tests.actors.objects.replica.test_large_states import break_forks
@@ -455,7 +455,7 @@ def test_a_mutant_is_caught(world, patch, monkeypatch):
 
 def test_slow_calls_do_not_freeze_a_member_that_is_already_moving(world):
     move = Move(world)
-    world.linker.patch(member_table, "SLOW_CALL_NS", -1)
+    world.linker.patch(member_calls, "SLOW_CALL_NS", -1)
     assert [ray.get(move.notes.add.remote(item), timeout=2) for item in range(6)] == [*range(6)]
     assert move.finish() == [*range(6)]
 

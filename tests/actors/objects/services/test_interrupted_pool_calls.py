@@ -9,6 +9,7 @@ import rayrdma
 from rayrdma.actors.objects.replica.markers import Strike, add_strike
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.state import ReplicaState
+from rayrdma.replication.pools.member_calls import MemberCalls
 from rayrdma.replication.pools.member_table import CALL_DEADLINE_S, MemberTable
 from tests.tally import Tally
 
@@ -57,7 +58,7 @@ def test_a_committed_call_that_kills_every_replica_does_not_stop_the_pool(world)
 
 @pytest.mark.parametrize("seconds", [CALL_DEADLINE_S, None], ids=["another call hung", "too slow"])
 def test_a_committed_call_keeps_its_result_if_its_actor_has_become_a_suspect(world, seconds):
-    tally, original = Pooled.remote(), MemberTable.call_member
+    tally, original = Pooled.remote(), MemberCalls.call_member
 
     def call_suspect(table, record, *args):
         if seconds is None:
@@ -68,6 +69,6 @@ def test_a_committed_call_keeps_its_result_if_its_actor_has_become_a_suspect(wor
             table.markers.refresh_suspects()
         return original(table, record, *args)
 
-    world.linker.patch(MemberTable, "call_member", call_suspect)
+    world.linker.patch(MemberCalls, "call_member", call_suspect)
     assert [tally.add(), tally.add()] == [1, 2]
     assert tally.status().moved == "a test"
