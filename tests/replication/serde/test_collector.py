@@ -3,7 +3,7 @@ import pickle
 
 import pytest
 
-from rayrdma.replication.serde.collector import without_collections
+from rayrdma.replication.serde.collector import resume_in_child, without_collections
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.instance import load_state
 from rayrdma.replication.serde.values import load_snapshot
@@ -25,3 +25,10 @@ def test_an_error_leaves_the_collector_as_it_was(is_enabled, request):
     with pytest.raises(KeyError):
         without_collections({}.pop, 0)
     assert gc.isenabled() == is_enabled
+
+
+@pytest.mark.parametrize("is_enabled", [True, False])
+def test_a_child_ends_a_pause_but_respects_the_users_choice(is_enabled, request):
+    request.addfinalizer(gc.enable)
+    (gc.enable if is_enabled else gc.disable)()
+    assert without_collections(lambda: resume_in_child() or gc.isenabled()) == is_enabled
