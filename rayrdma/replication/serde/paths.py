@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import islice
+from types import MemberDescriptorType
 from typing import Any
 
 MAX_SEARCHED_PARTS, MAX_PARTS_PER_CONTAINER = 10_000, 1_000
@@ -20,9 +22,16 @@ def named_parts(name: str, value: Any) -> Iterator[tuple[str, Any]]:
 
 
 def attributes_of(value: Any) -> dict[str, Any]:
-    """Return the attributes of an instance, including those in slots."""
-    slots = (slot for cls in type(value).__mro__ for slot in getattr(cls, "__slots__", ()))
-    return {name: getattr(value, name) for name in [*slots, *getattr(value, "__dict__", ())] if hasattr(value, name)}
+    """Return an instance's slots and ``__dict__``. This bypasses its ``__getattr__``, which may raise anything."""
+    attributes = {}
+    for cls in type(value).__mro__:
+        for name, slot in vars(cls).items() if "__slots__" in vars(cls) else ():
+            if type(slot) is MemberDescriptorType:
+                with suppress(AttributeError, TypeError):  # the slot is empty, or belongs to another class
+                    attributes[name] = slot.__get__(value)
+    with suppress(Exception):
+        attributes.update(object.__getattribute__(value, "__dict__"))
+    return attributes
 
 
 def path_to(part: Any, value: Any) -> str:
