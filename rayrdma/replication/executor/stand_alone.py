@@ -398,15 +398,20 @@ class StandAloneExecutor(Executor):
         number = largest_number(arguments)
         if self.size >= COSTLY_CHECK_BYTES:
             is_known = 4 * growth.bytes_per_call <= self.size
-        else:  # a rising key must not cause a slow check whenever it doubles
+        else:
             is_known = time < growth.vetted_until_ns and (
-                number <= growth.number or (number <= self.size and self._has_costly_snapshot())
+                number <= growth.number or self._is_rising_key(growth, number)
             )
         more = SIZE_MARGIN_BYTES + len(arguments) + growth.bytes_per_call + (number if number > growth.number else 0)
         if is_known and self.size + more > self._limit:
             with suppress(UsageError):  # if the state cannot be pickled, the savepoint reports that
                 self.measure()
         return not is_known or self.size + more > self._limit
+
+    def _is_rising_key(self, growth: Growth, number: int) -> bool:
+        """Return whether a larger number is no reason for a slow check, because a smaller one has allocated little."""
+        is_no_size = 8 * growth.bytes_per_call < growth.number and number <= self.size
+        return is_no_size and self.size + number * growth.bytes_per_call <= self._limit and self._has_costly_snapshot()
 
     def _vet(self, growth: Growth, arguments: bytes, time: int) -> None:
         """Exempt a method from checks, unless its growth is large relative to the state and may double it each time."""

@@ -3,6 +3,7 @@
 import pytest
 
 import rayrdma
+from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.replication.executor import member_checks
 from rayrdma.replication.executor.executor import Executor
 from rayrdma.replication.pools import members
@@ -15,6 +16,9 @@ class Row:
 class Table:
     def __init__(self, rows):
         self.rows, self.count = [Row() for _ in range(rows)], 0
+
+    def allocate(self, number):
+        self.rows.append(bytes(30 * number))
 
     def add(self, key=0):
         self.count += 1
@@ -40,6 +44,16 @@ def test_only_a_quick_state_is_checked_again(world, pool, rows):
         table.add()
     assert (infos[0].checks == 1) == is_slow
     assert has_digest == [True, not is_slow, not is_slow]
-    for key in 1_000, 5_000, 20_000:  # each might be a size to allocate
-        table.add(key)
-    assert (infos[0].checks == 1) == is_slow
+    table.add(1_000)  # this might be a size to allocate
+    checks = infos[0].checks
+    table.add(5_000), table.add(20_000)
+    assert (infos[0].checks == checks) == is_slow
+
+
+@pytest.mark.parametrize("first", [1, 1_000])
+def test_a_number_that_is_a_size_is_still_checked(world, first):
+    table = rayrdma.replicated(state_bytes=2 << 20)(Table).remote(30_000)
+    for number in first, *[1] * 20:
+        table.allocate(number)
+    with pytest.raises(StateTooLarge):
+        table.allocate(100_000)
