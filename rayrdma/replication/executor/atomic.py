@@ -6,6 +6,7 @@ from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.replication.executor.commands import Actors
 from rayrdma.replication.executor.stand_alone import StandAloneExecutor
 from rayrdma.replication.state_machine.atomic import AtomicMachine
+from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 
 
 class AtomicExecutor(StandAloneExecutor):
@@ -14,7 +15,8 @@ class AtomicExecutor(StandAloneExecutor):
     machine: AtomicMachine
 
     def exempt_from_rollbacks(self, actors: Actors) -> None:
-        if not self.machine.is_worth_a_fork() or self.machine.begin_checkpoint(self.size) is None:
+        is_small = self.machine.checkpoint_bytes < MIN_BACKGROUND_BYTES and self.is_below(actors, MIN_BACKGROUND_BYTES)
+        if is_small or self.machine.begin_checkpoint(self.size) is None:
             self.machine.forget_calls()
 
     def digest_in_background(self, actor: str) -> BackgroundCall | None:

@@ -93,9 +93,10 @@ class AtomicMachine(ActorMachine):
     def forget_calls(self) -> None:
         self._history = _History()
 
-    def is_worth_a_fork(self) -> bool:
-        """Return whether the next checkpoint should be taken in the background."""
-        return self.fork is not None and is_worth_a_fork(self.value, len(self._history.checkpoint))
+    @property
+    def checkpoint_bytes(self) -> int:
+        """The size of the latest checkpoint; 0 if there is none."""
+        return len(self._history.checkpoint)
 
     def begin_checkpoint(self, size: int) -> BackgroundCopy | None:
         """Start a checkpoint in the background, in place of one that is still running. Return None if that fails.
@@ -136,7 +137,8 @@ class AtomicMachine(ActorMachine):
             return False
         if history.pending is not None or not history.is_checkpoint_due(time_ns):
             return True
-        return self.is_worth_a_fork() and self.begin_checkpoint(len(history.checkpoint)) is not None
+        size = len(history.checkpoint)
+        return self.fork is not None and is_worth_a_fork(self.value, size) and self.begin_checkpoint(size) is not None
 
     def execute(self, method: str, arguments: bytes) -> bytes:
         """Call a method and return its packed result. If it raises, roll the state back and re-raise."""
