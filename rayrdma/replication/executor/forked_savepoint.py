@@ -6,7 +6,7 @@ the attributes that it has assigned are pickled. They are where a lock, a file o
 
 from __future__ import annotations
 
-import pickle
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -16,9 +16,10 @@ from rayrdma.replication.pools.member_table import MemberTable
 from rayrdma.replication.pools.members import Member
 from rayrdma.replication.serde.paths import attributes_of
 from rayrdma.replication.serde.state import is_smaller
+from rayrdma.replication.serde.values import check_copyable
 
 MAX_PROBED_BYTES = 1 << 16
-"""How much of each assigned attribute is pickled."""
+"""If the assigned attributes have this size, the whole state is pickled instead."""
 
 
 class ForkedSavepoint:
@@ -31,30 +32,32 @@ class ForkedSavepoint:
     def __init__(self, pool: MemberTable, member: Member) -> None:
         self._pool, self._member = pool, member
         self._call: BackgroundCall | None = None
-        if member.calls_since_pickle:
+        if member.calls_since_pickle and not member.has_failed_fork:
             self._call = pool.serialize_in_background(member, lambda: [member.pickled()])
         if self._call is None:
             pool.pack(member)
         self.record: MemberRecord = replace(member.record, mail=member.outbox.snapshot())
-        self._mark, self._attributes = member.mark(), attributes_of(member.value)
+        self._attributes = attributes_of(member.value).values()
 
-    def complete(self) -> None:
-        """Wait for the fork, and put its pickle into `record`. If it has failed, put the calls to replay there."""
-        call, self._call = self._call, None
-        if call is None:
-            return
-        if size := self._pool.wait_for_pickle(self._member, call):
-            self.record.state = call.read(0, size)
-        else:
-            self.record.since = pickle.dumps(self._mark.calls[: self._mark.length])
-
-    def may_be_unpicklable(self, member: Member) -> bool:
-        """Return whether the call has assigned a value that cannot be pickled. The state's pickle may omit it."""
-        try:
-            with self._pool.pickling(member):
-                for name, value in attributes_of(member.value).items():
-                    if value is not self._attributes.get(name):
-                        is_smaller(value, MAX_PROBED_BYTES)
-        except Exception:
+    def complete(self) -> bool:
+        """Wait for the fork, and put its pickle into `record`. Return False if it has failed."""
+        if self._call is None:
             return True
-        return False
+        if size := self._pool.wait_for_pickle(self._member, self._call):
+            self.record.state = self._call.read(0, size)
+        else:
+            self._member.has_failed_fork = True
+        return bool(size)
+
+    def needs_full_check(self, member: Member) -> bool:
+        """Return whether the call has assigned a value that is large or cannot be copied.
+
+        Only the whole state's pickle shows whether that matters, because ``__getstate__`` may omit the value.
+        """
+        earlier = {*map(id, self._attributes)}
+        assigned = [value for value in attributes_of(member.value).values() if id(value) not in earlier]
+        with suppress(Exception), self._pool.pickling(member):
+            if is_smaller(assigned, MAX_PROBED_BYTES):
+                check_copyable(assigned)
+                return False
+        return True

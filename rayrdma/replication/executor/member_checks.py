@@ -35,12 +35,17 @@ from rayrdma.replication.pools.members import Member
 from rayrdma.replication.pools.pool_machine import DIVERT_SESSION, TRANSACTION, Pool
 from rayrdma.replication.serde.calls import error_in, largest_number, may_import, pack, raised_in, small_object_bytes
 from rayrdma.replication.serde.instance import load_state
+from rayrdma.replication.serde.refusals import warn_safely
 from rayrdma.replication.serde.values import check_copyable, load
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.replication.state_machine.outcomes import StateDigester
 
 TOO_LARGE_REASON = f"it has grown to more than {MAX_MEMBER_BYTES >> 20} MB"
+NOT_ROLLED_BACK = (
+    "has changed a class attribute or left a state that cannot be kept, but was not rolled back, because the fork with "
+    "the earlier state has failed; call it again to see the cause"
+)
 MIN_POOL_LIMIT_FOR_MOVES_BYTES = 256 << 20
 """Large members are moved out only if the pool's size limit exceeds this.
 
@@ -197,14 +202,15 @@ class MemberChecks:
             # The pool may have evicted this member as idle and reloaded it for the call, so use the current instance.
             member = pool.loaded.get(origin, member)
             began, self._saved = pool.clock(), None
-            pickles = forked is None or forked.may_be_unpicklable(member)
+            pickles = forked is None or forked.needs_full_check(member)
             try:
                 self._check_copy(info, member, check_class, pickles)
                 self._check_size(member, saved[origin], result, full, limit)
             except Replaced:
                 info.calls = 0
-                if forked is not None:
-                    forked.complete()
+                if forked is not None and not forked.complete():  # a replay might change what earlier calls have done
+                    warn_safely(f"{record.kind}.{info.method.removeprefix(OUTBOX_PREFIX)} {NOT_ROLLED_BACK}")
+                    return
                 for each in saved.values():
                     pool.replace_record(each)
                 raise
@@ -217,8 +223,8 @@ class MemberChecks:
                 self._measure(member, moment.time_ns, limit)
 
         def trial(expected: StateDigester) -> bool:
-            if forked is not None:  # the call has made a large state small
-                forked.complete()
+            if forked is not None and not forked.complete():  # only if the call has made a large state small
+                return True
             before = saved[origin]
             if len(saved) > 1 or before.since or pool.participants or member.has_called_others:
                 return True  # a copy cannot call other members, so only followers can check this command

@@ -54,7 +54,9 @@ class BackgroundPickles:
         """Start a member's checkpoint at once, in place of a pickle of an earlier state."""
         self._collect()
         running = self._running.get(origin := member.record.origin)
-        if (
+        if member.has_failed_fork:
+            self._pack(member)
+        elif (
             running
             and running.mark.calls is member.calls_since_pickle
             and running.mark.length == len(running.mark.calls)
@@ -64,11 +66,17 @@ class BackgroundPickles:
             self._begin(member, is_checkpoint=True)
 
     def finish_checkpoint(self, member: Member) -> None:
-        """Wait for a member's checkpoint, if one is running, and store it. A call may be in progress."""
+        """Wait for a member's checkpoint, if one is running, and store it. A call may be in progress.
+
+        If it fails, the state before that call is lost. Reporting that makes another replica provide it.
+        """
         running = self._running.get(member.record.origin)
-        is_due = running and running.is_checkpoint and running.mark.calls is member.calls_since_pickle
-        if running and is_due and (size := self._wait(member, running.call)):
+        if not (running and running.is_checkpoint and running.mark.calls is member.calls_since_pickle):
+            return
+        if size := self._wait(member, running.call):
             self._store(member, running, size)
+        else:
+            member.execution.unreproduced.append((member.record.origin, ""))
 
     def cancel(self, origin: str) -> None:
         """Forget a member, and stop its pickle if that is running."""
@@ -98,10 +106,12 @@ class BackgroundPickles:
                 self._store(member, running, size)
             elif size is not None:
                 self.cancel(origin)
+                member.has_failed_fork = True
                 self._pack(member)
 
     def _store(self, member: Member, running: _Running, size: int) -> None:
         self.cancel(member.record.origin)
+        member.has_failed_fork = False
         (member.pickle_ns,) = _DURATION.unpack(running.call.read(0, _DURATION.size))
         member.store_earlier_state(running.call.read(_DURATION.size, size), running.mark)
 

@@ -27,13 +27,15 @@ TICKS = itertools.count()
 
 class Fork:
     def __init__(self, function, rng):
-        self._result, self._polls_left = b"".join(function()) * (rng.random() < 0.9), rng.randrange(8)
+        self._intact = b"".join(function())
+        self._result, self._polls_left = self._intact * (rng.random() < 0.9), rng.randrange(8)
 
     def poll(self):
         self._polls_left -= 1
         return len(self._result) if self._polls_left < 0 else None
 
     def wait(self):
+        self._result = self._intact  # a failed checkpoint has its own test
         return len(self._result)
 
     def read(self, start, stop):
@@ -91,7 +93,7 @@ class Clocked:
 
 class EndlessFork(Fork):
     def __init__(self, function):
-        self._result, self._polls_left = b"".join(function()), math.inf
+        self._intact, self._polls_left = b"".join(function()), math.inf
 
 
 def test_a_rollback_replays_no_call_from_before_a_checkpoint():
@@ -109,6 +111,16 @@ def test_a_rollback_replays_no_call_from_before_a_checkpoint():
             stamped = pool.loaded[origin].value.stamped
             pool.call(f"fail@{origin}", pack(()), moment)
             assert pool.loaded[origin].value.stamped == stamped, "the checkpoint"
+
+
+def test_a_rollback_to_a_failed_checkpoint_is_reported():
+    led = Led()
+    pool, origin = led.pool, led.make(Clocked(), atomic=True)
+    pool.in_background, moment = lambda function: EndlessFork(list), Moment(led.time, 1, key=b"key")
+    pool.call(f"stamp@{origin}", pack(()), moment)
+    pool.checkpoint(pool.loaded[origin])
+    pool.call(f"fail@{origin}", pack(()), moment)
+    assert pool.execution.unreproduced == [(origin, "")]
 
 
 def test_removing_a_member_releases_its_fork():

@@ -1,5 +1,6 @@
 """A pool pickles its large members and its own state in the background, and loses none of the calls meanwhile."""
 
+import math
 import os
 import time
 from functools import partial
@@ -17,11 +18,24 @@ from tests.simulated import restart_cluster
 BALLAST_BYTES, ARGUMENT = 3 << 19, bytes(10_000)
 
 
+class Unloadable:
+    def __reduce__(self):
+        return int, ("no number",)
+
+
 class Large:
+    __slots__ = "__dict__", "__private", "unset"
     instances = 0
+
+    def __getattr__(self, name):
+        raise (KeyError if name == "unset" else AttributeError)(name)
+
+    def __getstate__(self):
+        return vars(self), {"_Large__private": self.__private}
 
     def __init__(self):
         self.ballast, self.count, self.items = b"", 0, []
+        self.__private = None
 
     def grow(self, size=BALLAST_BYTES):
         self.ballast = bytes(size)
@@ -33,6 +47,25 @@ class Large:
         self.count += 1
         rayrdma.send(self.increment)
         type(self).instances += 1
+
+    def keep_in_slot(self):
+        self.__private = (letter for letter in "abc")
+
+    def keep_unloadable(self):
+        self.unloadable = Unloadable()
+
+    def explode(self):
+        self.ballast = bytes(80 << 20)
+
+    def note_setting(self):
+        self.items.append(math.setting)
+
+    def fail_after(self, other):
+        other.add(divisor=0)
+
+    @rayrdma.read
+    def get(self):
+        return self.items
 
     def hide_generator(self):
         self.items.append(letter for letter in "abc")
@@ -134,6 +167,63 @@ def test_a_first_call_that_fails_its_check_is_rolled_back(world, method, cause, 
     with pytest.raises(rayrdma.UsageError, match=cause):
         getattr(scene.actors[0], method)()
     scene.add(20, ARGUMENT)
+    scene.check_recovery()
+
+
+@pytest.mark.parametrize("method", ["keep_in_slot", "keep_unloadable", "explode"])
+def test_the_check_covers_what_a_first_call_assigns(world, method):
+    scene = Scene(world, state_bytes=70 << 20)
+    with pytest.raises(rayrdma.UsageError):
+        getattr(scene.actors[0], method)()
+    scene.add(1)
+
+
+def fail_later_forks(world):
+    fork = Auditor._fork
+    world.linker.patch(Auditor, "_fork", lambda self, function: fork(self, list))
+
+
+def note_a_setting_that_changes(actor, monkeypatch, calls):
+    """Make calls that every replica reproduces, but that a later replay would not."""
+    monkeypatch.setattr(math, "setting", "old", raising=False)  # the simulated processes share this module
+    for _ in range(calls):
+        actor.note_setting()
+        time.sleep(0.3)
+    monkeypatch.setattr(math, "setting", "new")
+
+
+def test_a_members_first_transaction_replays_no_earlier_call(world, monkeypatch):
+    first, second = Scene(world).actors
+    note_a_setting_that_changes(first, monkeypatch, 7)
+    with pytest.raises(ZeroDivisionError):
+        first.fail_after(second)
+    assert first.get() == ["old"] * 7
+
+
+def test_a_call_is_kept_with_a_warning_if_its_savepoint_is_lost(world, monkeypatch):
+    actor, warnings = Scene(world).actors[0], []
+    note_a_setting_that_changes(actor, monkeypatch, 7)
+    fail_later_forks(world)
+    world.linker.patch(member_checks, "warn_safely", warnings.append)
+    actor.count_instance()
+    assert "Large.count_instance has changed" in warnings[0]
+    with pytest.raises(rayrdma.UsageError, match="class attribute"):
+        actor.count_instance()
+    assert actor.get() == ["old"] * 7
+
+
+@pytest.mark.parametrize("forks_fail", [False, True])
+def test_a_deterministic_member_survives_a_rollback_to_a_lost_checkpoint(world, forks_fail):
+    scene = Scene(world, atomic=True)
+    if forks_fail:
+        fail_later_forks(world)
+        scene.actors[0].clear()
+    else:
+        scene.actors[0].hide_generator()
+    with pytest.raises((ZeroDivisionError, rayrdma.UsageError)):
+        scene.actors[0].add(divisor=0)
+    scene.actors[0].clear()
+    scene.add(5)
     scene.check_recovery()
 
 
