@@ -68,10 +68,10 @@ class DirectObjectRef(ray.ObjectRef):  # type: ignore[misc]
     @property
     def real(self) -> ray.ObjectRef:
         """A real ObjectRef of the same result."""
-        if not self._real:
-            self._real.append(forwarder.forward(self.call, self.index, self.count))
-            forwarded[self._real[0].binary()] = self
-        return self._real[0]
+        if not (real := self._real):
+            real.append(forwarder.forward(self.call, self.index, self.count))
+            forwarded[real[0].binary()] = self
+        return real[0]
 
     def future(self) -> Future[Any]:
         """Return a ``concurrent.futures.Future`` of the result."""
@@ -158,6 +158,14 @@ def _delegate(name: str) -> Callable[..., Any]:
 for _name in {*dir(ray.ObjectRef), "__bytes__"} - {*vars(DirectObjectRef), "nil", "size", "_set_id"}:
     if hasattr(ray.ObjectRef, _name) and not _name.startswith("from_") and (_name[:2] != "__" or _name == "__bytes__"):
         setattr(DirectObjectRef, _name, _delegate(_name))
+
+
+def forget_real_refs() -> None:
+    """Drop the real ObjectRefs, which end with the connection to Ray. Another cluster may reuse their ids."""
+    for weak in forwarded.valuerefs():
+        if (ref := weak()) is not None:
+            ref._real = []
+    forwarded.clear()
 
 
 def real_ref(value: Any) -> Any:

@@ -12,7 +12,7 @@ from ray.util.client import ray as ray_client
 
 from rayrdma.actors.objects.direct import waiting
 from rayrdma.actors.objects.direct.forwarding import forwarder
-from rayrdma.actors.objects.direct.object_ref import DirectObjectRef, forwarded, real_ref
+from rayrdma.actors.objects.direct.object_ref import DirectObjectRef, forget_real_refs, forwarded, real_ref
 from rayrdma.actors.objects.direct.sender import sender
 from rayrdma.actors.ray_support import ray_private
 
@@ -57,6 +57,7 @@ def _disconnect(real: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
     try:
         sender.disconnect()
         forwarder.disconnect()
+        forget_real_refs()
     finally:
         real(*args, **kwargs)
 

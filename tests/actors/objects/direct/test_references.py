@@ -329,8 +329,12 @@ refs = [store.add.remote("exiting") for _ in range(300)]
 print(type(refs[0]).__name__)
 if "irect" in type(refs[0]).__name__:
     waiting = store.take.remote()
+    old_id = refs[-1].hex()  # forwards it, as passing it to a task does
     ray.shutdown()
     print(refs[-1].future().result(), type(waiting.future().exception()).__name__)
+    ray.init(address=sys.argv[1])
+    assert refs[-1].hex() != old_id
+    assert ray.get(ray.remote(num_cpus=0)(lambda value: value).remote(refs[-1]), timeout=60) == ray.get(refs[-1])
 else:
     ray.get(refs)
 """
