@@ -353,6 +353,15 @@ class Kernel:
         self._timers.clear()
         self.ready.clear()
 
+    def release(self) -> None:
+        """Free the processes' data. Caches keep a simulation's classes, and through their globals this kernel."""
+        for process in self.processes.values():
+            process.state.clear()
+            process.on_exit.clear()
+            process.fibers.clear()
+        self.processes.clear()
+        self.on_switch.clear()
+
     def _switch_to_hub(self) -> None:
         if self.closed:
             raise GreenletExit if self._unwinding else UsageError(ENDED)

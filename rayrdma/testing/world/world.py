@@ -72,6 +72,7 @@ class World:
                 gc.disable()
                 stack.callback(gc.enable)
             self.kernel = kernel = Kernel(self._seed)
+            stack.callback(kernel.release)
             kernel.process.environ.update(self._environ)
             for _ in range(self._node_count - 1):
                 kernel.add_node()
