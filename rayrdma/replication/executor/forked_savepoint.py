@@ -32,7 +32,7 @@ class ForkedSavepoint:
     def __init__(self, pool: MemberTable, member: Member) -> None:
         self._pool, self._member = pool, member
         self._call: BackgroundCall | None = None
-        if member.calls_since_pickle and not member.has_failed_fork:
+        if member.calls_since_pickle and member.can_fork is not False:
             self._call = pool.serialize_in_background(member, lambda: [member.pickled()])
         if self._call is None:
             pool.pack(member)
@@ -46,7 +46,7 @@ class ForkedSavepoint:
         if size := self._pool.wait_for_pickle(self._member, self._call):
             self.record.state = self._call.read(0, size)
         else:
-            self._member.has_failed_fork = True
+            self._member.can_fork = False
         return bool(size)
 
     def needs_full_check(self, member: Member) -> bool:

@@ -54,7 +54,7 @@ class BackgroundPickles:
         """Start a member's checkpoint at once, in place of a pickle of an earlier state."""
         self._collect()
         running = self._running.get(origin := member.record.origin)
-        if member.has_failed_fork:
+        if member.can_fork is False:
             self._pack(member)
         elif (
             running
@@ -64,6 +64,10 @@ class BackgroundPickles:
             self._running[origin] = running._replace(is_checkpoint=True)
         else:
             self._begin(member, is_checkpoint=True)
+        # Some states cannot be pickled in a fork. Every replica would lose the checkpoint, even after a restart.
+        if member.can_fork is None and (running := self._running.get(origin)):
+            self._wait(member, running.call)
+            self._collect()
 
     def finish_checkpoint(self, member: Member) -> None:
         """Wait for a member's checkpoint, if one is running, and store it. A call may be in progress.
@@ -106,12 +110,12 @@ class BackgroundPickles:
                 self._store(member, running, size)
             elif size is not None:
                 self.cancel(origin)
-                member.has_failed_fork = True
+                member.can_fork = False
                 self._pack(member)
 
     def _store(self, member: Member, running: _Running, size: int) -> None:
         self.cancel(member.record.origin)
-        member.has_failed_fork = False
+        member.can_fork = True
         (member.pickle_ns,) = _DURATION.unpack(running.call.read(0, _DURATION.size))
         member.store_earlier_state(running.call.read(_DURATION.size, size), running.mark)
 

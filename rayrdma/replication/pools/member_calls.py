@@ -72,7 +72,7 @@ class MemberCalls(MemberTable):
         try:
             member = self.loaded.get(record.origin) or self._load_member(record)
             if not record.social and member.calls_since_pickle and self.may_pickle and has_pooled_handle(arguments):
-                self.checkpoint(member)  # this call may be its first transaction, and so its first rollback
+                self.pack(member)  # this call may be its first transaction, and so its first rollback
             self.mark_call(record, method, arguments)
             member.use_modules()
             # Check the whole batch of messages first, or a load error could leave it half executed.

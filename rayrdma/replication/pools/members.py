@@ -89,13 +89,13 @@ class Member(ActorMachine):
         may_have_grown: whether the last checked call made the state much larger, so that the next one needs a check.
         pickle_ns: how long it last took to pickle the state or, before that, to load it.
         has_called_others: whether a method has called another member since this flag was last cleared.
-        has_failed_fork: whether the latest pickle in a fork has failed, so that no rollback should depend on another.
+        can_fork: whether the latest pickle in a fork has succeeded; None before the first one.
     Raises:
         CodeUnavailable: this process cannot load the member's class or state.
     """
 
     slow_calls, unchecked_ns, may_have_grown, has_called_others = 0, 0, False, False
-    has_failed_fork = False
+    can_fork: bool | None = None
 
     def __init__(self, group: MemberGroup, record: MemberRecord, pooled: PooledClass, outbox: Outbox) -> None:
         super().__init__(None, group.is_interruptible)

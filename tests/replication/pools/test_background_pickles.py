@@ -35,7 +35,7 @@ class Fork:
         return len(self._result) if self._polls_left < 0 else None
 
     def wait(self):
-        self._result = self._intact  # a failed checkpoint has its own test
+        self._result, self._polls_left = self._intact, 0  # a failed checkpoint has its own test
         return len(self._result)
 
     def read(self, start, stop):
@@ -105,6 +105,7 @@ def test_a_rollback_replays_no_call_from_before_a_checkpoint():
             for _ in range(1 + calls_during_a_routine_pickle):
                 pool.call(f"stamp@{origin}", pack(()), moment)
                 pool.pack_soon(pool.loaded[origin])
+            pool.loaded[origin].can_fork = True
             pool.checkpoint(pool.loaded[origin])
         assert sum(bool(each.calls_since_pickle) for each in pool.loaded.values()) == MAX_FORKS, "the checkpoint"
         for origin in origins:
@@ -113,14 +114,18 @@ def test_a_rollback_replays_no_call_from_before_a_checkpoint():
             assert pool.loaded[origin].value.stamped == stamped, "the checkpoint"
 
 
-def test_a_rollback_to_a_failed_checkpoint_is_reported():
+@pytest.mark.parametrize("can_fork", [None, False, True])
+def test_a_checkpoint_is_lost_only_after_a_fork_has_worked_and_is_then_reported(can_fork):
     led = Led()
     pool, origin = led.pool, led.make(Clocked(), atomic=True)
     pool.in_background, moment = lambda function: EndlessFork(list), Moment(led.time, 1, key=b"key")
     pool.call(f"stamp@{origin}", pack(()), moment)
-    pool.checkpoint(pool.loaded[origin])
+    member = pool.loaded[origin]
+    member.can_fork, stamped = can_fork, member.value.stamped
+    pool.checkpoint(member)
     pool.call(f"fail@{origin}", pack(()), moment)
-    assert pool.execution.unreproduced == [(origin, "")]
+    assert pool.execution.unreproduced == ([(origin, "")] if can_fork else [])
+    assert can_fork or member.value.stamped == stamped
 
 
 def test_removing_a_member_releases_its_fork():
