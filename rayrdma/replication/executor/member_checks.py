@@ -44,7 +44,7 @@ from rayrdma.replication.state_machine.outcomes import StateDigester
 TOO_LARGE_REASON = f"it has grown to more than {MAX_MEMBER_BYTES >> 20} MB"
 NOT_ROLLED_BACK = (
     "has changed a class attribute or left a state that cannot be kept, but was not rolled back, because the fork with "
-    "the earlier state has failed; call it again to see the cause"
+    "the earlier state has failed; keep only picklable values of limited size, and keep them in self"
 )
 MIN_POOL_LIMIT_FOR_MOVES_BYTES = 256 << 20
 """Large members are moved out only if the pool's size limit exceeds this.
