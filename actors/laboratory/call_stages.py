@@ -18,7 +18,7 @@ import ray
 from rayrdma.actors.laboratory.call_benchmark import TimedCounter
 from rayrdma.actors.objects.api.decorator import Handle, replicated
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.transports.local_socket import MessageStream
+from rayrdma.transports.message_stream import MessageStream
 
 STAGES = (
     "packed by the caller",

@@ -47,6 +47,8 @@ from rayrdma.transports.connection import PENDING, Connection
 from rayrdma.transports.links import Inbox, Outbox
 from rayrdma.transports.tcp import TCP
 
+_encode_without_pieces = msgspec.msgpack.Encoder().encode
+
 
 class FailureDetector(Protocol):
     """The part of Omega, the leader-electing failure detector, that a process uses."""
@@ -236,8 +238,12 @@ class LiveProcess(Process):
         self._changes += 1
         if len(memories) < len(self._connections) and (fan := fan.to(tuple(sorted(memories)))) is None:
             return super().write_all(memories, region, register, value)
+        try:
+            payload = _encode_without_pieces(value)
+        except TypeError:  # the value has `Pieces`, which each connection can write without joining them
+            return super().write_all(memories, region, register, value)
         write = fan.write  # binding the method first is faster in CPython
-        outcomes = write(register, ENCODE(value))
+        outcomes = write(register, payload)
         if outcomes == 0:
             self.current.depth += OPERATION_DELAYS  # add the delays that the task would have spent awaiting the writes
             return []
@@ -478,8 +484,11 @@ class LiveProcess(Process):
                 self._answer(operation, response)
         return happened
 
+    def _decode(self, payload: msgspec.Raw) -> Record | None:
+        return read_message(self._kind, payload)
+
     def _take_message(self, sender: int, payload: msgspec.Raw, depth: int) -> None:
-        message = read_message(self._kind, payload)
+        message = self._decode(payload)
         if message is None:
             return
         if self.trace is not None:

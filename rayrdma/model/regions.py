@@ -16,6 +16,11 @@ T = TypeVar("T")
 Value = Any
 """The type of a proposed or decided value: text, bytes or a number. It is `Any` because msgspec lacks that union."""
 
+Piece = bytes | memoryview
+"""A part of a long byte string. A view is valid only until its memory changes, so copy one in order to keep it."""
+
+MIN_TAIL_BYTES = 1 << 16
+"""The size from which MessagePack gives a byte string the header that `Pieces` writes."""
 DEFAULT_REGISTER_BYTES = 256
 UNLIMITED_BYTES = 1 << 62
 """A value for ``register_bytes`` that sets no limit other than the memory's own capacity."""
@@ -85,12 +90,11 @@ class Region:
             raise ValueTooLarge(self.name, len(data), self.register_bytes)
         return data
 
-    def encode_pieces(self, value: Any) -> Sequence[bytes]:
-        """Encode ``value`` as a sequence of byte strings, without joining a trailing `Pieces` field into one copy."""
-        name = value.__struct_fields__[-1] if isinstance(value, Record) else ""
-        if not isinstance(pieces := getattr(value, name, None), Pieces):
+    def encode_pieces(self, value: Any) -> Sequence[Piece]:
+        """Encode ``value`` as a sequence of byte strings, without copying a large last field."""
+        if (pieces := encode_without_copy(value)) is None or sum(map(len, pieces)) > self.register_bytes:
             return (self.encode(value),)
-        return ENCODE(msgspec.structs.replace(value, **{name: None}))[:-1], *pieces.encoded
+        return pieces
 
     def value_of(self, answer: Any) -> Any:
         """Decode the response to a read. A response that is not bytes (None or NAK) is returned unchanged.
@@ -149,23 +153,59 @@ class Pieces:
 
     __slots__ = ("pieces", "size")
 
-    def __init__(self, pieces: Sequence[bytes]) -> None:
+    def __init__(self, pieces: Sequence[Piece]) -> None:
         self.pieces = pieces
         self.size = sum(map(len, pieces))
 
+    def __len__(self) -> int:
+        return self.size
+
     @property
-    def encoded(self) -> tuple[bytes, ...]:
-        """The MessagePack encoding, in chunks: a bin32 header followed by the pieces."""
-        return struct.pack(">BI", 0xC6, self.size), *self.pieces
+    def header(self) -> bytes:
+        """The MessagePack header that precedes the pieces."""
+        return struct.pack(">BI", 0xC6, self.size)
+
+    @property
+    def encoded(self) -> tuple[Piece, ...]:
+        """The MessagePack encoding, in chunks."""
+        return self.header, *self.pieces
 
 
-def _join(value: Any) -> bytes:
+def _join(value: Any) -> Piece:
     if isinstance(value, Pieces):
-        return b"".join(value.pieces)
+        value.pieces = (joined := b"".join(value.pieces),)  # each remote memory encodes the value again
+        return joined
     raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
 
 
 ENCODE = msgspec.msgpack.Encoder(enc_hook=_join).encode
+
+
+def encode_without_copy(record: Any) -> tuple[Piece, ...] | None:
+    """Return a record's encoding in chunks if its last field is `Pieces` or a large byte string, and else None."""
+    if (tail := large_tail(record)) is None:
+        return None
+    return ENCODE(with_tail(record, None))[:-1], *(tail if type(tail) is Pieces else Pieces([tail])).encoded
+
+
+def large_tail(record: Any) -> Any:
+    """Return the `Pieces` or the large byte string with which a record, or the last record in it, ends; else None."""
+    value = None
+    while isinstance(record, Record) and (fields := record.__struct_fields__):
+        record = value = getattr(record, fields[-1])
+    return value if (type(value) is bytes and len(value) >= MIN_TAIL_BYTES) or type(value) is Pieces else None
+
+
+def with_tail(value: Any, tail: Any) -> Any:
+    """Return a copy of a record in which ``tail`` replaces the field that `large_tail` looks at."""
+    if not isinstance(value, Record):
+        return tail
+    name = value.__struct_fields__[-1]
+    return msgspec.structs.replace(value, **{name: with_tail(getattr(value, name), tail)})
+
+
+def _is_flat(value: Any) -> bool:
+    return isinstance(value, Record) and {int, bytes}.issuperset(map(type, msgspec.structs.astuple(value)))
 
 
 def decode_checked(decode: Callable[[bytes], T], data: bytes) -> T:
@@ -176,5 +216,7 @@ def decode_checked(decode: Callable[[bytes], T], data: bytes) -> T:
             overflow the stack when it is later encoded or compared from a slightly deeper call.
     """
     if len(data) > STACK_HEADROOM_FRAMES:
+        if len(data) >= MIN_TAIL_BYTES and _is_flat(value := decode(data)):  # the check would copy the data
+            return value
         _check_nesting(_NESTING_PREFIX + data)
     return decode(data)

@@ -20,18 +20,14 @@ from pathlib import Path
 
 import msgspec
 
-from rayrdma.model.regions import ENCODE, Record
+from rayrdma.model.regions import Record
 
 from .links import Envelope
+from .message_stream import MAX_PIECE_BYTES, Message, MessageStream, encode_message
 from .ownership import UntrustedPath, check_peer, peer_credentials
-from .packets import receive_packet, send_packet
 
-MAX_PIECE_BYTES = 1 << 16
-"""The largest packet, in bytes, that the kernel accepts however its buffer limits are set. A longer message is split
-into pieces of this size.
-"""
-MORE, LAST = b"\1", b"\0"
-"""The first byte of a piece, which says whether more pieces of the message follow or this is the last."""
+MAX_PIECES_PER_TURN = 32
+"""How many pieces of a long request a server reads before it turns to its other clients."""
 MAX_EPOLL_EVENTS = 32
 """The maximum number of events that one epoll call returns. The next call returns the rest."""
 RESPONSE_SEND_TIMEOUT_S, REQUEST_SEND_TIMEOUT_S = 0.1, 2.0
@@ -42,81 +38,6 @@ CONNECT_TIMEOUT_MS = 100
 """How long a client waits for space in the backlog of a process that is too busy to accept connections."""
 
 logger = logging.getLogger(__name__)
-
-
-class MessageStream:
-    """One end of a connection between a process and a client. It carries complete messages of any length.
-
-    Attributes:
-        unsent: the message pieces that did not fit in the kernel's buffer. `flush` sends them.
-    """
-
-    def __init__(self, end: socket.socket) -> None:
-        self.socket = end
-        self.unsent: deque[tuple[bytes, memoryview]] = deque()
-        self._partial: list[memoryview] = []
-
-    def send(self, data: bytes) -> bool:
-        """Send as much of a message as fits without blocking, and queue the rest. Return whether all of it was sent.
-
-        Raises:
-            OSError: the other end has closed the connection.
-        """
-        if len(data) <= MAX_PIECE_BYTES and not self.unsent:
-            try:
-                send_packet(self.socket, LAST + data)
-                return True
-            except BlockingIOError:
-                pass
-        view, starts = memoryview(data), range(0, len(data), MAX_PIECE_BYTES)
-        self.unsent += [
-            (LAST if start == starts[-1] else MORE, view[start : start + MAX_PIECE_BYTES]) for start in starts
-        ]
-        return self.flush()
-
-    def flush(self) -> bool:
-        """Send queued pieces without blocking, and return whether none is left. Raise OSError if the peer is gone."""
-        try:
-            while self.unsent:
-                self.socket.sendmsg(self.unsent[0])
-                self.unsent.popleft()
-        except BlockingIOError:
-            return False
-        # After any error, even KeyboardInterrupt, a piece may be sent but still queued, and must not be sent again.
-        except BaseException:
-            self.abort()
-            raise
-        return True
-
-    def drain(self, timeout: float) -> bool:
-        """Send all queued pieces, waiting up to ``timeout`` seconds for each. Return False on a timeout."""
-        writable = select.poll()
-        writable.register(self.socket, select.POLLOUT)
-        while not self.flush():
-            if not writable.poll(timeout * 1000):
-                return False
-        return True
-
-    def abort(self) -> None:
-        """Shut the connection down, so that the peer cannot mistake a partial message for a complete one."""
-        self.unsent.clear()
-        with contextlib.suppress(OSError):
-            self.socket.shutdown(socket.SHUT_RDWR)
-
-    def receive(self) -> bytes | None:
-        """Return the next message, None if it has not fully arrived, or empty bytes if the peer is gone."""
-        try:
-            while piece := receive_packet(self.socket):
-                if piece[0] == MORE[0]:
-                    self._partial.append(memoryview(piece)[1:])
-                elif self._partial:
-                    self._partial, begun = [], self._partial
-                    return b"".join((*begun, piece[1:]))
-                else:
-                    return piece[1:]
-        except OSError:
-            return b""
-        return piece
 
 
 class LocalSocket:
@@ -148,12 +69,12 @@ class LocalSocket:
         """Do nothing: a process that uses this socket has only one protocol instance."""
 
     def receive(self) -> Envelope | None:
-        """Return the next message in an envelope, or None if there is none."""
+        """Return the next message in an envelope, or None if there is none. Its payload may be a `SplitMessage`."""
         message = self.take()
-        return None if message is None else Envelope(0, message[0], 0, msgspec.Raw(message[1]))
+        return None if message is None else Envelope(0, message[0], 0, message[1])  # type: ignore[arg-type]
 
-    def take(self) -> tuple[int, bytes] | None:
-        """Return the sender's number and the bytes of the next message, or None. Clients are served round-robin."""
+    def take(self) -> tuple[int, Message] | None:
+        """Return the sender's number and the next message, or None. Clients are served round-robin."""
         ready = self._ready
         if not ready:
             ready += self._events.poll(0, MAX_EPOLL_EVENTS)
@@ -205,7 +126,7 @@ class LocalSocket:
                 logger.warning("refused a connection: %s", error)
             return
         caller.setblocking(False)
-        self._callers[self._next] = MessageStream(caller)
+        self._callers[self._next] = MessageStream(caller, MAX_PIECES_PER_TURN)
         self._numbers[caller.fileno()] = self._next
         self._next += 1
         self._events.register(caller, select.EPOLLIN)
@@ -219,12 +140,11 @@ class LocalSocket:
             try:
                 if (caller := self._callers.get(to)) is None:
                     return
-                data, was_drained = ENCODE(message), not caller.unsent
+                data, was_drained = encode_message(message), not caller.unsent
                 # Wait briefly to send a long response in full. Otherwise only a few pieces would go out between two
                 # calls from other clients, and the response could take longer than this client's timeout.
                 if not (
-                    caller.send(data)
-                    or (was_drained and len(data) > MAX_PIECE_BYTES and caller.drain(RESPONSE_SEND_TIMEOUT_S))
+                    caller.send(data) or (was_drained and _is_long(data) and caller.drain(RESPONSE_SEND_TIMEOUT_S))
                 ):
                     self._events.modify(caller.socket, select.EPOLLIN | select.EPOLLOUT)
             except OSError:
@@ -261,6 +181,10 @@ class LocalSocket:
         self._listener.close()
         self._events.close()
         os.close(self._wakeup_fd)
+
+
+def _is_long(message: Message) -> bool:
+    return not isinstance(message, bytes) or len(message) > MAX_PIECE_BYTES
 
 
 class LocalSocketClient:
@@ -304,7 +228,7 @@ class LocalSocketClient:
     def send(self, message: Record | msgspec.Raw) -> None:
         """Send a message. It is silently lost if the process has exited or stops reading for too long."""
         try:
-            if not (self._line.send(ENCODE(message)) or self._line.drain(REQUEST_SEND_TIMEOUT_S)):
+            if not (self._line.send(encode_message(message)) or self._line.drain(REQUEST_SEND_TIMEOUT_S)):
                 self._line.abort()
         except OSError:
             pass
@@ -329,7 +253,7 @@ class LocalSocketClient:
         try:
             if not self._line.flush():
                 return False
-            if message is not self._offered and not self._line.send(ENCODE(message)):
+            if message is not self._offered and not self._line.send(encode_message(message)):
                 self._offered = message
                 return False
         except OSError:
@@ -337,7 +261,7 @@ class LocalSocketClient:
         self._offered = None
         return True
 
-    def receive(self, seconds: float) -> bytes | None:
+    def receive(self, seconds: float) -> Message | None:
         """Return the next response, None after waiting ``seconds``, or empty bytes if the connection is closed."""
         if seconds and not self._answer.poll(seconds * 1000):
             return None

@@ -284,7 +284,7 @@ class TcpServer:
             self._forward(guest)
         answer = guest.caller.receive(0)
         if answer is not None:
-            guest.wire.send(answer)
+            guest.wire.send(bytes(answer))
         if answer == b"":
             self._disconnect_from_process(guest)
 

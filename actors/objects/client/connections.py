@@ -6,6 +6,7 @@ import contextlib
 import time
 import uuid
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
 
@@ -14,10 +15,13 @@ from rayrdma.actors.process.omega import is_process_dead
 from rayrdma.replication.client.failover import Failover, Request
 from rayrdma.replication.consensus.serving import Redirect, Response
 from rayrdma.transports.local_socket import LocalSocketClient
+from rayrdma.transports.message_stream import Message, decode_message
 from rayrdma.transports.tcp import TcpCaller
 
 Connection = LocalSocketClient | TcpCaller
-decode_reply: Callable[[bytes], Response | Redirect] = msgspec.msgpack.Decoder(Response | Redirect).decode
+decode_reply: Callable[[Message], Response | Redirect] = partial(
+    decode_message, msgspec.msgpack.Decoder(Response | Redirect).decode
+)
 
 
 class Connections:

@@ -59,6 +59,7 @@ from rayrdma.replication.state_machine.interruption import find_interruption
 from rayrdma.replication.state_machine.verifier import Difference
 from rayrdma.transports.connection import Connection
 from rayrdma.transports.local_socket import LocalSocket
+from rayrdma.transports.message_stream import decode_message
 from rayrdma.transports.shm import ShmConnection, ShmFan
 from rayrdma.transports.shm.files import stored_bytes
 from rayrdma.transports.verbs.files import WriteWatch
@@ -136,6 +137,12 @@ class ReplicaProcess(LiveProcess):
             self.poll_now()
         self._omega.wake()
         super()._take_message(sender, payload, depth)
+
+    def _decode(self, payload: Any) -> Record | None:
+        try:
+            return decode_message(_decode_request, payload)
+        except MALFORMED_DATA_ERRORS:
+            return None
 
     def _send(self, to: int, message: Record, depth: int) -> None:
         if type(message) is Redirect:
@@ -479,7 +486,7 @@ class Incarnation:
             if (message := self.socket.take()) is None:
                 break
             try:
-                request = _decode_request(message[1])
+                request = decode_message(_decode_request, message[1])
             except MALFORMED_DATA_ERRORS:
                 continue
             if last is not None:

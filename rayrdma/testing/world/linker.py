@@ -23,7 +23,8 @@ LINKED_PACKAGES = (
     *("rayrdma.replication", "rayrdma.storage", "rayrdma.transports.shm"),
 )
 LINKED_MODULES = (
-    *(f"rayrdma.transports.{name}" for name in ("frames", "local_socket", "ownership", "sealed", "service", "tcp")),
+    *(f"rayrdma.transports.{name}" for name in ("frames", "ownership", "sealed", "service", "tcp")),
+    *(f"rayrdma.transports.{name}" for name in ("local_socket", "message_stream")),
     "rayrdma.clusters.needs",
 )
 _MISSING = object()

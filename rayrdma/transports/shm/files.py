@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 
 from rayrdma.model.outcomes import ACK, Nak, Outcome
-from rayrdma.model.regions import Region
+from rayrdma.model.regions import Piece, Region
 from rayrdma.transports.connection import PENDING, Pending
 from rayrdma.transports.ownership import UntrustedPath, open_trusted
 
@@ -73,7 +73,7 @@ class FileEndpoint(Endpoint):
                 break
         return outcome
 
-    def _write_long(self, register: int, value: Any, data: Sequence[bytes]) -> Outcome | Pending:
+    def _write_long(self, register: int, value: Any, data: Sequence[Piece]) -> Outcome | Pending:
         if self._files is None:
             self._files = self._recover_files()
         name = f"{self._name}-{register}-{time.monotonic_ns()}"
@@ -103,7 +103,7 @@ class FileEndpoint(Endpoint):
                     _remove(f"{self._folder}/{name}")
         return files
 
-    def _store_in_file(self, value: Any, data: Sequence[bytes], file: str) -> None:
+    def _store_in_file(self, value: Any, data: Sequence[Piece], file: str) -> None:
         """Store a value, encoded as ``data``, in ``file``.
 
         Empty ``data`` means that the value has a file already, which is linked instead.

@@ -18,7 +18,8 @@ from rayrdma.replication.consensus.serving import ClientRequest
 from rayrdma.replication.consensus.waits import WaitCall, digest_of
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, unpack
 from rayrdma.replication.serde.values import dump
-from rayrdma.transports.local_socket import LAST, LocalSocketClient
+from rayrdma.transports.local_socket import LocalSocketClient
+from rayrdma.transports.message_stream import LAST
 
 
 @pytest.fixture

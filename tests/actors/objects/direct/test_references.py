@@ -26,7 +26,7 @@ from rayrdma.actors.objects.direct.forwarding import forwarder
 from rayrdma.actors.objects.direct.object_ref import DirectObjectRef
 from rayrdma.actors.objects.direct.sender import sender
 from rayrdma.actors.objects.directory.recovery import ActorLost
-from rayrdma.transports.local_socket import MORE
+from rayrdma.transports.message_stream import MORE
 from tests.versions import NEWEST, OLDEST
 
 pytestmark = [pytest.mark.live, pytest.mark.versions]
