@@ -17,6 +17,7 @@ contains, until the number of distinct colours stops growing, or for `MAX_ROUNDS
 from __future__ import annotations
 
 import sys
+from array import ArrayType
 from collections.abc import Callable
 from contextlib import suppress
 from copyreg import dispatch_table
@@ -119,7 +120,7 @@ def is_quick_to_digest(value: Any) -> bool:
         for part in found:  # the loop appends to the list
             if isinstance(part, dict | set | frozenset) and len(part) > MAX_QUICK_ITEMS:  # too slow even to decompose
                 return False
-            content = decompose_part(part)[1]
+            content = () if _is_buffer(part) else decompose_part(part)[1]  # decomposing a buffer would copy it
             if (items := items + len(content)) > MAX_QUICK_ITEMS:
                 return False
             for each in () if MARSHAL_TYPES.issuperset(map(type, content)) else content:
@@ -129,6 +130,14 @@ def is_quick_to_digest(value: Any) -> bool:
                     if len(found) > MAX_QUICK_PARTS:
                         return False
     return True
+
+
+def _is_buffer(part: Any) -> bool:
+    """Return whether a part is an array or a tensor that contains no Python objects."""
+    kind = type(part)
+    if issubclass(kind, getattr(sys.modules.get("numpy"), "ndarray", ())):
+        return not part.dtype.hasobject
+    return issubclass(kind, (bytearray, ArrayType, getattr(sys.modules.get("torch"), "Tensor", ())))
 
 
 @cache
