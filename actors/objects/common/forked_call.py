@@ -26,6 +26,7 @@ from typing import NoReturn
 
 from rayrdma.actors.objects.common.scheduler import NEVER, Job
 from rayrdma.clusters.capacity import bytes_available
+from rayrdma.model.regions import Piece
 
 FREE_MEMORY_FACTOR = 4
 """A process forks only if this multiple of its resident memory is free. Several replicas may fork at once, and each
@@ -69,7 +70,7 @@ class ForkedCall:
         )
 
 
-def fork_call(function: Callable[[], Sequence[bytes]], timeout_s: float) -> ForkedCall | None:
+def fork_call(function: Callable[[], Sequence[Piece]], timeout_s: float) -> ForkedCall | None:
     """Start a function that returns consecutive pieces of bytes. Return None if this process cannot afford a fork."""
     parent, resident_pages = os.getpid(), int(Path("/proc/self/statm").read_text().split()[1])
     if bytes_available() < FREE_MEMORY_FACTOR * resident_pages * resource.getpagesize():
@@ -88,7 +89,7 @@ def fork_call(function: Callable[[], Sequence[bytes]], timeout_s: float) -> Fork
     return ForkedCall(pid, file)
 
 
-def _run_child(function: Callable[[], Sequence[bytes]], file: int, parent: int, timeout_s: float) -> NoReturn:
+def _run_child(function: Callable[[], Sequence[Piece]], file: int, parent: int, timeout_s: float) -> NoReturn:
     try:
         _isolate(file, parent, timeout_s)
         with open(file, "wb", closefd=False) as result:

@@ -9,7 +9,7 @@ from typing import Protocol, TypeAlias
 from msgspec import field
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.model.regions import Record
+from rayrdma.model.regions import Piece, Record
 from rayrdma.replication.consensus.outages import Outages, downtime_ns
 
 # The next six strings are method names in stored logs, so they must never change.
@@ -122,7 +122,7 @@ class StateMachine(Protocol):
     def snapshot(self) -> bytes:
         """Return the whole state, serialized."""
 
-    def pieces(self) -> Sequence[bytes]:
+    def pieces(self) -> Sequence[Piece]:
         """Return a snapshot as consecutive pieces, so that a large state need not be copied into one buffer."""
         return (self.snapshot(),)
 

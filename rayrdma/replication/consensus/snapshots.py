@@ -19,7 +19,7 @@ import msgspec
 
 from rayrdma.model.process import Process
 from rayrdma.model.quorums import majority
-from rayrdma.model.regions import ENCODE, Pieces
+from rayrdma.model.regions import ENCODE, MIN_TAIL_BYTES, Piece, Pieces
 from rayrdma.replication.consensus.entries import (
     NOTES,
     NOTES_PER_PROCESS,
@@ -115,6 +115,7 @@ class Snapshots:
         self._chunks: list[Chunk | InheritedChunk] = []
         self._chunks_written: dict[int, int] = {}  # for each memory, how many of `_chunks` have been written
         self._increment_budget_bytes = 0  # bytes of batches that may still be appended before a full copy is cheaper
+        self._exempt_bytes = 0  # bytes of large batches that were appended without being charged to that budget
         self.draft: Draft | None = None
         self._adopted: Draft | None = None  # the draft that has become the newest snapshot, if there was one
         # The remaining budget and the number of chunks at which a draft is due. None if this snapshot gets no draft.
@@ -125,7 +126,7 @@ class Snapshots:
         # For each memory, the last slot in any process's complete snapshot.
         self._complete_slots = [0] * len(process.memories)
 
-    def take(self, slot: int, pieces: Sequence[bytes]) -> None:
+    def take(self, slot: int, pieces: Sequence[Piece]) -> None:
         """Start a full snapshot of the state after ``slot``. The `write` tasks copy it to the memories.
 
         Raises:
@@ -137,12 +138,12 @@ class Snapshots:
         if slot == self.slot:
             return
         self.slot, self._adopted = slot, None
-        large = MIN_INCREMENT_BUDGET_BYTES < state.size < self._shape.chunk_bytes
-        chunks = [Chunk(slot, state)] if large else self._split_into_chunks(slot, b"".join(pieces))  # type: ignore[arg-type]
+        # The pieces may be views of the state, which later commands change. bytes() does not copy a bytes object.
+        chunks = self._split_into_chunks(slot, Pieces([*map(bytes, pieces)]))
         self._begin_snapshot(slot, chunks, state.size)
 
     def _begin_snapshot(self, base: int, chunks: Sequence[Chunk | InheritedChunk], size: int) -> None:
-        self._base, self._chunks, self.draft = base, [*chunks], None
+        self._base, self._chunks, self.draft, self._exempt_bytes = base, [*chunks], None, 0
         self._chunks_written = dict.fromkeys(self._chunks_written, 0)
         self._increment_budget_bytes = budget = max(size, MIN_INCREMENT_BUDGET_BYTES)
         is_large = size >= RENEWAL_SIZE_FACTOR * self._shape.large_bytes
@@ -162,7 +163,7 @@ class Snapshots:
         raised, and must then exceed those of all of this process's snapshots.
         """
         if batches:
-            chunks = chunks + self._split_into_chunks(chunks[-1].slot + len(batches), ENCODE(batches))
+            chunks = chunks + self._split_into_chunks(chunks[-1].slot + len(batches), _encode_batches(batches))
         base = chunks[0].slot
         size = sum(len(chunk.part) for chunk in chunks if chunk.slot == base)
         increment_bytes = sum(len(chunk.part) for chunk in chunks) - size
@@ -214,7 +215,7 @@ class Snapshots:
         assert draft is not None
         written_everywhere = min(draft.written.values())
         draft.chunks[:written_everywhere] = [Chunk(draft.base, b"")] * written_everywhere
-        draft.chunks.append(Chunk(draft.base, Pieces([part]) if len(part) > MIN_INCREMENT_BUDGET_BYTES else part))  # type: ignore[arg-type]
+        draft.chunks.append(Chunk(draft.base, part))
         draft.size += len(part)
         self.changed.happens()
 
@@ -236,9 +237,14 @@ class Snapshots:
         """Extend the latest snapshot to ``slot`` by appending the batches since it was taken.
 
         Return False if a full snapshot is needed instead, for example because the batches do not fit or outgrow the
-        state by more than ``spare_bytes``.
+        state by more than ``spare_bytes``. Large batches use half of those first, and so postpone the next draft. They
+        are quick to replay, whereas a draft copies the whole state twice.
         """
-        size, draft = sum(map(len, batches)), self.draft
+        size, draft, exempt_bytes = sum(map(len, batches)), self.draft, 0
+        if draft is None and spare_bytes:
+            large_bytes = sum(len(batch) for batch in batches if len(batch) >= MIN_TAIL_BYTES)
+            exempt_bytes = max(0, min(large_bytes, spare_bytes // 2 - self._exempt_bytes))
+        size, spare_bytes = size - exempt_bytes, max(0, spare_bytes - self._exempt_bytes - exempt_bytes)
         if draft is not None and draft.is_complete:
             budget = max(draft.size, MIN_INCREMENT_BUDGET_BYTES) - draft.increment_bytes
             base, count = draft.base, len(draft.chunks) + len(draft.increments)
@@ -246,7 +252,7 @@ class Snapshots:
             base, budget, count = self._base, self._increment_budget_bytes, len(self._chunks)
         if base <= self._inherited_slot or size > budget + spare_bytes:
             return False
-        chunks = self._split_into_chunks(slot, ENCODE(batches))
+        chunks = self._split_into_chunks(slot, _encode_batches(batches))
         if count + len(chunks) > self._shape.chunks:
             return False
         # A draft is adopted only together with a later slot, so that its header differs from the previous snapshot's.
@@ -258,11 +264,15 @@ class Snapshots:
         self.slot = slot
         self._chunks += chunks
         self._increment_budget_bytes -= size
+        self._exempt_bytes += exempt_bytes
         self.changed.happens()
         return True
 
-    def _split_into_chunks(self, slot: int, data: bytes) -> list[Chunk]:
+    def _split_into_chunks(self, slot: int, pieces: Pieces) -> list[Chunk]:
         size = self._shape.chunk_bytes - Chunk.OVERHEAD_BYTES
+        if MIN_TAIL_BYTES <= pieces.size <= size:
+            return [Chunk(slot, pieces)]  # type: ignore[arg-type]
+        data = b"".join(pieces.pieces)
         return [Chunk(slot, data[start : start + size]) for start in range(0, len(data), size)]
 
     def switch_memories(self, memories: Sequence[int]) -> None:
@@ -395,6 +405,19 @@ class Snapshots:
 
 
 _read_batches = msgspec.msgpack.Decoder(tuple[bytes, ...]).decode
+
+
+def _encode_batches(batches: Sequence[bytes]) -> Pieces:
+    """Return the MessagePack array of some batches, without copying the large ones."""
+    if max(map(len, batches), default=0) < MIN_TAIL_BYTES:
+        return Pieces([ENCODE(batches)])
+    pieces: list[Piece] = [ENCODE([None] * len(batches))[: -len(batches)]]
+    for is_large, group in groupby(batches, key=lambda batch: len(batch) >= MIN_TAIL_BYTES):
+        run = [*group]
+        pieces += (
+            [each for batch in run for each in Pieces([batch]).encoded] if is_large else [b"".join(map(ENCODE, run))]
+        )
+    return Pieces(pieces)
 
 
 def _original(chunk: Chunk | InheritedChunk) -> Chunk:

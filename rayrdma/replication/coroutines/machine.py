@@ -28,7 +28,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
-from rayrdma.model.regions import ENCODE
+from rayrdma.model.regions import ENCODE, Piece
 from rayrdma.replication.consensus.interface import CLASS_VERSION, READ_MOMENT, REFUSE, TICK, UPGRADE, Call, Moment
 from rayrdma.replication.coroutines.call_table import CallOrigin, CallTable
 from rayrdma.replication.coroutines.comparison import is_quick_to_compare
@@ -368,7 +368,7 @@ class CoroutineMachine(ActorMachine):
     def snapshot(self) -> bytes:
         return super().snapshot() if self.scheduler is None else self.snapshot_as(self.version)
 
-    def pieces(self) -> Sequence[bytes]:
+    def pieces(self) -> Sequence[Piece]:
         return super().pieces() if self.scheduler is None else (self.snapshot(),)
 
     def snapshot_as(self, version: bytes, pickle: Callable[[], bytes] | None = None) -> bytes:

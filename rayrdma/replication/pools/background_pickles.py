@@ -12,10 +12,11 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeAlias
 
+from rayrdma.model.regions import Piece
 from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.replication.pools.members import Member, PickleMark
 
-StartInBackground: TypeAlias = Callable[[Member, Callable[[], Sequence[bytes]]], BackgroundCall | None]
+StartInBackground: TypeAlias = Callable[[Member, Callable[[], Sequence[Piece]]], BackgroundCall | None]
 """Starts a function that serializes a member on a frozen copy of the process. It returns None if it cannot."""
 MAX_FORKS = 4
 """How many pickles can run at once. A checkpoint cannot wait for its turn, so a further one uses the foreground."""

@@ -34,7 +34,7 @@ from typing import Any
 import msgspec
 
 from rayrdma.model.errors import UsageError
-from rayrdma.model.regions import ENCODE, Record
+from rayrdma.model.regions import ENCODE, Piece, Record
 from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE, CodeUnavailable, Moment
 from rayrdma.replication.consensus.outages import downtime_ns
 from rayrdma.replication.pools.markers import ExecutionMarkers
@@ -380,7 +380,7 @@ class Pool(MemberCalls):
                 self.pack(member)
         return ENCODE(([*self.records.values()], self.classes, self.moved, self.tickets, "", self._closed))
 
-    def pieces(self) -> Sequence[bytes]:
+    def pieces(self) -> Sequence[Piece]:
         """Return the snapshot as a single piece."""
         return (self.snapshot(),)
 

@@ -50,11 +50,11 @@ class SerializedInstance:
         # A task always keeps its reference. Without tasks, migrate may replace it, which `rebuild` checks on the copy.
         self._has_old_instance = self.keeps_old_instance and wrap is None
         writer = partial(_Writer if wrap is None else _MethodWriter, self._classes)
-        self._parts = state_pieces((stored, value) if self._has_old_instance else stored, writer)
+        self._pickle = b"".join(state_pieces((stored, value) if self._has_old_instance else stored, writer))
 
     def rebuild(self) -> Any:
         """Return an instance of the new class version. Call this after that version's modules have been loaded."""
-        value = _read(self._parts, self._new_class, self._classes[1:])
+        value = _read(self._pickle, self._new_class, self._classes[1:])
         value, old = value if self._has_old_instance else (value, None)
         if self._migrates:
             value = self._new_class.migrate(value)  # type: ignore[attr-defined]
@@ -74,11 +74,11 @@ def with_classes_of(kind: type, value: Any) -> Any:
     actor's class, refer to.
     """
     classes = [kind]
-    parts = state_pieces(value, partial(_Writer, classes))
-    return _read(parts, kind, classes[1:])
+    data = b"".join(state_pieces(value, partial(_Writer, classes)))
+    return _read(data, kind, classes[1:])
 
 
-def _read(parts: list[bytes], kind: type, others: list[type]) -> Any:
+def _read(data: bytes, kind: type, others: list[type]) -> Any:
     """Load a pickle that a `_Writer` wrote, substituting classes.
 
     Args:
@@ -89,7 +89,7 @@ def _read(parts: list[bytes], kind: type, others: list[type]) -> Any:
     named = dict(_referenced_names(kind))
     token = _CLASSES.set([kind, *(_counterpart(named, each) for each in others)])
     try:
-        return pickle.loads(b"".join(parts))
+        return pickle.loads(data)
     finally:
         _CLASSES.reset(token)
 

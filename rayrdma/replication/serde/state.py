@@ -15,6 +15,7 @@ from functools import partial
 from types import FunctionType, MethodType, SimpleNamespace
 from typing import Any
 
+from rayrdma.model.regions import Piece
 from rayrdma.replication.serde.awaitables import WithTasks
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.frames import is_frame, is_pandas
@@ -166,15 +167,15 @@ def _warn_separated(what: str) -> None:
     )
 
 
-def _write(value: Any, new_pickler: NewPickler, reducers: _Pass, max_bytes: float = math.inf) -> list[bytes]:
-    pieces: list[bytes] = []
+def _write(value: Any, new_pickler: NewPickler, reducers: _Pass, max_bytes: float = math.inf) -> list[Piece]:
+    pieces: list[Piece] = []
 
     def write(piece: Any) -> None:
         nonlocal max_bytes
         if (max_bytes := max_bytes - memoryview(piece).nbytes) <= 0:
             raise _TooLarge
-        # Later commands could change a mutable buffer, so copy it. This does not copy a bytes object.
-        pieces.append(piece.raw().tobytes() if type(piece) is pickle.PickleBuffer else bytes(piece))
+        # A view would keep a method from resizing a bytearray, so copy that. This does not copy a bytes object.
+        pieces.append(piece.raw() if type(piece) is pickle.PickleBuffer else bytes(piece))
 
     pickler = _pickler(new_pickler, write, reducers)
     root = value.value if isinstance(value, Flattened) else value
@@ -197,8 +198,10 @@ def _is_too_deep(error: Exception) -> bool:
 
 def state_pieces(
     value: Any, new_pickler: NewPickler = CloudPickler, max_bytes: float = math.inf, is_strict: bool = False
-) -> list[bytes]:
-    """Return the pickle of a state as consecutive pieces. Large ``bytes`` objects become pieces without a copy.
+) -> list[Piece]:
+    """Return the pickle of a state as consecutive pieces. Large arrays and ``bytes`` objects are not copied.
+
+    The caller must therefore join or copy the pieces before the state changes.
 
     Args:
         is_strict: whether to refuse a part whose copy would behave differently, instead of warning.
@@ -234,14 +237,14 @@ def state_pieces(
     return _write(flattened or value, new_pickler, _Pass(is_strict, flattened, blocks), max_bytes)
 
 
-def portable_pieces(value: Any, picklers: Sequence[NewPickler] = PICKLERS, is_strict: bool = False) -> list[bytes]:
+def portable_pieces(value: Any, picklers: Sequence[NewPickler] = PICKLERS, is_strict: bool = False) -> list[Piece]:
     """Return `state_pieces` with the first pickler if other processes can load the result, and else with the second.
 
     The standard pickler is faster, but refers to a script's classes as members of ``__main__``.
     """
     with suppress(Exception):  # if the second pickler fails too, its error is raised
         pieces = state_pieces(value, picklers[0], is_strict=is_strict)
-        if all(piece.find(b"__main__") < 0 for piece in pieces):
+        if not any(type(piece) is bytes and piece.find(b"__main__") >= 0 for piece in pieces):
             return pieces
     pieces = []  # free the first attempt's memory
     return state_pieces(value, picklers[1], is_strict=is_strict)

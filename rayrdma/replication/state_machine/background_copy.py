@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from types import FunctionType
 from typing import Any, NamedTuple, TypeAlias
 
+from rayrdma.model.regions import Piece
 from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.replication.serde.pickling import Pickler
 from rayrdma.replication.serde.state import state_pieces
@@ -18,7 +19,7 @@ MIN_BACKGROUND_BYTES = 1 << 20
 """The state size from which a fork takes less time than pickling."""
 INSTANCE_COST_BYTES = 256
 """The size of built-in values that takes as long to pickle as one instance of a class."""
-Fork: TypeAlias = Callable[[Callable[[], Sequence[bytes]], int], BackgroundCall | None]
+Fork: TypeAlias = Callable[[Callable[[], Sequence[Piece]], int], BackgroundCall | None]
 """Starts a function on a frozen copy of the process, given the state's approximate size. Returns None if it cannot."""
 _HEADER_SIZE = struct.Struct("Q")
 

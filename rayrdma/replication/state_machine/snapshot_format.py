@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from rayrdma.model.regions import ENCODE, Pieces
+from rayrdma.model.regions import ENCODE, Piece, Pieces
 from rayrdma.replication.consensus.interface import HUGE_SNAPSHOT_BYTES
 from rayrdma.replication.serde.values import check_loads, dump_state
 
@@ -41,10 +41,10 @@ def pickle_state(value: Any) -> bytes:
     return b"".join(dump_state(value))
 
 
-def snapshot_pieces(version: bytes, value: Any, outbox: bytes) -> Sequence[bytes]:
+def snapshot_pieces(version: bytes, value: Any, outbox: bytes) -> Sequence[Piece]:
     """Return the snapshot of the state ``value`` as consecutive pieces.
 
-    Large ``bytes`` objects in the state become pieces without being copied, so they take no additional memory.
+    Large arrays and ``bytes`` objects in the state become pieces without being copied; see `state_pieces`.
 
     Raises:
         UsageError: the state cannot be pickled or loaded again. The message names the attribute at fault.

@@ -21,6 +21,7 @@ from rayrdma.actors.process import omega
 from rayrdma.actors.process.robust_mutex import RobustMutex
 from rayrdma.clusters.capacity import bytes_available
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.regions import Piece
 from rayrdma.testing.world.kernel import Fiber, Kernel, Node, Process
 from rayrdma.testing.world.linker import Linker, NotSimulated
 from rayrdma.testing.world.modules import forked_child
@@ -147,7 +148,7 @@ def _no_device(allow_limit: bool = False) -> str:
 class _ForkedCall:
     """A `ForkedCall`. Its function runs at once, but the result becomes available only after `FORKED_CALL_NS`."""
 
-    def __init__(self, kernel: Kernel, function: Callable[[], Sequence[bytes]]) -> None:
+    def __init__(self, kernel: Kernel, function: Callable[[], Sequence[Piece]]) -> None:
         self._kernel, self._ready_ns = kernel, kernel.now_ns + FORKED_CALL_NS
         try:
             with forked_child(kernel.process):
