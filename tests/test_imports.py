@@ -150,6 +150,8 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         "replication/state_machine/context.py": {"time"},  # of now(), for classes that are tested by themselves
         "replication/serde/global_state.py": {"os"},  # to warn about a method that changes os.environ
         "replication/serde/pickling.py": {"io"},  # BytesIO
+        "replication/serde/array_arguments.py": {"io"},
+        "replication/consensus/command_parts.py": {"io"},
         "replication/serde/state_parts.py": {"io", "threading"},  # to recognize files, conditions and threads
         # The actor's own event loop uses asyncio's tasks and locks, and none of its I/O.
         **{f"replication/event_loop/{name}.py": {"asyncio"} for name in ("loop", "refusals", "tasks")},

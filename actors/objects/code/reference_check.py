@@ -12,6 +12,7 @@ import ray
 from ray.actor import ActorHandle
 
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.serde.payloads import mentions
 from rayrdma.replication.serde.pickling import CloudPickler
 from rayrdma.replication.serde.state import state_pieces
 
@@ -28,7 +29,7 @@ def check_no_transient_refs(value: Any, data: bytes, where: str, stored: bool = 
         UsageError: the value contains an ObjectRef, or is stored and contains an actor handle.
     """
     # Searching the pickle for these class names is fast, and spares most values the slower traversal.
-    if data.find(b"ObjectRef") >= 0 or (stored and data.find(b"ActorHandle") >= 0):
+    if mentions(data, b"ObjectRef") or (stored and mentions(data, b"ActorHandle")):
         state_pieces(value, partial(ReferenceChecker, where, stored, hint))
 
 

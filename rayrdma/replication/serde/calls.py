@@ -7,7 +7,6 @@ code on its replicas.
 from __future__ import annotations
 
 import pickle
-import pickletools
 import re
 from collections.abc import Sequence
 from contextlib import suppress
@@ -18,16 +17,12 @@ from typing import Any
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.model.source_location import protocol_source_location
-from rayrdma.replication.serde.values import MSGPACK_TYPES, PICKLE_PREFIX, WRITABLE_ARRAYS_PROTOCOL, dump, load
+from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
+from rayrdma.replication.serde.payloads import ranges_without_payloads
+from rayrdma.replication.serde.values import MSGPACK_TYPES, PICKLE_PREFIX, dump, load
 
 NO_ARGUMENTS = ENCODE(((), {}))
 """The packed form of an empty argument list. All arguments that are packed as MessagePack share its first byte."""
-_COUNT_BYTES = {
-    pickletools.TAKEN_FROM_ARGUMENT1: 1,
-    pickletools.TAKEN_FROM_ARGUMENT4U: 4,
-    pickletools.TAKEN_FROM_ARGUMENT8U: 8,
-}
-"""The size of the byte count that precedes each kind of variable-length argument in a pickle."""
 search_large_integer = re.compile(b"[\xcd-\xcf]").search
 """Search bytes for the MessagePack prefix of an integer of 256 or more. Strings can cause false positives."""
 INTEGER_SCAN_BYTES = 100
@@ -72,7 +67,7 @@ def pack(args: Sequence[Any] = (), kwargs: dict[str, Any] | None = None) -> byte
         UsageError: an argument cannot be pickled.
     """
     is_plain = MSGPACK_TYPES.issuperset(map(type, (*args, *kwargs.values()) if kwargs else args))
-    return dump((tuple(args), kwargs or {}), "the arguments", is_plain, WRITABLE_ARRAYS_PROTOCOL)
+    return dump((tuple(args), kwargs or {}), "the arguments", is_plain, ARGUMENT_REDUCERS)
 
 
 def largest_number(arguments: bytes) -> int:
@@ -135,21 +130,8 @@ def may_import(data: bytes) -> bool:
 
 
 def small_object_bytes(data: bytes) -> int:
-    """Return the size of packed arguments without their large buffers and strings, which are quick to load.
-
-    A pickler writes those between its frames, so they are found without reading any frame.
-    """
-    if data[:1] != PICKLE_PREFIX:
-        return 0
-    size, position = len(data), 0
-    while position < len(data):
-        opcode = pickletools.code2op[chr(data[position])]  # type: ignore[attr-defined]
-        width = 0 if opcode.arg is None else opcode.arg.n
-        count_bytes = 8 if opcode.name == "FRAME" else _COUNT_BYTES.get(width, 0)
-        position += 1 + (count_bytes or max(0, width))
-        position += (length := int.from_bytes(data[position - count_bytes : position], "little"))
-        size -= 0 if opcode.name == "FRAME" else length
-    return size
+    """Return the size of packed arguments without their large buffers and strings, which are quick to load."""
+    return sum(stop - start for start, stop in ranges_without_payloads(data)) if data[:1] == PICKLE_PREFIX else 0
 
 
 def pack_with_result(arguments: tuple[Sequence[Any], dict[str, Any]], result: Any) -> bytes:

@@ -13,11 +13,13 @@ import sys
 from collections.abc import Callable, Container, Mapping
 from io import BytesIO
 from types import FunctionType
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeAlias
 
 import cloudpickle
 
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
+
+Reducers: TypeAlias = Mapping[type, Callable[[Any], Any] | None]
 
 
 def recreate_exception(kind: type[BaseException], args: tuple[Any, ...]) -> BaseException:
@@ -44,11 +46,11 @@ class Pickler(pickle.Pickler):
     """A standard pickler, which refers to classes and functions by name, that keeps exceptions intact.
 
     Attributes:
-        reducers: maps any type to a replacement for its ``__reduce__``, or to None. Only a state's pickler has it.
+        reducers: maps any type to a replacement for its ``__reduce__``, or to None.
         ordinary: the types that are known to need no special treatment. A state may hold a million instances of them.
     """
 
-    reducers: Mapping[type, Callable[[Any], Any] | None] | None = None
+    reducers: Reducers | None = None
     ordinary: Container[type] = ()
 
     def reducer_override(self, part: Any) -> Any:
@@ -65,7 +67,7 @@ class Pickler(pickle.Pickler):
 class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
     """A `Pickler` that is based on cloudpickle, and so includes non-importable classes and functions."""
 
-    reducers: Mapping[type, Callable[[Any], Any] | None] | None = None
+    reducers: Reducers | None = None
     ordinary: Container[type] = ()
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -100,10 +102,12 @@ def is_importable(kind: type | FunctionType) -> bool:
     return found is kind
 
 
-def dumps(value: Any, protocol: int = pickle.HIGHEST_PROTOCOL, pickler: Any = CloudPickler) -> bytes:
+def dumps(value: Any, new_pickler: Any = CloudPickler, reducers: Reducers | None = None) -> bytes:
     """Pickle a value. Use this instead of ``cloudpickle.dumps`` for anything that may hold a user's exception."""
-    file = BytesIO()
-    pickler(file, protocol).dump(value)
+    pickler = new_pickler(file := BytesIO(), pickle.HIGHEST_PROTOCOL)
+    if reducers is not None:
+        pickler.reducers = reducers
+    pickler.dump(value)
     return file.getvalue()
 
 

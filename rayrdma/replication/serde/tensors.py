@@ -25,7 +25,7 @@ def torch_reducer(kind: Any) -> Callable[[Any], Any] | None:
         return None
     if issubclass(kind, torch.optim.Optimizer) and kind.__getstate__ is torch.optim.Optimizer.__getstate__:
         return _reduce_optimizer
-    return _reduce_tensor if issubclass(kind, torch.Tensor) else None
+    return reduce_tensor if issubclass(kind, torch.Tensor) else None
 
 
 class TensorStorage:
@@ -56,7 +56,8 @@ def new_tensor(
     return tensor
 
 
-def _reduce_tensor(tensor: Any) -> Any:
+def reduce_tensor(tensor: Any) -> Any:
+    """Reduce a tensor to its `TensorStorage` and properties. Raise `LosesDetail` if a copy would behave differently."""
     torch = sys.modules["torch"]
     if tensor.device.type != "cpu":
         raise LosesDetail(f"it is a tensor on {tensor.device}", "store tensor.cpu(), and move it where you use it")

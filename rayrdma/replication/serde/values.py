@@ -16,13 +16,15 @@ import cloudpickle
 import msgspec
 
 from rayrdma.model.errors import UsageError
-from rayrdma.model.regions import ENCODE
+from rayrdma.model.regions import ENCODE, Piece
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.frames import is_pandas
 from rayrdma.replication.serde.paths import named_parts
+from rayrdma.replication.serde.payloads import mentions
 from rayrdma.replication.serde.pickling import (
     Pickler,
+    Reducers,
     dumps,
     is_importable,
     load_keeping_classes,
@@ -37,11 +39,6 @@ MSGPACK_TYPES = frozenset({type(None), bool, int, float, str, bytes})
 """The types that MessagePack copies as faithfully as pickle does, in a quarter of the time."""
 PICKLE_PREFIX = pickle.dumps(None, pickle.HIGHEST_PROTOCOL)[:1]
 """The first byte of a pickle. No MessagePack output of `dump` starts with it, so it identifies the encoding."""
-WRITABLE_ARRAYS_PROTOCOL = 4
-"""The pickle protocol under which NumPy arrays always load as writable.
-
-Protocol 5 keeps read-only arrays read-only, such as those that come from Ray's object store.
-"""
 MAX_INSPECTED_PARTS = 100
 """The maximum number of nested values to inspect for the one that cannot be copied. Nesting may be unbounded."""
 
@@ -72,7 +69,7 @@ _exception = recreate_exception
 """The name by which pickles of release 5ff93e9 refer to `recreate_exception`."""
 
 
-def dump(value: Any, what: str, plain: bool = False, protocol: int = pickle.HIGHEST_PROTOCOL) -> bytes:
+def dump(value: Any, what: str, plain: bool = False, reducers: Reducers | None = None) -> bytes:
     """Serialize a value for other processes.
 
     Scalars use MessagePack. Other values use pickle, or cloudpickle if pickle is not enough, as for a script's classes.
@@ -80,21 +77,22 @@ def dump(value: Any, what: str, plain: bool = False, protocol: int = pickle.HIGH
     Args:
         what: a name for the value, for the error message.
         plain: whether the value holds only scalars, so that MessagePack can be used. Tuples then load as lists.
+        reducers: as in `Pickler`.
     Raises:
         UsageError: the value cannot be pickled.
     """
     try:
         if plain or type(value) in MSGPACK_TYPES:
             return ENCODE(value)
-        data = dumps(value, protocol, Pickler)
-        # A pickle that refers to __main__ needs cloudpickle, because other processes cannot import that module. find()
-        # takes a third of the time of the "in" operator.
-        if data.find(b"__main__") < 0:
+        data = dumps(value, Pickler, reducers)
+        # A pickle that refers to __main__ needs cloudpickle, because other processes cannot import that module.
+        if not mentions(data, b"__main__"):
             return data
+        del data
     except Exception:  # if cloudpickle fails too, its error is reported below
         pass
     try:
-        return dumps(value, protocol)
+        return dumps(value, reducers=reducers)
     except Exception as error:
         raise UsageError(f"{what} cannot be sent to other processes: {error}") from error
 
@@ -117,7 +115,7 @@ def load_snapshot(data: bytes) -> Any:
         return load_repairing(data)
 
 
-def dump_state(value: Any, picklers: Sequence[NewPickler] = PICKLERS, is_strict: bool = False) -> list[bytes]:
+def dump_state(value: Any, picklers: Sequence[NewPickler] = PICKLERS, is_strict: bool = False) -> list[Piece]:
     """Pickle an actor's state, as consecutive pieces. If that fails, raise a UsageError that names the attribute."""
     try:
         return portable_pieces(value, picklers, is_strict)

@@ -21,7 +21,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
-from rayrdma.model.regions import ENCODE
+from rayrdma.model.regions import ENCODE, Piece
 from rayrdma.replication.consensus.interface import (
     CLASS_VERSION,
     HUGE_SNAPSHOT_BYTES,
@@ -31,6 +31,7 @@ from rayrdma.replication.consensus.interface import (
     CodeUnavailable,
     Moment,
 )
+from rayrdma.replication.serde.array_arguments import DataUnpickler
 from rayrdma.replication.serde.calls import (
     MISSING_CODE_ERRORS,
     error_in,
@@ -41,6 +42,7 @@ from rayrdma.replication.serde.calls import (
     unpack,
 )
 from rayrdma.replication.serde.digest import cached_property_names, decompose_part, digest
+from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES
 from rayrdma.replication.serde.values import check_copyable, dump, load, load_snapshot
 from rayrdma.replication.state_machine.background_copy import Fork
 from rayrdma.replication.state_machine.context import enter_context, forbidden_call_error, leave_context
@@ -96,6 +98,7 @@ class ActorMachine:
     """
 
     fork: Fork | None = None
+    _tried: tuple[bytes, Any] | None = None  # large packed arguments, and the value that `try_arguments` has loaded
 
     def __init__(
         self,
@@ -262,7 +265,11 @@ class ActorMachine:
             return result
         return dump((self._methods.get(method) or self._bind_method(method))(*args, **kwargs), "the result")
 
-    def _load_arguments(self, arguments: bytes, vetted: bool) -> Any:
+    def _load_arguments(self, arguments: bytes, vetted: bool, load: Callable[[bytes], Any] = load) -> Any:
+        if (tried := self._tried) is not None:
+            self._tried = None
+            if tried[0] is arguments:
+                return tried[1]
         try:
             return load(arguments)
         except Exception as error:
@@ -286,12 +293,17 @@ class ActorMachine:
         for data in filter(may_import, packed):
             try:
                 with self.method_context(READ_MOMENT):
-                    self._load_arguments(data, vetted=False)
+                    self._load_arguments(data, False, load if len(data) < MIN_PAYLOAD_BYTES else self._load_and_keep)
             except MISSING_CODE_ERRORS as error:
                 return pack_refusal(error)
             except (Exception, SystemExit):
                 pass  # any other error occurs on every replica, and becomes the call's result
         return b""
+
+    def _load_and_keep(self, arguments: bytes) -> None:
+        """Load large arguments, and keep them for the call unless their loading may depend on the call's moment."""
+        value = (unpickler := DataUnpickler(arguments)).load()
+        self._tried = (arguments, value) if unpickler.is_plain_data else None
 
     def _bind_method(self, method: str) -> Callable[..., Any]:
         if method in (UPGRADE, REFUSE, CLASS_VERSION):
@@ -375,7 +387,7 @@ class ActorMachine:
         """Return the class version, state and outbox, serialized. Raise UsageError if the state cannot be pickled."""
         return join_snapshot(self.version, self.pickled_state(), self.outbox.snapshot())
 
-    def pieces(self) -> Sequence[bytes]:
+    def pieces(self) -> Sequence[Piece]:
         """Return the snapshot as consecutive pieces, without copying large ``bytes`` objects in the state."""
         self.drop_values_cached_by_reads()
         return snapshot_pieces(self.version, self.value, self.outbox.snapshot())

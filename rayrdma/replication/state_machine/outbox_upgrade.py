@@ -11,9 +11,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
 from rayrdma.replication.serde.calls import Raised, may_import
 from rayrdma.replication.serde.conversion import missing_field_error, with_classes_of
-from rayrdma.replication.serde.values import WRITABLE_ARRAYS_PROTOCOL, dump, load
+from rayrdma.replication.serde.values import dump, load
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import ITSELF, Message, Receiver
 
@@ -126,7 +127,5 @@ def for_current_version(message: Message, kind: type) -> Message:
         if _CLASS_BY_VALUE in (data := getattr(message, field)):
             # On failure, keep the original bytes. The call then uses the value as it was sent, or fails to load it.
             with suppress(Exception):
-                message = replace(
-                    message, **{field: dump(_load(data, kind), "a message", protocol=WRITABLE_ARRAYS_PROTOCOL)}
-                )
+                message = replace(message, **{field: dump(_load(data, kind), "a message", reducers=ARGUMENT_REDUCERS)})
     return message

@@ -1,0 +1,84 @@
+"""Pickles the large arrays and tensors in a call's arguments with one copy, and recognizes plain data."""
+
+from __future__ import annotations
+
+import pickle
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from io import BytesIO
+from typing import Any
+
+from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES
+from rayrdma.replication.serde.refusals import LosesDetail
+from rayrdma.replication.serde.shared_arrays import bytes_at
+from rayrdma.replication.serde.tensors import new_storage, reduce_tensor
+
+COPYING_PROTOCOL = 4
+"""The pickle protocol under which NumPy copies an array to bytes, and always loads it as writable."""
+NUMERIC_KINDS = "biufc"
+DATA_CONSTRUCTORS = {
+    "builtins": {"complex", "slice", "range"},
+    "collections": {"OrderedDict", "deque"},
+    "numpy": {"dtype", "ndarray", "scalar", "_frombuffer", "_reconstruct"},
+    "rayrdma": {"new_storage", "new_tensor"},
+    "torch": {"Tensor", "_load_from_bytes", "_rebuild_parameter", "_rebuild_tensor_v2"},
+}
+"""By package, the classes and functions whose result depends only on their arguments."""
+
+
+class _Reducers(dict[type, Callable[[Any], Any] | None]):
+    def __missing__(self, kind: type) -> Callable[[Any], Any] | None:
+        if kind is getattr(sys.modules.get("numpy"), "ndarray", None):
+            return _reduce_array
+        return _reduce_tensor if kind is getattr(sys.modules.get("torch"), "Tensor", None) else None
+
+
+ARGUMENT_REDUCERS = _Reducers()
+"""The ``reducers`` of a pickler for arguments. An array then loads as writable, even if it is from Ray's store."""
+
+
+def _reduce_array(array: Any) -> Any:
+    is_numeric = array.dtype.kind in NUMERIC_KINDS and array.dtype.isnative
+    if array.nbytes < MIN_PAYLOAD_BYTES or not (is_numeric and array.flags.forc):
+        return array.__reduce_ex__(COPYING_PROTOCOL)
+    memory = bytes_at(array.__array_interface__["data"][0], array.nbytes, array)
+    return type(array)(array.shape, array.dtype, memory, strides=array.strides).__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+
+
+def _reduce_tensor(tensor: Any) -> Any:
+    """Reduce a large tensor as a state's pickler does, unless its copy would then differ from PyTorch's own."""
+    is_dense = tensor.is_cpu and tensor.layout is sys.modules["torch"].strided and not tensor.is_nested
+    if not is_dense or tensor.nbytes < MIN_PAYLOAD_BYTES or "numpy" not in sys.modules:
+        return NotImplemented
+    if tensor.requires_grad or tensor.grad is not None or tensor.is_inference() or any(getattr(tensor, "names", ())):
+        return NotImplemented
+    with suppress(LosesDetail):
+        if (reduced := reduce_tensor(tensor)) is not NotImplemented:
+            return reduced[0], (_Storage(reduced[1][0].array), *reduced[1][1:])
+    return NotImplemented
+
+
+class _Storage:
+    def __init__(self, array: Any) -> None:
+        self._array = array
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return new_storage, (self._array, False)
+
+
+class DataUnpickler(pickle.Unpickler):
+    """An unpickler that records whether it has loaded only built-in values, arrays and tensors.
+
+    Attributes:
+        is_plain_data: whether that is so. Such a value does not depend on when, or in which call, it was loaded.
+    """
+
+    def __init__(self, data: bytes) -> None:
+        super().__init__(BytesIO(data))
+        self.is_plain_data = True
+
+    def find_class(self, module: str, name: str) -> Any:
+        found = super().find_class(module, name)
+        self.is_plain_data &= not callable(found) or name in DATA_CONSTRUCTORS.get(module.partition(".")[0], ())
+        return found
