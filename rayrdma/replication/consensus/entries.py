@@ -27,6 +27,8 @@ PUBLISHED_COMMIT_OFFSET, SNAPSHOT_HEADERS_OFFSET, NOTES_PER_PROCESS = 0, 1, 3
 """The layout of a process's registers in `NOTES`: the offset of its published commit index, the offset of the first of
 its two snapshot headers, and the number of registers per process.
 """
+MAX_SLOTS_PER_REQUEST = 32
+"""How many slots' space a request may take. A larger command is split, so that other callers can take turns with it."""
 FIRST_LEADER = 0
 """The process that initially holds the write permission of the `LOG` region on every memory."""
 
@@ -63,7 +65,7 @@ class CommandPart(Record, frozen=True, tag="Part"):
         done_below: the client has received the results of all commands with lower numbers.
         index: the position of this part, starting at 0.
         parts: the total number of parts.
-        data: this part's slice of the encoded method name and arguments.
+        data: this part's slice of the encoded method name and arguments. In the leader, it may be a memoryview.
     """
 
     OVERHEAD_BYTES: ClassVar[int] = 64  # bytes reserved for the fields other than `data`
@@ -271,7 +273,7 @@ class LogShape(Record, frozen=True):
 
     Attributes:
         ring: the number of slots that a memory retains. The log's invariants call it S.
-        entry_bytes: the maximum size of a slot's requests.
+        entry_bytes: the maximum size of a slot's requests, on average over the ring; see `request_bytes`.
         batch_bytes: the maximum size of several requests in one slot. 0 means ``entry_bytes``, and that slots have no
             space for outcomes.
         chunks: the maximum number of chunks in a snapshot.
@@ -311,6 +313,15 @@ class LogShape(Record, frozen=True):
         """The maximum size of the state, in bytes. Half of a snapshot is reserved for results and partial commands."""
         half = self.snapshot_bytes // 2
         return self.state_bytes if self.state_bytes < half else half
+
+    @property
+    def request_bytes(self) -> int:
+        """The maximum size of a request that has a slot to itself, in bytes.
+
+        If registers have no size limit, one slot may take the space of several. The leader leaves the others empty.
+        """
+        slots = max(1, min(MAX_SLOTS_PER_REQUEST, self.ring // 8)) if self.batch_bytes else 1
+        return slots * self.entry_bytes - Entry.OVERHEAD_BYTES
 
     @property
     def command_bytes(self) -> int:

@@ -20,6 +20,7 @@ from rayrdma.model.operations import OPERATION_DELAYS
 from rayrdma.model.outcomes import ACK, NAK, Outcome
 from rayrdma.model.permissions import exclusive_writer
 from rayrdma.model.quorums import majority
+from rayrdma.model.regions import Pieces
 from rayrdma.model.tasks import Completion, Event, Signal
 from rayrdma.replication.consensus.entries import (
     LOG,
@@ -441,19 +442,21 @@ class Leader:
     def begin_slot(self, batch: Batch, data: bytes) -> None:
         """Start writing ``batch`` to the next slot. ``data`` is the encoded batch.
 
-        A batch that carries a large state is followed by empty ones, so that the ring never holds much more than
-        ``entry_bytes`` per slot. One whose state goes into a snapshot is followed by a whole ring of them, so that a
-        replica that restarts installs the snapshot instead of replaying the calls that it replaces.
+        A batch that carries large arguments or a state is followed by empty ones, so that the ring never holds much
+        more than ``entry_bytes`` per slot. One whose state goes into a snapshot is followed by a whole ring of them, so
+        that a replica that restarts installs the snapshot instead of replaying the calls that it replaces.
         """
+        written: Any = data
+        if len(data) > self.state.shape.entry_bytes:
+            self._empty_slots_due = min(self.ring, (len(data) - 1) // self.state.shape.entry_bytes)
+            written = Pieces([data])
         if self.state.sessions.is_snapshot_due:
             self._empty_slots_due = self.ring
-        elif len(data) > 2 * self.state.shape.entry_bytes:
-            self._empty_slots_due = min(self.ring, len(data) // self.state.shape.entry_bytes - 1)
         slot = self.last = self.last + 1
         self._proposed = batch
         self._log[slot] = data
         self._start_depth = self.process.current.depth
-        self.write_to_current(self.process.n + slot % self.ring, Entry(slot, self.number, self.commit, data), slot)
+        self.write_to_current(self.process.n + slot % self.ring, Entry(slot, self.number, self.commit, written), slot)
         self._log.pop(slot - self.ring, None)
 
     def has_free_slot(self) -> bool:

@@ -65,8 +65,7 @@ class RequestQueue:
         self._turn_length = 0  # how many waiting requests precede the end of the last turn
         self.proposed: list[ResultCallback] = []
         self.batch_capacity_bytes = (shape.batch_bytes or shape.entry_bytes) - Entry.OVERHEAD_BYTES
-        # The size limit for a request that has a slot to itself.
-        self._max_request_bytes = shape.entry_bytes - Entry.OVERHEAD_BYTES
+        self._max_request_bytes = shape.request_bytes
         self._shape = shape
         self._is_alone, self._has_result, self._substitute = is_alone, has_result, substitute
         self._outcome_bytes = TYPICAL_OUTCOME_BYTES if shape.batch_bytes else 0

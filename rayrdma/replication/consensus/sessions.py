@@ -18,8 +18,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple
 
-from rayrdma.model.regions import Pieces, Record, Value
-from rayrdma.replication.consensus.command_parts import call_prefix, join_parts
+from rayrdma.model.regions import Piece, Pieces, Record, Value
+from rayrdma.replication.consensus.command_parts import add_part, call_prefix, join_parts
 from rayrdma.replication.consensus.entries import (
     Audit,
     Batch,
@@ -109,7 +109,7 @@ class Session(msgspec.Struct, array_like=True):
         last: the sequence number of the last executed command.
         used: the slot of the session's most recent request.
         answers: the cached results that the client may still request, by sequence number.
-        parts: the parts of the next command that have been decided so far, if it spans several slots.
+        parts: the parts of the next command that have been decided so far, if it spans several slots; see `add_part`.
     """
 
     nonce: Value
@@ -247,8 +247,8 @@ class Sessions:
         """Return whether a part would execute an upgrade if applied now, without joining any other command's parts."""
         if part.index < part.parts - 1 or (session := self._open.get(part.session)) is None:
             return False
-        first = session.parts[0] if session.parts else part.data
-        return first.startswith(call_prefix(UPGRADE)) and self.call_to_execute(part) is not None
+        first, prefix = session.parts[0] if session.parts else part.data, call_prefix(UPGRADE)
+        return first[: len(prefix)] == prefix and self.call_to_execute(part) is not None
 
     def _apply_command(self, request: Command, slot: int, moment: Moment) -> Any:
         """Return the reply to a command, executing the command only if it is the next one in its session."""
@@ -281,7 +281,7 @@ class Sessions:
         if session is not None and part.number == session.last + 1:
             session.used = slot
             if part.index == len(session.parts):  # otherwise a duplicate from a change of leader, or out of order
-                session.parts.append(part.data)
+                add_part(session.parts, part.data)
                 self.size += len(part.data)
             if len(session.parts) < part.parts:
                 return AskAgain()
@@ -348,7 +348,7 @@ class Sessions:
         """Return a context for work that may take long, so that the other replicas do not suspect this one."""
         return nullcontext()
 
-    def in_background(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
+    def in_background(self, function: Callable[[], Sequence[Piece]]) -> BackgroundCall | None:
         """Start a function that serializes the current state while calls continue, or return None."""
         return None
 
@@ -451,15 +451,15 @@ class Sessions:
         """
         return b"".join(self.pieces())
 
-    def pieces(self) -> Sequence[bytes]:
-        """Return a `snapshot` as consecutive pieces, which avoids copying a large state into one buffer."""
+    def pieces(self) -> Sequence[Piece]:
+        """Return a `snapshot` as consecutive pieces, which may be views that the next command invalidates."""
         return self._pieces_around(self.measure())
 
     def initial_snapshot(self) -> bytes:
         """Return a snapshot from before the first slot. It omits `initial_state`, which every replica has."""
         return b"".join(self._pieces_around(Pieces(())))
 
-    def _pieces_around(self, machine: Pieces) -> Sequence[bytes]:
+    def _pieces_around(self, machine: Pieces) -> Sequence[Piece]:
         evicted = self._eviction_candidates()
         sessions = {
             name: msgspec.structs.replace(session, answers={}) if name in evicted else session
@@ -507,5 +507,5 @@ def replaced(request: Command | CommandPart, method: str, arguments: bytes) -> C
     return Command(request.session, request.number, request.done_below, method, arguments)
 
 
-_encode: Callable[[Any], bytes] = msgspec.msgpack.Encoder().encode
+_encode: Callable[[Any], bytes] = msgspec.msgpack.Encoder(enc_hook=bytes).encode  # for an `ArgumentBuffer`
 _decode: Callable[[bytes], SessionsSnapshot] = msgspec.msgpack.Decoder(SessionsSnapshot).decode

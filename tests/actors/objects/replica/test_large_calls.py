@@ -9,7 +9,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.direct.ray_hooks import SWITCH
-from rayrdma.replication.consensus import requests
+from rayrdma.replication.consensus import entries, requests
 from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.serde.calls import pack
@@ -41,6 +41,7 @@ def turns(world):
     """Make each turn small and slow, and return a list with an item for each turn so far."""
     taken, admit = [], requests.RequestQueue.admit_turn
     world.linker.patch(requests, "TURN_BYTES", TURN_BYTES)
+    world.linker.patch(entries, "MAX_SLOTS_PER_REQUEST", 1)
     world.linker.patch(
         requests.RequestQueue, "admit_turn", lambda queue: time.sleep(0.01) or taken.append(admit(queue))
     )

@@ -16,7 +16,7 @@ from rayrdma.actors.objects.hosting import forwarding
 from rayrdma.actors.objects.refs.pooled_ref import MoveFailed
 from rayrdma.actors.objects.services import handover, pool_controller
 from rayrdma.mutants.diff import read_patches
-from rayrdma.replication.consensus.sessions import Sessions
+from rayrdma.replication.consensus.state import ReplicaState
 from rayrdma.replication.executor import member_checks, pooled
 from tests.actors.objects.services.test_handover import LIMIT, Move, Notes
 from tests.mutation import rejecting_missing_names
@@ -294,12 +294,17 @@ def test_a_mutant_is_caught(world, patch, monkeypatch):
 
 @pytest.mark.parametrize("size", [len(HUGE), 3 << 20])
 def test_an_oversized_argument_does_not_pass_through_the_pools_log(world, size):
-    move, parts, apply = Move(world), [], Sessions._apply_part
-    world.linker.patch(Sessions, "_apply_part", lambda self, *args: parts.append(type(self)) or apply(self, *args))
+    def recording(state, slot, batch, data, *args):
+        if len(data) > len(HUGE):
+            logs.append(type(state.sessions))
+        return apply(state, slot, batch, data, *args)
+
+    move, logs, apply = Move(world), [], ReplicaState.apply
+    world.linker.patch(ReplicaState, "apply", recording)
     write = in_client(world, lambda notes: len(notes.add(bytes(size))), move.notes)
     time.sleep(2)
     move.finish()
     assert write.result() == size
     assert move.notes.get() == move.restored() == [bytes(size)]
-    assert parts
-    assert pooled.PoolExecutor not in parts
+    assert logs
+    assert pooled.PoolExecutor not in logs
