@@ -12,6 +12,7 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.regions import Piece
 from rayrdma.replication.consensus.entries import (
     DIGEST,
     DIGEST_RESULT,
@@ -95,7 +96,7 @@ class Host(NamedTuple):
     verify: bool = False
     on_diverged: Callable[[Difference], None] = lambda difference: None
     warn: Callable[[str], None] = lambda message: None
-    fork: Callable[[Callable[[], Sequence[bytes]], float], BackgroundCall | None] | None = None
+    fork: Callable[[Callable[[], Sequence[Piece]], float], BackgroundCall | None] | None = None
     initial_state: bytes = b""
 
 
@@ -154,7 +155,7 @@ class Auditor(Follower):
     def exempt_from_rollbacks(self, actors: Actors) -> None:
         """Make sure that no rollback replays the calls that some actors have executed so far."""
 
-    def _fork(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
+    def _fork(self, function: Callable[[], Sequence[Piece]]) -> BackgroundCall | None:
         fork = self._host.fork
         return None if fork is None else fork(function, BACKGROUND_TIMEOUT_S + self.size / BACKGROUND_BYTES_PER_S)
 
@@ -403,7 +404,7 @@ class Auditor(Follower):
             if self.divergence_error((actor,)) or max(difference.slot - 1, report.paused_at) < repaired_at:
                 continue
             # A digest is cheaper than a repair, and may show that none is due.
-            if difference.varying and not (is_small or report.paused_at):
+            if difference.varying and not report.paused_at and (not is_small or self._is_slow_to_digest((actor,))):
                 audits.append(Audit(actor, PROOF))
             else:
                 audits.append(Audit(actor, SNAPSHOT if report.paused_at else STATE, _findings_of(difference, is_small)))

@@ -21,8 +21,9 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from rayrdma.model.regions import UNLIMITED_BYTES
+from rayrdma.model.regions import UNLIMITED_BYTES, Piece
 from rayrdma.replication.consensus.entries import (
+    Audit,
     Batch,
     Command,
     Configure,
@@ -36,6 +37,7 @@ from rayrdma.replication.consensus.interface import ACCEPT_STATE, BackgroundCall
 from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT, Sessions, replaced
 from rayrdma.replication.coroutines.planner import Planner
 from rayrdma.replication.executor.auditor import NO_FINDINGS, Auditor, Host, StateDiverged
+from rayrdma.replication.executor.background_trials import BackgroundTrials
 from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
     MAX_AUTOMATIC_STATE_BYTES,
@@ -47,15 +49,12 @@ from rayrdma.replication.executor.commands import (
     refusal,
     too_large_for_state,
 )
+from rayrdma.replication.executor.trial import TRIAL_DIFFERS
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 from rayrdma.replication.state_machine.outcomes import StateDigester, outcome_of, state_digest
 
 MAX_TRIAL_NS = 100_000_000
 """A call that took longer than this gets no trial, which would take as long again."""
-TRIAL_DIFFERS = (
-    "leaves a different state when it is repeated on a copy, so it depends on the order of a set, on its process "
-    "(as perf_counter does), or on a global that should be in self"
-)
 MAX_SHARED_SLOT_STATE_BYTES = 1 << 12
 """A method that has logged a larger state than this gets a slot to itself, so that a batch never holds many states."""
 MIN_COST_AGE_NS, COST_AGE_NS_PER_BYTE = 250_000_000, 4000
@@ -68,10 +67,12 @@ class Savepoint(NamedTuple):
     Attributes:
         check: takes the command's result. If the command must not be logged, it rolls it back and raises `Replaced`.
         reproduces: returns whether a trial on a copy of the earlier state leads to the given digest.
+        digest: returns the digest of the actor's current state. Unlike `state_digest`, it changes nothing.
     """
 
     check: Callable[[bytes], None]
     reproduces: Callable[[StateDigester], bool]
+    digest: StateDigester
 
 
 class Executor(Auditor):
@@ -87,6 +88,7 @@ class Executor(Auditor):
         self._logs_large_states: set[str] = set()  # method names, without an actor id
         self._replacements: dict[int, Replaced] = {}  # by position in that batch
         self._needs_state = False  # whether the running command did something that only the leader can know
+        self._trials = BackgroundTrials(self._fork)
         self._is_slow, self._cost_expiry_ns = False, 0  # the result of `is_slow_to_copy`, and until when it holds
 
     @abstractmethod
@@ -113,13 +115,21 @@ class Executor(Auditor):
             self._cost_expiry_ns = self.time + max(MIN_COST_AGE_NS, age_ns)
         return self._is_slow
 
-    def in_background(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
+    def in_background(self, function: Callable[[], Sequence[Piece]]) -> BackgroundCall | None:
         is_slow = self.size >= COSTLY_CHECK_BYTES or self._is_slow
         return self._fork(function) if self.copies_in_background and (is_slow or self._has_costly_snapshot()) else None
 
     def prefers_background_copy(self, min_bytes: int) -> bool:
         self._cost_expiry_ns = 0
         return self.is_slow_to_copy()
+
+    def begin_term(self) -> None:
+        super().begin_term()
+        self._trials.running = []
+
+    def due_audits(self, covered_slot: int = 0) -> Sequence[Audit] | None:
+        audits = super().due_audits(covered_slot)
+        return [*self._trials.collect(), *(audits or ())] if self._trials.running else audits
 
     def may_log_state(self, info: MethodInfo) -> bool:
         """Return whether a call that is about to be replicated by state can be. Raise `Replaced` if it has to be."""
@@ -205,16 +215,8 @@ class Executor(Auditor):
             is_quick = self._host.clock() - began < MAX_TRIAL_NS
             savepoint.check(result)
             info.checks += 1
-            is_sampled = info.is_user_code and not effect and is_power_of_two(info.checks)
-            is_sampled = is_sampled and (info.checks == 1 or not self._is_slow_to_digest(addressed))
-            if (
-                is_sampled
-                and is_quick
-                and not info.changes_globals
-                and self.is_below(addressed, MAX_AUTOMATIC_STATE_BYTES)
-            ):
-                digest = cache(partial(state_digest, partial(self.state_digest, addressed, False)))
-                effect = "" if savepoint.reproduces(digest) else TRIAL_DIFFERS
+            if info.is_user_code and not effect and is_power_of_two(info.checks):
+                is_sampled, digest, effect = self._sample(info, addressed, savepoint, is_quick)
         participants = self.take_participants()
         actors, findings = participants or addressed, NO_FINDINGS
         if effect and not by_state and info.names:
@@ -237,6 +239,26 @@ class Executor(Auditor):
         return result, outcome_of(
             info.method, result, state_hash, self.sent_digest(actors), clock_ns, participants, findings
         )
+
+    def _sample(
+        self, info: MethodInfo, actors: Actors, savepoint: Savepoint, is_quick: bool
+    ) -> tuple[bool, StateDigester | None, str]:
+        """Give the checked call that has just run a trial, if that is affordable.
+
+        Returns:
+            Whether the call's outcome needs a digest, that digest if the trial has cached it, and the trial's finding.
+        """
+        is_slow = self._is_slow_to_digest(actors)
+        if is_slow and info.checks > 1:
+            return False, None, ""
+        is_deferred = is_slow and self.copies_in_background and not self.must_verify(actors)
+        if not is_quick or info.changes_globals or not self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES):
+            return not is_deferred, None, ""
+        expected = cache(partial(state_digest, savepoint.digest))
+        if is_deferred and self._trials.start(actors[0], info.names, partial(savepoint.reproduces, expected)):
+            return False, None, ""
+        digest = cache(partial(state_digest, partial(self.state_digest, actors, False)))
+        return True, digest, "" if savepoint.reproduces(digest) else TRIAL_DIFFERS
 
     def _abandon_rollback(self) -> StateDiverged | None:
         """Let another replica lead if a rollback has lost an earlier call. Failing that, return the error."""

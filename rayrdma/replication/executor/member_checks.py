@@ -237,7 +237,7 @@ class MemberChecks:
                 pool.markers.end_call()
 
         member.has_called_others = False
-        return Savepoint(check, trial)
+        return Savepoint(check, trial, lambda: member.digest())
 
     def _measure(self, member: Member, time_ns: int, limit: int) -> None:
         """Pickle a member once, to learn its size. Unlike a check, that can happen in the background."""

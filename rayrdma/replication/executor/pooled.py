@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.model.regions import ENCODE
+from rayrdma.model.regions import ENCODE, Piece
 from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
 from rayrdma.replication.consensus.interface import (
     ACCEPT_STATE,
@@ -132,10 +132,10 @@ class PoolExecutor(Executor):
     def _has_costly_snapshot(self) -> bool:
         return self._pool.is_slow_to_pickle
 
-    def _fork(self, function: Callable[[], Sequence[bytes]]) -> BackgroundCall | None:
+    def _fork(self, function: Callable[[], Sequence[Piece]]) -> BackgroundCall | None:
         pool = self._pool
 
-        def without_markers() -> Sequence[bytes]:  # they are in shared memory, and describe the parent process
+        def without_markers() -> Sequence[Piece]:  # they are in shared memory, and describe the parent process
             markers, pool.markers = pool.markers, ExecutionMarkers()
             pool.markers.suspects = markers.suspects
             try:
@@ -291,6 +291,7 @@ class PoolExecutor(Executor):
 
     def _on_upgraded(self, origin: str) -> None:
         self._methods.clear()  # members that keep the old version lose its findings too, and so need new trials
+        self._trials.cancel(origin)
         for record in self._records((origin,)):
             self.forget_findings(call_name(record.kind, ""))
 

@@ -300,6 +300,7 @@ class StandAloneExecutor(Executor):
         result = super().replay(method, arguments, moment)
         if method == UPGRADE:
             self._methods, self.findings = {}, {}
+            self._trials.cancel("")
         return result
 
     def _catch_up(self, arguments: bytes, with_reads: bool) -> list[str]:
@@ -390,8 +391,8 @@ class StandAloneExecutor(Executor):
             raise refusal(not_executed(cls, method, error)) from None
         self.machine.forget_calls()
         check_class = watch_class(cls, growth) if is_sampled else None
-        trial = partial(self._reproduces, command, before)
-        return Savepoint(partial(self._check, growth, command, before, check_class, by_state), trial)
+        check = partial(self._check, growth, command, before, check_class, by_state)
+        return Savepoint(check, partial(self._reproduces, command, before), self.machine.digest)
 
     def _needs_check(self, growth: Growth, arguments: bytes, time: int) -> bool:
         """Return whether a call's growth is unknown, or could take the state beyond its limit."""

@@ -12,6 +12,7 @@ from typing import Any
 
 from rayrdma.replication.consensus.interface import Call
 from rayrdma.replication.serde.awaitables import LOOP_TYPES
+from rayrdma.replication.serde.calls import raised_in
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -21,6 +22,10 @@ MAX_SEARCHED_PARTS = 200_000
 """How many objects of a state are searched for sets."""
 TABLE_GROWTH_FACTOR = 8
 """By what factor the hash table of a copy's set is enlarged, which changes the order of its elements."""
+TRIAL_DIFFERS = (
+    "leaves a different state when it is repeated on a copy, so it depends on the order of a set, on its process "
+    "(as perf_counter does), or on a global that should be in self"
+)
 _SHARED_TYPES = type, ModuleType, FunctionType, MethodType, *LOOP_TYPES
 
 
@@ -45,7 +50,9 @@ def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine, expected: St
             _reorder(each)
     copy.execution = actor.execution
     with actor.execution.replaying():
-        copy.call(*call)
+        result = copy.call(*call)
+    if raised_in(result, OSError):  # in a fork, the files that the process has open are unusable
+        return True
     return state_digest(copy.digest) == expected() or not expected()
 
 

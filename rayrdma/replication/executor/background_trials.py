@@ -1,0 +1,63 @@
+"""The trials that run in a fork, because their actor has too many objects to be compared while its callers wait.
+
+The call is acknowledged meanwhile, as it is before a follower has checked it. If its trial differs, the leader logs the
+state together with a finding, as it does for a follower that has diverged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from rayrdma.model.regions import Piece
+from rayrdma.replication.consensus.entries import STATE, Audit, Finding
+from rayrdma.replication.consensus.interface import BackgroundCall
+from rayrdma.replication.executor.trial import TRIAL_DIFFERS
+from rayrdma.replication.state_machine.verifier import MethodNames
+
+MAX_RUNNING_TRIALS = 8
+"""The limit on a leader's forks for trials. A further trial runs in the foreground."""
+_EQUAL, _DIFFERENT = b"=", b"!"
+
+
+class _Trial(NamedTuple):
+    actor: str
+    names: MethodNames
+    call: BackgroundCall
+
+
+class BackgroundTrials:
+    """One leader's running trials.
+
+    Args:
+        fork: starts a function on a frozen copy of this process, or returns None.
+    Attributes:
+        running: the trials whose results have not been collected.
+    """
+
+    def __init__(self, fork: Callable[[Callable[[], Sequence[Piece]]], BackgroundCall | None]) -> None:
+        self._fork = fork
+        self.running: list[_Trial] = []
+
+    def start(self, actor: str, names: MethodNames, reproduces: Callable[[], bool]) -> bool:
+        """Start the trial of the command that has just run. Return False if it must run in the foreground instead."""
+        if len(self.running) >= MAX_RUNNING_TRIALS:
+            return False
+        if (call := self._fork(lambda: [_EQUAL if reproduces() else _DIFFERENT])) is not None:
+            self.running.append(_Trial(actor, names, call))
+        return call is not None
+
+    def cancel(self, actor: str) -> None:
+        """Drop an actor's trials, because its class has been upgraded."""
+        self.running = [trial for trial in self.running if trial.actor != actor]
+
+    def collect(self) -> list[Audit]:
+        """Return a repair for each trial that has differed. A trial whose fork has failed shows nothing."""
+        audits, running = [], []
+        for trial in self.running:
+            if (size := trial.call.poll()) is None:
+                running.append(trial)
+            elif trial.call.read(0, size) == _DIFFERENT:
+                audits.append(Audit(trial.actor, STATE, tuple(Finding(name, TRIAL_DIFFERS) for name in trial.names)))
+        self.running = running
+        return audits
