@@ -42,8 +42,8 @@ def measure(megabytes):
     wait_for(lambda: settled(ours), "all replicas")
     times = {kind: [] for kind in ("plain write", "plain read", "write", "read", "other")}
 
-    def repeat(kind, method, *args):
-        times[kind] += [timed(lambda: ray.get(method.remote(*args)))[1] for _ in range(calls)]
+    def repeat(kind, call):
+        times[kind] += [timed(call)[1] for _ in range(calls)]
 
     def call_until(is_done):
         return [timed(ours.count)[1] for _ in iter(lambda: is_done.wait(CALL_INTERVAL_S), True)]
@@ -51,11 +51,11 @@ def measure(megabytes):
     with ThreadPoolExecutor(1) as thread:
         for turn in range(ROUNDS + 1):
             times = {kind: [] for kind in times} if turn == 1 else times
-            repeat("plain write", plain.add, sample)
-            repeat("plain read", plain.last)
+            repeat("plain write", lambda: ray.get(plain.add.remote(sample)))
+            repeat("plain read", lambda: ray.get(plain.last.remote()))
             others = thread.submit(call_until, is_done := threading.Event())
             try:
-                repeat("write", ours.add, sample)
+                repeat("write", lambda: ours.add(sample))
             finally:
                 is_done.set()
             times["other"] += others.result()
