@@ -249,8 +249,7 @@ class ReplicaState:
             return
         try:
             with self.sessions.working("a snapshot"):
-                pieces = self.sessions.pieces()
-            self.snapshots.take(self.applied, pieces)
+                self.snapshots.take(self.applied, self.sessions.pieces())
         except UsageError as error:  # the state is too large, or contains a value that cannot be serialized
             self.snapshot_error = str(error)
 
