@@ -2,7 +2,8 @@
 
 The child must see exactly the state at the fork, and must not affect the parent. It therefore gives up the parent's
 file descriptors and its access to shared mappings, which a fork does not freeze. If the function needs either, or would
-issue a new warning, the child fails. The caller then runs the function itself.
+issue a new warning, the child fails. The caller then runs the function itself. Its standard output and error are
+discarded.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ FREE_MEMORY_FACTOR = 4
 """A process forks only if this multiple of its resident memory is free. Several replicas may fork at once, and each
 child copies the pages that it touches.
 """
+OUTPUT_DESCRIPTORS = 1, 2
 MAX_READ_BYTES = 1 << 30
 WAIT_POLL_S = 0.001
 REAP_INTERVAL_S = 1.0
@@ -122,9 +124,9 @@ def _isolate(file: int, parent: int, timeout_s: float) -> None:
                 os._exit(0)
     descriptors = [int(name) for name in os.listdir("/proc/self/fd")]
     # Replace the descriptors instead of closing them, so that no file that the function opens gets one's number.
-    unusable = os.open(os.devnull, os.O_PATH)
-    for descriptor in {*descriptors} - {file, unusable}:
-        os.dup2(unusable, descriptor)
+    unusable, discarding = os.open(os.devnull, os.O_PATH), os.open(os.devnull, os.O_WRONLY)
+    for descriptor in {*descriptors} - {file, unusable, discarding}:
+        os.dup2(discarding if descriptor in OUTPUT_DESCRIPTORS else unusable, descriptor)
 
 
 def _is_running(running: list[int]) -> bool:

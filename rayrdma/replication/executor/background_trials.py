@@ -1,7 +1,10 @@
 """The trials that run in a fork, because their actor has too many objects to be compared while its callers wait.
 
 The call is acknowledged meanwhile, as it is before a follower has checked it. If its trial differs, the leader logs the
-state together with a finding, as it does for a follower that has diverged.
+state together with a finding, as it does for a follower that has diverged. If the fork fails, the leader logs the state
+too, so that nothing depends on an untried call, and the method's next call gets a trial in the foreground.
+
+A fork cannot use the process's open files. A method that needs one therefore differs, and is rightly not replayed.
 """
 
 from __future__ import annotations
@@ -12,8 +15,8 @@ from typing import NamedTuple
 from rayrdma.model.regions import Piece
 from rayrdma.replication.consensus.entries import STATE, Audit, Finding
 from rayrdma.replication.consensus.interface import BackgroundCall
+from rayrdma.replication.executor.commands import MethodInfo
 from rayrdma.replication.executor.trial import TRIAL_DIFFERS
-from rayrdma.replication.state_machine.verifier import MethodNames
 
 MAX_RUNNING_TRIALS = 8
 """The limit on a leader's forks for trials. A further trial runs in the foreground."""
@@ -22,7 +25,7 @@ _EQUAL, _DIFFERENT = b"=", b"!"
 
 class _Trial(NamedTuple):
     actor: str
-    names: MethodNames
+    info: MethodInfo
     call: BackgroundCall
 
 
@@ -39,12 +42,12 @@ class BackgroundTrials:
         self._fork = fork
         self.running: list[_Trial] = []
 
-    def start(self, actor: str, names: MethodNames, reproduces: Callable[[], bool]) -> bool:
+    def start(self, actor: str, info: MethodInfo, reproduces: Callable[[], bool]) -> bool:
         """Start the trial of the command that has just run. Return False if it must run in the foreground instead."""
-        if len(self.running) >= MAX_RUNNING_TRIALS:
+        if info.has_failed_in_fork or len(self.running) >= MAX_RUNNING_TRIALS:
             return False
         if (call := self._fork(lambda: [_EQUAL if reproduces() else _DIFFERENT])) is not None:
-            self.running.append(_Trial(actor, names, call))
+            self.running.append(_Trial(actor, info, call))
         return call is not None
 
     def cancel(self, actor: str) -> None:
@@ -52,12 +55,17 @@ class BackgroundTrials:
         self.running = [trial for trial in self.running if trial.actor != actor]
 
     def collect(self) -> list[Audit]:
-        """Return a repair for each trial that has differed. A trial whose fork has failed shows nothing."""
+        """Return a repair for each trial that has differed or failed."""
         audits, running = [], []
         for trial in self.running:
             if (size := trial.call.poll()) is None:
                 running.append(trial)
+            elif not size:
+                trial.info.check_again()
+                trial.info.has_failed_in_fork = True
+                audits.append(Audit(trial.actor, STATE))
             elif trial.call.read(0, size) == _DIFFERENT:
-                audits.append(Audit(trial.actor, STATE, tuple(Finding(name, TRIAL_DIFFERS) for name in trial.names)))
+                findings = tuple(Finding(name, TRIAL_DIFFERS) for name in trial.info.names)
+                audits.append(Audit(trial.actor, STATE, findings))
         self.running = running
         return audits

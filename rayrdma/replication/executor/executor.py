@@ -123,10 +123,6 @@ class Executor(Auditor):
         self._cost_expiry_ns = 0
         return self.is_slow_to_copy()
 
-    def begin_term(self) -> None:
-        super().begin_term()
-        self._trials.running = []
-
     def due_audits(self, covered_slot: int = 0) -> Sequence[Audit] | None:
         audits = super().due_audits(covered_slot)
         return [*self._trials.collect(), *(audits or ())] if self._trials.running else audits
@@ -255,7 +251,7 @@ class Executor(Auditor):
         if not is_quick or info.changes_globals or not self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES):
             return not is_deferred, None, ""
         expected = cache(partial(state_digest, savepoint.digest))
-        if is_deferred and self._trials.start(actors[0], info.names, partial(savepoint.reproduces, expected)):
+        if is_deferred and self._trials.start(actors[0], info, partial(savepoint.reproduces, expected)):
             return False, None, ""
         digest = cache(partial(state_digest, partial(self.state_digest, actors, False)))
         return True, digest, "" if savepoint.reproduces(digest) else TRIAL_DIFFERS

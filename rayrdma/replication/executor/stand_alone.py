@@ -111,6 +111,10 @@ class Growth(MethodInfo):
         self.vetted_until_ns: float = 0
         self.is_declared = method.removeprefix(OUTBOX_PREFIX) in by_state_methods(cls)
 
+    def check_again(self) -> None:
+        super().check_again()
+        self.vetted_until_ns = 0
+
 
 class SavedState(NamedTuple):
     """An actor's instance, pickled without its class, its serialized outbox, and its coroutines if it has any."""

@@ -12,7 +12,6 @@ from typing import Any
 
 from rayrdma.replication.consensus.interface import Call
 from rayrdma.replication.serde.awaitables import LOOP_TYPES
-from rayrdma.replication.serde.calls import raised_in
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -50,9 +49,7 @@ def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine, expected: St
             _reorder(each)
     copy.execution = actor.execution
     with actor.execution.replaying():
-        result = copy.call(*call)
-    if raised_in(result, OSError):  # in a fork, the files that the process has open are unusable
-        return True
+        copy.call(*call)
     return state_digest(copy.digest) == expected() or not expected()
 
 

@@ -57,6 +57,11 @@ def test_a_child_cannot_use_the_files_of_its_parent(tmp_path):
     assert (tmp_path / "file").read_bytes() == b""
 
 
+def test_the_output_of_a_child_is_discarded(capfd):
+    assert result_of(lambda: [b"%d" % os.write(descriptor, b"text") for descriptor in (1, 2)]) == b"44"
+    assert capfd.readouterr() == ("", "")
+
+
 @pytest.mark.filterwarnings("default")
 def test_a_child_leaves_a_warning_to_its_parent():
     assert result_of(lambda: warnings.warn("lossy", stacklevel=1) or [b"result"]) == b""

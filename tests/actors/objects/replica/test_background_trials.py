@@ -6,6 +6,7 @@ import time
 import pytest
 
 import rayrdma
+from rayrdma.replication.executor import trial
 from rayrdma.replication.executor.auditor import Auditor
 from rayrdma.replication.state_machine import actor_machine
 from rayrdma.testing.world import host
@@ -74,3 +75,21 @@ def test_the_trial_runs_in_the_foreground_if_the_leader_cannot_fork(world, pool)
     jobs = rayrdma.replicated(pool=pool)(Jobs).remote(ROWS)
     jobs.start_any()
     assert [*jobs.status().nondeterministic] == ["Jobs.start_any"]
+
+
+def test_a_failed_fork_does_not_leave_a_call_untried(world, pool):
+    def fail_in_fork(machine):
+        if forks:
+            raise MemoryError
+        return sets_in(machine)
+
+    forks, fork, sets_in = [], host._ForkedCall.__init__, trial._sets_in
+    world.linker.patch(host._ForkedCall, "__init__", lambda *args: forks.append(1) or fork(*args) or forks.clear())
+    world.linker.patch(trial, "_sets_in", fail_in_fork)
+    states, log_state = [], Auditor._log_state
+    world.linker.patch(Auditor, "_log_state", lambda *args: states.append(1) or log_state(*args))
+    jobs = rayrdma.replicated(pool=pool)(Jobs).remote(ROWS)
+    jobs.start_any()
+    assert (findings(jobs), states) == ([], [1])
+    jobs.start_any()
+    assert findings(jobs) == ["Jobs.start_any"]
