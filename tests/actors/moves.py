@@ -100,6 +100,7 @@ CASES = {
     "dict-bulk": {"keys_per_call": BULK_KEYS},
     "dict-30MB": {"keys_per_call": 1, "value": one_large},
     "dict-70MB": {"keys_per_call": 1, "value": partial(one_large, megabytes=70)},
+    "dict-200MB": {"keys_per_call": 1, "value": partial(one_large, megabytes=200)},
     "class": {"keys_per_call": 1, "read": "count"},
     "class-bulk": {"keys_per_call": BULK_KEYS, "read": "count"},
     "atomic": {"keys_per_call": 10, "read": "count", "atomic": True},
