@@ -44,15 +44,18 @@ class BackgroundTrials:
 
     def start(self, actor: str, info: MethodInfo, reproduces: Callable[[], bool]) -> bool:
         """Start the trial of the command that has just run. Return False if it must run in the foreground instead."""
-        if info.has_failed_in_fork or len(self.running) >= MAX_RUNNING_TRIALS:
+        if info.needs_foreground_trial or len(self.running) >= MAX_RUNNING_TRIALS:
             return False
         if (call := self._fork(lambda: [_EQUAL if reproduces() else _DIFFERENT])) is not None:
             self.running.append(_Trial(actor, info, call))
         return call is not None
 
-    def cancel(self, actor: str) -> None:
-        """Drop an actor's trials, because its class has been upgraded."""
-        self.running = [trial for trial in self.running if trial.actor != actor]
+    def cancel(self, actor: str | None = None) -> None:
+        """Drop the trials of one actor or of all, because their class may have changed. Later calls get new ones."""
+        for trial in self.running:
+            if actor in (None, trial.actor):
+                trial.info.check_again()
+        self.running = [trial for trial in self.running if actor not in (None, trial.actor)]
 
     def collect(self) -> list[Audit]:
         """Return a repair for each trial that has differed or failed."""
@@ -60,12 +63,11 @@ class BackgroundTrials:
         for trial in self.running:
             if (size := trial.call.poll()) is None:
                 running.append(trial)
-            elif not size:
+            elif (verdict := trial.call.read(0, size)) != _EQUAL:
+                # The finding is lost if this leader has been deposed, or if the actor has left its pool.
                 trial.info.check_again()
-                trial.info.has_failed_in_fork = True
-                audits.append(Audit(trial.actor, STATE))
-            elif trial.call.read(0, size) == _DIFFERENT:
-                findings = tuple(Finding(name, TRIAL_DIFFERS) for name in trial.info.names)
-                audits.append(Audit(trial.actor, STATE, findings))
+                trial.info.needs_foreground_trial = True
+                names = trial.info.names if verdict == _DIFFERENT else ()
+                audits.append(Audit(trial.actor, STATE, tuple(Finding(name, TRIAL_DIFFERS) for name in names)))
         self.running = running
         return audits

@@ -35,7 +35,7 @@ class MethodInfo:
         calls: how many calls the leader has counted towards its next routine check.
         checks: how many calls the leader has checked against a savepoint.
         changes_globals: whether the last checked call changed a global, which a trial would change again.
-        has_failed_in_fork: whether a trial's fork has failed, so that the next trial must run in the foreground.
+        needs_foreground_trial: whether a trial in a fork has failed or differed, so that later ones must not use one.
         digests: how many calls have had a digest in their outcome.
         exemptions: how many calls the leader has exempted from the replay in a rollback.
         number: the largest integer argument that needs no further check. A larger one might be a size to allocate.
@@ -47,18 +47,18 @@ class MethodInfo:
         "checks",
         "digests",
         "exemptions",
-        "has_failed_in_fork",
         "is_read",
         "is_user_code",
         "method",
         "names",
+        "needs_foreground_trial",
         "number",
     )
 
     def __init__(self, method: str, names: MethodNames, is_user_code: bool, is_read: bool = False) -> None:
         self.method, self.names, self.is_read, self.calls, self.checks = method, names, is_read, 0, 0
         self.changes_globals, self.digests, self.exemptions, self.number = False, 0, 0, 0
-        self.is_user_code, self.has_failed_in_fork = is_user_code and bool(names), False
+        self.is_user_code, self.needs_foreground_trial = is_user_code and bool(names), False
 
     def check_again(self) -> None:
         """Make the leader check the method's next call as if it were the first."""

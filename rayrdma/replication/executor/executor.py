@@ -123,6 +123,10 @@ class Executor(Auditor):
         self._cost_expiry_ns = 0
         return self.is_slow_to_copy()
 
+    def restore_extra_state(self, data: bytes) -> None:
+        super().restore_extra_state(data)
+        self._trials.cancel()
+
     def due_audits(self, covered_slot: int = 0) -> Sequence[Audit] | None:
         audits = super().due_audits(covered_slot)
         return [*self._trials.collect(), *(audits or ())] if self._trials.running else audits

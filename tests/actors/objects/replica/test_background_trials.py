@@ -93,3 +93,12 @@ def test_a_failed_fork_does_not_leave_a_call_untried(world, pool):
     assert (findings(jobs), states) == ([], [1])
     jobs.start_any()
     assert findings(jobs) == ["Jobs.start_any"]
+
+
+def test_a_finding_that_is_lost_with_its_actor_is_found_again(world, pool):
+    stopped, jobs = (rayrdma.replicated(pool=pool)(Jobs).remote(ROWS) for _ in range(2))
+    stopped.start_any()
+    stopped.stop()
+    time.sleep(1)
+    jobs.start_any()
+    assert findings(jobs) == ["Jobs.start_any"]
