@@ -25,7 +25,6 @@ from rayrdma.replication.serde.calls import may_import
 from rayrdma.replication.serde.conversion import missing_field_error
 from rayrdma.replication.serde.instance import load_state, pack_loadable_state, pack_state
 from rayrdma.replication.serde.instance import own_class as own_class  # stored pickles refer to it in this module
-from rayrdma.replication.serde.payloads import mentions
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.outbox import Outbox, removed_positions
@@ -58,7 +57,7 @@ If its second argument is True, the modules of other classes are hidden, as an u
 
 def has_pooled_handle(pickled: bytes) -> bool:
     """Return whether a pickle may contain the handle of a pooled actor."""
-    return mentions(pickled, b"rayrdma.actors.") and (POOLED_REF_MODULE in pickled or _OLD_POOLED_REF_MODULE in pickled)
+    return pickled.find(b"rayrdma.actors.") >= 0 and (POOLED_REF_MODULE in pickled or _OLD_POOLED_REF_MODULE in pickled)
 
 
 def not_in_pool_error(name: str) -> UsageError:

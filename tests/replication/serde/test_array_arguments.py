@@ -9,6 +9,7 @@ from operator import attrgetter
 import numpy as np
 import pytest
 
+from rayrdma.replication.pools.members import POOLED_REF_MODULE, has_pooled_handle
 from rayrdma.replication.serde.array_arguments import DataUnpickler
 from rayrdma.replication.serde.calls import pack, small_object_bytes
 from rayrdma.replication.serde.digest import is_quick_to_digest
@@ -129,3 +130,7 @@ def test_a_tensor_arrives_as_it_does_with_pytorchs_own_pickle():
     assert copies(pack, (torch.ones(SIZE, dtype=torch.uint8),)) == 1
     (unpickler := DataUnpickler(pack((grid, grid[:2].clone())))).load()
     assert unpickler.is_plain_data
+
+
+def test_a_pooled_handle_is_found_inside_a_large_nested_pickle():
+    assert has_pooled_handle(pickle.dumps([bytes(SIZE) + POOLED_REF_MODULE]))
