@@ -3,13 +3,16 @@
 import time
 from collections import deque
 from contextlib import suppress
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
 
 import rayrdma
+from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
 from rayrdma.replication.consensus.leader import Leader
 from rayrdma.replication.consensus.snapshots import Snapshots
+from rayrdma.replication.serde.values import dump_state, load
 from rayrdma.replication.state_machine import actor_machine
 
 MB = 1_000_000
@@ -49,7 +52,7 @@ class Buffer:
 
 
 @pytest.mark.parametrize("pool", [None, "pool"])
-def test_each_replica_loads_an_array_once(world, pool):
+def test_the_leader_loads_an_array_once(world, pool):
     buffer, sample = rayrdma.replicated(pool=pool)(Buffer).remote(), np.zeros(MB, np.uint8)
     assert [buffer.increment(sample) for _ in range(20)] == [1] * 20
     time.sleep(1)
@@ -86,23 +89,11 @@ def test_the_ring_stays_small_and_a_restarted_replica_has_every_array(world, nod
         time.sleep(5)
 
 
-@pytest.mark.world(nodes=3)
-def test_a_snapshot_does_not_change_with_an_array_of_the_state(world):
-    taken, take = [], Snapshots.take
-
-    def recording(snapshots, slot, pieces):
-        take(snapshots, slot, pieces)
-        if (part := snapshots._chunks[0].part) and snapshots._chunks[0].slot == slot:
-            taken.append((part, b"".join(pieces)))
-
-    world.linker.patch(Snapshots, "take", recording)
-    buffer = rayrdma.replicated(Buffer).remote()
-    while not taken:
-        buffer.increment(np.zeros(10_000))
-        buffer.step()
-    buffer.step()
-    time.sleep(1)
-    assert all(b"".join(part.pieces) == original for part, original in taken)
+def test_a_snapshot_does_not_change_with_an_array_of_the_state():
+    snapshots, state = Snapshots(Mock(memories=range(3)), shape_for(NO_LIMIT), lived=False), Buffer()
+    snapshots.take(1, dump_state(state))
+    state.step()  # before any memory has been written
+    assert not load(b"".join(snapshots._chunks[0].part.pieces)).weights.any()
 
 
 def test_large_calls_postpone_the_next_copy_of_a_large_state(world):
