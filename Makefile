@@ -80,7 +80,7 @@ bench: $(STAMP) ## measure decisions, transports and the simulator on this machi
 
 compare: $(STAMP) ## benchmark replicated actors against plain actors, PySyncObj (added to .venv), Redis and etcd; PAGE=1 rewrites the docs' page
 	@$(BIN)/python -m pip install --quiet $(ISOLATION) -e '.[compare]'
-	$(if $(PAGE),$(BIN)/python -m tests.bench.page,$(BIN)/rayrdma compare)
+	$(if $(PAGE),$(BIN)/python -m benchmarks.page,$(BIN)/rayrdma compare)
 
 docs: $(STAMP) ## build the manual in docs/_build, running the commands of the tutorial and the reference
 	$(BIN)/python -m sphinx -q -W --keep-going -b html docs docs/_build

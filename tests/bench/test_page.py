@@ -2,8 +2,8 @@
 
 import shutil
 
+from benchmarks import page
 from rayrdma.benchmarks.figures import Figure
-from tests.bench import page
 
 
 def test_a_run_replaces_only_the_generated_sections(tmp_path):

@@ -1,4 +1,4 @@
-"""What calls with large arrays cost, beside a plain Ray actor in the same run: python -m tests.actors.arrays [MB...]"""
+"""What calls with large arrays cost, beside a plain Ray actor in the same run: python -m benchmarks.arrays [MB...]"""
 
 import sys
 import threading
@@ -10,9 +10,9 @@ import numpy as np
 import ray
 
 import rayrdma
+from benchmarks.moves import CALL_INTERVAL_S, timed
 from rayrdma.actors.ray_support.cluster import ray_session
 from tests.actors.leftovers import wait_for
-from tests.actors.moves import CALL_INTERVAL_S, timed
 from tests.actors.object_kills import settled
 
 MB, STATE_MB, ROUND_MB, ROUNDS = 10**6, 40, 100, 6

@@ -1,4 +1,4 @@
-"""Measure how fast pooled actors deliver one message each: ``python -m tests.actors.many_messages``."""
+"""Measure how fast pooled actors deliver one message each: ``python -m benchmarks.many_messages``."""
 
 import argparse
 import os

@@ -1,6 +1,6 @@
 """What objects cost while nobody calls them, beside a plain actor, on three machines made on this one::
 
-python -m tests.machines.idle
+python -m benchmarks.idle
 """
 
 from __future__ import annotations
@@ -76,5 +76,5 @@ if __name__ == "__main__":
         main()
     else:
         with machines():
-            for (line,) in run("-m", "tests.machines.idle", "on machine 0"):
+            for (line,) in run("-m", "benchmarks.idle", "on machine 0"):
                 print(line)

@@ -1,6 +1,6 @@
 """What agreement between three machines costs, beside a message of ZeroMQ and calls of plain Ray actors::
 
-python -m tests.machines.speed
+python -m benchmarks.speed
 """
 
 from __future__ import annotations
@@ -138,5 +138,5 @@ if __name__ == "__main__":
         tell(msgspec.to_builtins(measure()))
     else:
         with machines():
-            (figures,) = run("-m", "tests.machines.speed", "here")
+            (figures,) = run("-m", "benchmarks.speed", "here")
         show_bench(Console(), Bench(msgspec.convert(figures, list[Figure]), {"ray": ray.__version__}))

@@ -1,4 +1,4 @@
-"""Time and memory per call as a state grows, with the longest pause: python -m tests.actors.keys [CASE ...]"""
+"""Time and memory per call as a state grows, with the longest pause: python -m benchmarks.keys [CASE ...]"""
 
 import asyncio
 import sys
@@ -6,10 +6,10 @@ import time
 from statistics import median
 
 import rayrdma
+from benchmarks.sizes import memory
 from rayrdma.actors.ray_support.cluster import ray_session
 from tests.actors.leftovers import wait_for
 from tests.actors.object_kills import settled
-from tests.actors.sizes import memory
 
 SIZES, FILL_BATCH, CALLS = (10**4, 10**5, 10**6), 10_000, 100_000
 WARM_UP_CALLS = 1_000

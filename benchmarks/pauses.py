@@ -1,4 +1,4 @@
-"""The longest pauses of an actor with many objects that stays where it is: python -m tests.actors.pauses [CASE...]"""
+"""The longest pauses of an actor with many objects that stays where it is: python -m benchmarks.pauses [CASE...]"""
 
 import sys
 import threading
@@ -7,9 +7,9 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import rayrdma
+from benchmarks.moves import CALL_INTERVAL_S, timed
 from rayrdma.actors.ray_support.cluster import ray_session
 from tests.actors.leftovers import wait_for
-from tests.actors.moves import CALL_INTERVAL_S, timed
 from tests.actors.object_kills import settled
 
 ROWS_PER_CALL, CALLS, EARLY_CALLS, EARLY_INTERVAL_S = 500, 2_500, 5, 0.3

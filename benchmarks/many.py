@@ -1,4 +1,4 @@
-"""What thousands of objects cost, beside one that is alone, Redis and Ray's actors: ``python -m tests.actors.many``."""
+"""What thousands of objects cost, beside one that is alone, Redis and Ray's actors: ``python -m benchmarks.many``."""
 
 import argparse
 import contextlib

@@ -1,4 +1,4 @@
-"""What large objects and messages cost, beside plain Ray actors in the same run: python -m tests.actors.sizes"""
+"""What large objects and messages cost, beside plain Ray actors in the same run: python -m benchmarks.sizes"""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""Time an actor's commit beside bare RDMA writes, in a guest: python -m tests.verbs.commit_time"""
+"""Time an actor's commit beside bare RDMA writes, in a guest: python -m benchmarks.commit_time"""
 
 from statistics import median
 

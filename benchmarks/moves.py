@@ -1,4 +1,4 @@
-"""The longest pauses while an actor outgrows its pool and leaves it: python -m tests.actors.moves [CASE...]"""
+"""The longest pauses while an actor outgrows its pool and leaves it: python -m benchmarks.moves [CASE...]"""
 
 import os
 import random

@@ -14,7 +14,7 @@ from rayrdma.benchmarks.calls import GUARANTEES
 from rayrdma.benchmarks.figures import Figure
 from tests.machines.hosts import machines, missing, run
 
-DOCS = Path(__file__).parents[2] / "docs"
+DOCS = Path(__file__).parents[1] / "docs"
 WRITE, READ, THROUGHPUT = "a call, 1 caller", "a read, 1 caller", "a call, 100 callers"
 WAIT, LOST = "longest wait at a kill -9", "answered calls lost by kill -9"
 OURS, OTHERS = "#1f6fb2", "#8a8f98"
@@ -120,5 +120,5 @@ if __name__ == "__main__":
     bench = compare(lambda part, done, total: print(f"compare: {part} ({done + 1} of {total})", file=sys.stderr))
     show(Console(), bench)
     with machines():
-        (measured,) = run("-m", "tests.machines.speed", "here")
+        (measured,) = run("-m", "benchmarks.speed", "here")
     write_page(bench.figures, msgspec.convert(measured, list[Figure]))
