@@ -285,7 +285,8 @@ class Kernel:
     def call_later(self, delay_s: float, callback: Callable[[], object], fiber: Fiber | None = None) -> Timer:
         """Call `callback` after a delay, between two fibers. It must not block, and survives the caller's process."""
         timer = Timer(callback, delay_s, fiber)
-        heapq.heappush(self._timers, (self.now_ns + max(0, math.ceil(delay_s * 1e9)), next(self._numbers), timer))
+        due_ns = self.now_ns + math.ceil(delay_s * 1e9) if delay_s > 0 else self.now_ns
+        heapq.heappush(self._timers, (due_ns, next(self._numbers), timer))
         return timer
 
     def pending_timers(self) -> list[tuple[int, Timer]]:
@@ -418,7 +419,8 @@ class Kernel:
         while timers and (not ready or timers[0][0] <= self.now_ns):
             due_ns, _, timer = heapq.heappop(timers)
             if timer.callback is not None:
-                self.now_ns = max(self.now_ns, due_ns)
+                if due_ns > self.now_ns:
+                    self.now_ns = due_ns
                 timer.callback()
         if not ready:
             self.interrupt(self.main, UsageError(f"nothing can run: the test waits for {self.main.waits_for}"))

@@ -11,7 +11,8 @@ import importlib
 import pkgutil
 import sys
 from collections.abc import Callable, Iterable
-from functools import cache
+from functools import cache, partial
+from operator import setitem
 from types import ModuleType
 from typing import Any
 
@@ -78,6 +79,8 @@ class Linker:
         self._facades: dict[str, Facade] = {}
         self._undo: list[Callable[[], object]] = []
         self._state_locations: list[tuple[Callable[[], object], list[tuple[dict[str, Any], str]]]] = []
+        self._state_namespaces: list[dict[str, Any]] = []
+        self._state_names: list[str] = []
         self.adapt_state: Callable[[object], object] = lambda value: value
 
     def facade(self, module: ModuleType) -> Facade:
@@ -118,17 +121,19 @@ class Linker:
     def link(self, extra_modules: Iterable[ModuleType] = ()) -> None:
         """Apply the substitutions to the framework's modules and to `extra_modules`."""
         locations: dict[int, list[tuple[dict[str, Any], str]]] = {id(value): [] for value, _ in DECLARED}
+        replaced = {*self._substitutes, *locations}
         for module in (*self._modules, *extra_modules):
-            namespace, originals = vars(module), {}
-            for name, value in namespace.items():
+            namespace = vars(module)
+            originals = {name: value for name, value in namespace.items() if id(value) in replaced}
+            for name, value in originals.items():
                 if id(value) in self._substitutes:
-                    originals[name] = value
                     namespace[name] = self._substitutes[id(value)][1]
-                elif id(value) in locations:
-                    originals[name] = value
+                else:
                     locations[id(value)].append((namespace, name))
-            self._undo.append(lambda namespace=namespace, originals=originals: namespace.update(originals))  # type: ignore[misc]
+            self._undo.append(partial(namespace.update, originals))
         self._state_locations = [(create, locations[id(value)]) for value, create in DECLARED]
+        self._state_namespaces = [namespace for _, found in self._state_locations for namespace, _ in found]
+        self._state_names = [name for _, found in self._state_locations for _, name in found]
         self._kernel.on_switch.append(self._switch_state)
         self._switch_state(self._kernel.process)
 
@@ -139,13 +144,14 @@ class Linker:
 
     def _switch_state(self, process: Process) -> None:
         """Put the process's own values into the globals that are declared with ``per_process``."""
-        if (assignments := process.state.get(Linker)) is not None:
-            for namespace, name, value in assignments:
-                namespace[name] = value
+        values = process.state.get(Linker)
+        if values is not None:
+            # Most thread switches get here, so the loop runs in C. `setitem` returns None, so `any` exhausts the map.
+            any(map(setitem, self._state_namespaces, self._state_names, values))
             return
-        assignments = process.state[Linker] = []
+        values = process.state[Linker] = []
         for create, locations in self._state_locations:  # in order, because a value may use an earlier one
             value = self.adapt_state(create())
             for namespace, name in locations:
                 namespace[name] = value
-                assignments.append((namespace, name, value))
+                values.append(value)

@@ -14,7 +14,6 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import lru_cache, wraps
 from types import CodeType, ModuleType
-from typing import Any
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 
 import cloudpickle
@@ -40,14 +39,15 @@ _REGISTRIES = {
 class _View:
     """The modules, import hooks and class registries of one process.
 
-    While the view is in effect, it holds the user's values instead of its own, so `swap` both applies and undoes it.
+    While the view is in effect, it holds the user's modules instead of its own, so `swap` both applies and undoes it.
+
+    Attributes:
+        registries: the values of the `_REGISTRIES` in each of the `_PICKLERS`.
     """
 
     def __init__(self) -> None:
         self._modules: dict[str, ModuleType | None] = {}
-        self._registries: list[tuple[dict[str, Any], str, object]] = [
-            (pickler, name, create()) for pickler in _PICKLERS for name, create in _REGISTRIES.items()
-        ]
+        self.registries = [{name: create() for name, create in _REGISTRIES.items()} for _ in _PICKLERS]
         self._finders: list[BundleImporter] = []
         self._bundles: set[bytes] = set()
 
@@ -69,9 +69,6 @@ class _View:
             self._modules[name] = sys.modules.pop(name, None)
             if module is not None:
                 sys.modules[name] = module
-        for index, (pickler, name, registry) in enumerate(self._registries):
-            self._registries[index] = pickler, name, pickler[name]
-            pickler[name] = registry
         if entering:
             sys.meta_path[:0] = self._finders
         else:
@@ -94,6 +91,7 @@ class Modules:
     def __init__(self, kernel: Kernel) -> None:
         self._kernel = kernel
         self._view: _View | None = None
+        self._user_registries = [{name: pickler[name] for name in _REGISTRIES} for pickler in _PICKLERS]
 
     def install(self, linker: Linker) -> None:
         """Give a process its own view from the moment at which it first loads a bundle."""
@@ -150,11 +148,14 @@ class Modules:
         self._enter(process.state.get(_View))
 
     def _enter(self, view: _View | None) -> None:
+        if view is self._view:
+            return
         if self._view is not None:
             self._view.swap(entering=False)
         self._view = view
         if view is not None:
             view.swap(entering=True)
+        any(map(dict.update, _PICKLERS, self._user_registries if view is None else view.registries))
 
 
 def _read_source(name: str) -> ModuleSource | None:

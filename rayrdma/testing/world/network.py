@@ -11,8 +11,10 @@ import struct
 import sys
 import termios
 from collections.abc import Iterable
-from functools import partial
+from functools import cache, partial
 from itertools import count
+
+from nacl.public import Box, PrivateKey
 
 from rayrdma.testing.world import event_loop
 from rayrdma.testing.world.kernel import Kernel, Node, Process, WaitQueue
@@ -91,6 +93,7 @@ class Network:
         linker.replace(os, "eventfd_write", lambda number, value: event_counter(kernel, number).add(value))
         # A server's key is part of its address, which is stored. Ephemeral keys change only the ciphertext.
         linker.substitute(sealed.new_key, lambda: keys.randbytes(KEY_BYTES).hex())
+        _reuse_key_exchanges(linker)
         event_loop.install(kernel, linker)
 
     def _socket(self, family: int = socket.AF_INET, kind: int = socket.SOCK_STREAM) -> Socket:
@@ -120,6 +123,17 @@ class Network:
             connection.close()
             raise
         return connection
+
+
+def _reuse_key_exchanges(linker: Linker) -> None:
+    """Use one ephemeral key for all connections, so that each exchange of keys is computed only once.
+
+    Messages are still encrypted and authenticated, and a client with the wrong key for a server is still rejected.
+    """
+    private_key = cache(PrivateKey)
+    private_key.generate = partial(private_key, bytes(KEY_BYTES))  # type: ignore[attr-defined]
+    linker.substitute(PrivateKey, private_key)
+    linker.substitute(Box, cache(Box))
 
 
 def _receive_packet(end: UnixSocket) -> bytes | None:

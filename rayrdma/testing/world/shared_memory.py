@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import fcntl
+import fnmatch
 import mmap
 import os
 import shutil
@@ -25,8 +26,10 @@ from rayrdma.testing.world.kernel import FIRST_DESCRIPTOR, Kernel, Node, WaitQue
 from rayrdma.testing.world.linker import Linker, framework_modules
 from rayrdma.testing.world.volatile_disk import os_error
 from rayrdma.transports import SHARED_MEMORY
+from rayrdma.transports.ownership import read_private
 
 CAPACITY_BYTES = 4 << 30
+SMALL_FILE_BYTES = 4096
 _REMOVER = 'read line; rm -rf -- "$0"'
 """A shell program that removes a directory when its input ends, which also happens if the test is killed."""
 
@@ -55,6 +58,7 @@ class SharedMemory:
         """Replace the framework's file operations, except for those of the storage."""
         linker.substitute(SHARED_MEMORY, self)
         linker.substitute(create_swept_directory, self._create_swept_directory)
+        linker.substitute(read_private, self._read_private)
         linker.patch(_SharedPath, "memory", self)
         for module in framework_modules():
             if "open_trusted" in vars(module):
@@ -124,6 +128,16 @@ class SharedMemory:
     def _open(self, path: str | Path, flags: int, mode: int = 0o777) -> int:
         self._kernel.checkpoint()
         return self._kernel.open_descriptor(_OpenFile(os.open(path, flags, mode), self._file_closed))
+
+    def _read_private(self, path: Path) -> bytes:
+        """Read a file without checking its owner, because a simulated node has only one user."""
+        self._kernel.checkpoint()
+        file = os.open(path, os.O_RDONLY)
+        try:
+            data = os.read(file, SMALL_FILE_BYTES)
+            return data if len(data) < SMALL_FILE_BYTES else data + os.read(file, os.fstat(file).st_size)
+        finally:
+            os.close(file)
 
     def _open_file_object(
         self, path: str | Path, mode: str, buffering: int = -1, *, opener: Callable[[str, int], int]
@@ -203,8 +217,21 @@ class _SharedPath(PosixPath):
 
     memory: ClassVar[SharedMemory | None] = None  # None after the simulation has ended
 
+    def __truediv__(self, name: str | os.PathLike[str]) -> _SharedPath:
+        """Return a child. Children are cached, because polling loops build the same paths again and again."""
+        children: dict[object, _SharedPath] = vars(self).setdefault("children", {})
+        if name not in children:
+            children[name] = super().__truediv__(name)
+        return children[name]
+
     def glob(self, pattern: str) -> Iterator[_SharedPath]:  # type: ignore[override]
-        return iter(sorted(super().glob(pattern)))
+        if "/" in pattern:
+            return iter(sorted(super().glob(pattern)))
+        try:
+            names = os.listdir(self)
+        except FileNotFoundError:
+            names = []
+        return iter([self / name for name in sorted(fnmatch.filter(names, pattern))])
 
     def touch(self, mode: int = 0o666, exist_ok: bool = True) -> None:
         super().touch(mode, exist_ok)
