@@ -30,6 +30,7 @@ from rayrdma.model.permissions import Permission
 from rayrdma.model.regions import Region
 from rayrdma.transports.shm import words
 from rayrdma.transports.shm.layout import CRASH_WORD, SegmentLayout, decode_rights, encode_rights
+from tests.needs import require_compiler
 
 Steps = Generator[None, None, Any]
 SOURCE = Path(words.__file__).with_name("kernels.c").read_text()
@@ -44,6 +45,7 @@ ROOM = 128
 @lru_cache(maxsize=64)
 def compiled(source: str) -> Any:
     """This text of `kernels.c`, with `stepping/parties.c` around it."""
+    require_compiler()
     with tempfile.TemporaryDirectory() as folder:
         shutil.copytree(STEPPING, folder, dirs_exist_ok=True)
         Path(folder, "kernels.c").write_text(source)

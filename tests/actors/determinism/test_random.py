@@ -236,7 +236,7 @@ class Sampler:
 
 
 def test_pytorch():
-    torch = pytest.importorskip("torch")
+    torch = pytest.importorskip("torch", reason="needs PyTorch")
     machine, before = machine_of(Sampler), torch.get_rng_state()
     first = call(machine, "draw", moment(7))
     assert first == call(machine, "draw", moment(7)) != call(machine, "draw", moment(8))

@@ -13,6 +13,7 @@ from rayrdma.cli import main
 from rayrdma.experiment import Experiment, RunConfig
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.protocols import ProtectedMemoryPaxos
+from tests.needs import require_user_namespaces
 
 pytestmark = pytest.mark.live
 
@@ -123,6 +124,7 @@ for replica in replicas:
 
 def on_small_machine(program: str) -> list[str]:
     """Run a program with a `STORE` in a private /dev/shm of 64 MB, and return its output."""
+    require_user_namespaces()
     small = 'mount -t tmpfs -o size=64m tmpfs /dev/shm && exec "$0" -c "$1"'
     command = ["unshare", "--map-root-user", "--mount", "sh", "-c", small, sys.executable, STORE + program]
     done = subprocess.run(command, capture_output=True, text=True, check=False)

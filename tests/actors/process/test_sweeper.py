@@ -17,6 +17,7 @@ import pytest
 from rayrdma.actors.process import sweeper
 from rayrdma.actors.process.sweeper import OWNER, claim, create_swept_directory
 from tests.actors.leftovers import runs, wait_for, wait_until_gone
+from tests.needs import require_user_namespaces
 
 pytestmark = pytest.mark.live
 
@@ -113,6 +114,7 @@ def test_a_folder_is_abandoned_only_without_its_sweeper_its_owner_and_its_users(
 @pytest.mark.machines
 def test_what_a_container_left_is_removed_and_what_its_neighbour_uses_is_not(tmp_path: Path) -> None:
     """Each owner is process 1 of its container, and all other processes there are killed when it ends."""
+    require_user_namespaces()
     container = ("unshare", "--user", "--map-root-user", "--pid", "--fork", "--mount-proc")
     with owned(tmp_path / "rayrdma-neighbour", within=container):
         with owned(tmp_path / "rayrdma-ended", within=container):

@@ -109,7 +109,7 @@ def test_a_generator_is_no_plain_data_because_loading_it_draws_entropy():
 
 
 def test_a_tensor_arrives_as_it_does_with_pytorchs_own_pickle():
-    torch = pytest.importorskip("torch")
+    torch = pytest.importorskip("torch", reason="needs PyTorch")
     grid, with_grad = torch.arange(60_000.0).reshape(300, 200), torch.ones(60_000)
     with_grad.grad = torch.ones(60_000)
     with torch.inference_mode():

@@ -318,7 +318,7 @@ def test_an_array_that_a_pandas_object_shares_causes_a_warning():
 def torch():
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
-        return pytest.importorskip("torch")
+        return pytest.importorskip("torch", reason="needs PyTorch")
 
 
 def test_training_continues_identically_on_a_copy(copy, torch):

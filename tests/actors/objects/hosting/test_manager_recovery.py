@@ -22,6 +22,7 @@ from rayrdma.cli import main
 from rayrdma.storage import folder as storage_folder
 from tests.actors.leftovers import wait_for, wait_until_gone
 from tests.actors.shop import Shop
+from tests.needs import require_user_namespaces
 
 
 def shop_in(storage_path: Path | None, **options: Any) -> Any:
@@ -130,6 +131,7 @@ def test_the_name_of_an_actor_that_is_not_stored_is_released_with_its_shared_mem
 
 @pytest.mark.live
 def test_full_file_systems_during_restarts_and_restores(private: tuple[str, Path], tmp_path: Path) -> None:
+    require_user_namespaces()
     mounts = 'mount -t tmpfs -o size=96m tmpfs /dev/shm && mount -t tmpfs -o size=16m tmpfs "$1"'
     script = f'{mounts} && exec "$0" -m tests.actors.full_disks "$1"'
     command = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, sys.executable, str(tmp_path)]

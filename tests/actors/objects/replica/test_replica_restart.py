@@ -34,6 +34,7 @@ from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack
 from tests.actors.interrupted_shop import InterruptedShop, pending
 from tests.actors.leftovers import wait_for
 from tests.actors.objects.persistence.test_storing import begin, log_of, spec_of
+from tests.needs import require_user_namespaces
 
 TIMEOUT_S = 30.0
 NO_SPACE = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -238,6 +239,7 @@ with log_of(spec) as folder:
 
 @pytest.mark.live
 def test_a_replica_restarts_once_a_full_dev_shm_has_space_again() -> None:
+    require_user_namespaces()
     small = 'mount -t tmpfs -o size=64m tmpfs /dev/shm && exec "$0" -c "$1"'
     command = ["unshare", "--map-root-user", "--mount", "sh", "-c", small, sys.executable, FULL_SHARED_MEMORY]
     done = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[4], timeout=120)
