@@ -42,7 +42,11 @@ def _may_make_machines() -> bool:
 @contextlib.contextmanager
 def machines(**options: str) -> Iterator[None]:
     """Three of them, with a Ray that has these variables in its environment. Machine 0 is its head."""
-    on_machines("up", "3", **options)
+    try:
+        on_machines("up", "3", **options)
+    except KeyboardInterrupt:  # after a failure, the script cleans up by itself
+        on_machines("down")
+        raise
     try:
         yield
     finally:
