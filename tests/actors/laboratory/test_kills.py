@@ -1,11 +1,8 @@
-"""Real kills: memories by ``kill -9``, processes stopped and let go on (P19, sections 4 and 5), and leaders killed at
-random points, of which `make kills` kills more.
-"""
+"""Real kills: memories by ``kill -9``, processes stopped and let go on (P19, sections 4 and 5)."""
 
 from __future__ import annotations
 
 import os
-import random
 import signal
 import threading
 
@@ -21,9 +18,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.trace import Responded
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
-from tests.actors.kills import KINDS
 from tests.actors.leftovers import wait_for
-from tests.schedules import schedules
 
 pytestmark = pytest.mark.live
 
@@ -128,15 +123,3 @@ def test_a_planned_pause(on_ray: str) -> None:
                 break
     assert firsts[0] != 0, "it was away"
     assert firsts[-1] == 0, "and leads again"
-
-
-# `test_storing.py` kills one cluster after the other, and `test_messages.py` kills couriers.
-KILLED = [
-    (kind, by) for kind in KINDS.keys() - {"storage", "messages"} for by in KINDS[kind].transports if by != "verbs"
-]
-
-
-@pytest.mark.parametrize(("kind", "transport"), sorted(KILLED))
-def test_leaders_are_killed_at_random_points(on_ray: str, kind: str, transport: str) -> None:
-    number = 1 + schedules.first % 2  # by turns at operations and at moments, with a large ring and with a small one
-    KINDS[kind]().run(transport, number, random.Random(f"{schedules.first}"))

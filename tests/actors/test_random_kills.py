@@ -1,0 +1,23 @@
+"""Leaders killed at random points, of which `make kills` kills more."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from tests.actors.kills import KINDS
+from tests.schedules import schedules
+
+pytestmark = pytest.mark.live
+
+# `test_storing.py` kills one cluster after the other, and `test_messages.py` kills couriers.
+KILLED = [
+    (kind, by) for kind in KINDS.keys() - {"storage", "messages"} for by in KINDS[kind].transports if by != "verbs"
+]
+
+
+@pytest.mark.parametrize(("kind", "transport"), sorted(KILLED))
+def test_leaders_are_killed_at_random_points(on_ray: str, kind: str, transport: str) -> None:
+    number = 1 + schedules.first % 2  # by turns at operations and at moments, with a large ring and with a small one
+    KINDS[kind]().run(transport, number, random.Random(f"{schedules.first}"))
