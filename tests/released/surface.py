@@ -28,6 +28,7 @@ DOCUMENTED = {
     "rayrdma.checks.specifications": "Register",
     "rayrdma.cli": "main",
     "rayrdma.clusters.topology": "Topology make_topology",
+    "rayrdma.integrations.optuna": "JournalBackend",
     "rayrdma.model.graph": "complete",
     "rayrdma.model.regions": "Value",
     "rayrdma.model.trace": "Noted TookEffect",
@@ -42,7 +43,9 @@ DOCUMENTED = {
     "rayrdma.simulator.run": "observe",
     "rayrdma.simulator.schedule": "Timely",
     "rayrdma.studies.scale.run": "ScaleConfig run_scale",
+    "rayrdma.testing": "Deadlock SimulatedCluster",
     "rayrdma.transports.storage": "SnapshotFolder",
+    "rayrdma.typed": "blocking direct",
 }
 """What README, docs, examples and docstrings of a release import, beside ``rayrdma`` itself."""
 
@@ -56,13 +59,25 @@ def names() -> Iterator[Item]:
     import rayrdma
 
     for name in rayrdma.__all__:
+        yield "rayrdma", name  # a constant or an exception may have nothing else to describe
         yield from describe(f"rayrdma.{name}", getattr(rayrdma, name))
     for module, those in DOCUMENTED.items():
         with suppress(ImportError):
             found = import_module(module)
             for name in those.split():
                 if hasattr(found, name):
+                    yield module, name
                     yield from describe(f"{module}.{name}", getattr(found, name))
+
+
+def unexported() -> Iterator[Item]:
+    """What the reference documents of classes that programs use without importing or constructing them."""
+    with suppress(ImportError):
+        from rayrdma.actors.objects.api.decorator import Method
+        from rayrdma.actors.objects.primitives.base import Options
+
+        yield from ((name, item) for name, item in describe("methods of a handle", Method) if item.startswith("."))
+        yield from (("options of primitives", name) for name in Options.__annotations__)
 
 
 def describe(name: str, found: Any) -> Iterator[Item]:
@@ -200,7 +215,7 @@ def keys(found: Any, path: str = "") -> Iterator[str]:
 def surface() -> dict[str, set[str]]:
     """All of it."""
     found: dict[str, set[str]] = {}
-    for name, item in (*names(), *commands(), *choices(), *runs()):
+    for name, item in (*names(), *unexported(), *commands(), *choices(), *runs()):
         found.setdefault(name, set()).add(item)
     return found
 
