@@ -40,6 +40,8 @@ GIVEN: dict[str, list[Any]] = {
     "tuple[Any, Any]": [("a", 1), (1, "b")],
 }
 """Arguments by the types of parameters."""
+RELEASED_CONTENT = {4: "42ab88e7473895bc"}
+"""The `CONTENT` of each released `FORMAT`. b1d32aa9 has format 4."""
 STORED = ".journal", ".backups"
 """Modules of what only files have, which say their version themselves."""
 
@@ -108,3 +110,7 @@ def test_what_versions_with_one_format_share_is_as_it_was(monkeypatch: pytest.Mo
         "what processes of an object send each other, keep in shared memory, or do with a command has changed: set "
         f"CONTENT in rayrdma/version.py to {content!r}, and raise FORMAT there if a release has {FORMAT}"
     )
+
+
+def test_a_released_format_keeps_its_content() -> None:
+    assert RELEASED_CONTENT.get(FORMAT, CONTENT) == CONTENT, f"a release has format {FORMAT}, so raise FORMAT too"
