@@ -93,7 +93,7 @@ class Network:
         linker.replace(os, "eventfd_write", lambda number, value: event_counter(kernel, number).add(value))
         # A server's key is part of its address, which is stored. Ephemeral keys change only the ciphertext.
         linker.substitute(sealed.new_key, lambda: keys.randbytes(KEY_BYTES).hex())
-        _reuse_key_exchanges(linker)
+        _skip_cryptography(linker)
         event_loop.install(kernel, linker)
 
     def _socket(self, family: int = socket.AF_INET, kind: int = socket.SOCK_STREAM) -> Socket:
@@ -125,11 +125,27 @@ class Network:
         return connection
 
 
-def _reuse_key_exchanges(linker: Linker) -> None:
-    """Use one ephemeral key for all connections, so that each exchange of keys is computed only once.
+class _PlainSeal:
+    """A `Seal` that leaves messages readable. The simulated network never changes or reorders a connection's data."""
 
-    Messages are still encrypted and authenticated, and a client with the wrong key for a server is still rejected.
+    _TAG = bytes(sealed.TAG_BYTES)
+
+    def __init__(self, mine: PrivateKey, theirs: bytes, turn: int) -> None:
+        pass
+
+    def encrypt(self, message: bytes) -> bytes:
+        return self._TAG + message
+
+    def decrypt(self, data: bytes) -> bytes:
+        return data[sealed.TAG_BYTES :]
+
+
+def _skip_cryptography(linker: Linker) -> None:
+    """Encrypt only the handshakes, with one ephemeral key, so that each exchange of keys is computed only once.
+
+    A client with the wrong key for a server is still rejected.
     """
+    linker.substitute(sealed.Seal, _PlainSeal)
     private_key = cache(PrivateKey)
     private_key.generate = partial(private_key, bytes(KEY_BYTES))  # type: ignore[attr-defined]
     linker.substitute(PrivateKey, private_key)
