@@ -9,6 +9,7 @@ source first, so every later head depends on the value.
 This module is shipped with the class, so it imports nothing else from the tests.
 """
 
+import ast
 import asyncio
 import random
 import time
@@ -19,6 +20,8 @@ from zlib import crc32
 import rayrdma
 from rayrdma.actors.objects.replica import incarnation as simulated  # its `os` and `time` belong to the simulation
 
+BUSY_S = 0.005
+"""How long the source "timed" computes between two readings of the clock."""
 TICKS = 3
 """A repeating timer cancels itself after this many occurrences."""
 
@@ -33,16 +36,27 @@ def _read_file():
         return file.read(1), simulated.os.getpid()
 
 
+def _time_a_computation():
+    """Read the clock around a computation, whose duration only the leader's clock shows, and around a sleep."""
+    started = time.time()
+    simulated.time.sleep(BUSY_S)
+    computed = time.monotonic()
+    time.sleep(BUSY_S)
+    return started, computed, time.time_ns() / 1e9
+
+
 SOURCES = {
     "drawn": lambda: (time.time(), uuid.uuid4().hex, random.random()),
+    "timed": _time_a_computation,
     "declared": lambda: simulated.os.getpid(),
     "effect": _read_file,
     "trial": lambda: simulated.time.perf_counter_ns(),
     "undeclared": lambda: simulated.os.getpid(),
 }
-"""The sources of nondeterminism. The log supplies the first. The others need replication by state, because they are
-declared, have an effect, differ in a trial, or differ only on a follower.
+"""The sources of nondeterminism. The log supplies the first two. The others need replication by state, because they
+are declared, have an effect, differ in a trial, or differ only on a follower.
 """
+LOGGED_SOURCES = "drawn", "timed"
 
 
 def variant(method, source):
@@ -59,24 +73,28 @@ class Refused(Exception):
 
 
 class Ledger:
-    """An append-only list of entries. Each entry is a kind, the id of the call that caused it, and details."""
+    """An append-only list of entries. Each entry is a kind, the id of the call that caused it, and details.
+
+    The entries are kept as text, so that the cost of a digest or a copy hardly grows during a run.
+    """
 
     def __init__(self):
-        self.entries, self.checksum = [], 0
+        self.text, self.length, self.checksum = "", 0, 0
         self.timers, self.ticks, self.kept = {}, {}, None
 
     def _record(self, *entry):
-        self.entries.append(entry)
+        self.text += f"{entry!r},"
+        self.length += 1
         self.checksum = extend(self.checksum, entry)
         return self.head()
 
     @rayrdma.read
     def head(self):
-        return len(self.entries), self.checksum
+        return self.length, self.checksum
 
     @rayrdma.read
     def history(self):
-        return self.entries
+        return ast.literal_eval(f"[{self.text}]")
 
     @rayrdma.read
     def class_version(self):
@@ -159,7 +177,7 @@ class Ledger:
 
 def _add_variant(method, source):
     def call_after_drawing(self, call, *args):
-        self._record("value", call, SOURCES[source]())
+        self._record("value", call, source, SOURCES[source]())
         return getattr(self, method)(call, *args)
 
     call_after_drawing.__name__ = name = variant(method, source)

@@ -6,6 +6,7 @@ Each check takes a `History` and raises `Violation` for the first broken guarant
 import graphlib
 import itertools
 import math
+import re
 from collections import Counter, defaultdict
 
 from ray.exceptions import ActorDiedError
@@ -15,9 +16,11 @@ from rayrdma.actors.objects.spec.actor_spec import NotRestored, OwnedElsewhere
 from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.replication.coroutines.protocol import StateNotCopyable
 from rayrdma.storage.journal import Moved
-from tests.simulation.actors import TICKS, Refused, extend
+from rayrdma.testing.world.clock import START_OF_TIME_NS
+from tests.simulation.actors import BUSY_S, LOGGED_SOURCES, TICKS, Refused, extend
 from tests.simulation.configuration import ENDLESS_LEASE_S, TTL_S, WAITING_LEDGER
 from tests.simulation.history import LOSSES, STORAGE_FAILURES, reports_divergence
+from tests.simulation.recoveries import DIVERGENCE
 
 CAUSED_BY_CLIENTS = "call", "sent", "scheduled", "repeating"
 """The kinds of entry that a client's operation appends itself. Messages and timers append the others."""
@@ -28,6 +31,11 @@ LEADER_LOSSES = "kill", "kill_client", "pause", "pause_client", "partition", "st
 FLUSH_SLACK_S = 0.25
 CLOCK_PACE = 1.1
 """How much faster than elapsed time the log's time may run."""
+CLOCK_LAG_S = 0.0015
+"""How far a method's reading of the clock may lag behind the leader's clock."""
+CLOCK_TOLERANCE_S = 0.05
+"""How far log time may be from the true time, if no clock has been set."""
+PROGRAMMING_ERROR = re.compile(r"\b(Assertion|Attribute|Index|Key|Name|Type|UnboundLocal|ZeroDivision)Error\b")
 WAITER_RESTART_S = 2.0
 UNDO_WAIT_S = 5.0
 """An interrupted call waits this long for its undo, which then continues in the background."""
@@ -94,9 +102,18 @@ def check_exactly_once(history):
     for call, places in positions(history).items():
         operation = history.operations[call]
         require(not isinstance(operation.error, rayrdma.UsageError), "a rejected call executed", operation)
+        require(not isinstance(operation.error, Refused), "a failed atomic call was not rolled back", operation)
         if operation.kind in TRANSACTIONS:
-            require(not isinstance(operation.error, Refused), "a failed transaction was not rolled back", operation)
             require({*places} == {*operation.actors}, "a transaction executed in part", operation, places)
+
+
+def check_results(history):
+    """Each write returns its own result, and not that of another call."""
+    places, survivors = positions(history), surviving_heads(history)
+    for operation in history.of_kind("write", "send", "schedule", "repeat", "cancel", *TRANSACTIONS):
+        if operation.heads and not _is_lost(operation, survivors):
+            returned = {name: head[0] for name, head in operation.heads.items()}
+            require(returned == places[operation.id], "a call returned another's result", operation)
 
 
 def check_durability(history):
@@ -275,10 +292,53 @@ def check_upgrades(history):
 
 def check_findings(history):
     """A method that takes its clock and randomness from the log is never found to be nondeterministic."""
+    if {*history.configuration.sources} <= {*LOGGED_SOURCES, "declared"}:
+        require(not history.recoveries[DIVERGENCE], "a deterministic method was found to differ on a replica")
     suspects = "_effect", "_trial", "_undeclared", ".append_to_both"
     for names in sorted(history.unrepeatable):  # one finding may list several suspects
         is_founded = any(name.endswith(suspects) for name in names.split(" or "))
         require(is_founded, "a deterministic method was found to be nondeterministic", names)
+
+
+def check_clocks(history):
+    """The time in a method never decreases, shows how long the method has taken, and is the time of the call."""
+    is_true_time = "clock" not in history.configuration.faults
+    for entries in history.ledgers.values():
+        latest = 0.0
+        for kind, call, *details in entries:
+            if kind == "call" and details:
+                times = details
+            elif kind == "value" and details[0] == "timed":
+                times = started, computed, slept = details[1]
+                # While log time runs slowly to follow a clock that was set back, sleeps take a method ahead of it.
+                has_advanced = computed - started >= BUSY_S - CLOCK_LAG_S or not is_true_time
+                require(has_advanced, "a method's clock stood still", history.operations[call], times)
+                require(slept - computed >= BUSY_S - 1e-6, "a method's clock ignored its sleep", times)
+            else:
+                continue
+            operation, seconds = history.operations[call], times[0] - START_OF_TIME_NS / 1e9
+            if kind == "call":
+                require(times[0] >= latest, "log time went backwards", operation, times, latest)
+                latest = times[0]
+            if is_true_time and operation.kind == "write":
+                end = operation.end if operation.succeeded else math.inf
+                is_timely = operation.start - CLOCK_TOLERANCE_S <= seconds <= end + CLOCK_TOLERANCE_S
+                require(is_timely, "log time is not the time of the call", operation, seconds)
+
+
+def check_random_values(history):
+    """No two calls draw the same id or the same random number."""
+    entries = (entry for entries in history.ledgers.values() for entry in entries)
+    drawn = [value for entry in entries if entry[0] == "value" and entry[2] == "drawn" for value in entry[3][1:]]
+    repeated = [value for value, count in Counter(drawn).items() if count > 1]
+    require(not repeated, "two calls drew the same random value", *repeated)
+
+
+def check_log(history):
+    """No background job fails with a programming error. A restart or a retry would hide that from the callers."""
+    for line in history.logged:
+        if error := PROGRAMMING_ERROR.search(line):
+            raise Violation(f"the framework logged {error[0]}", line)
 
 
 def check_tokens(history):
@@ -457,8 +517,8 @@ def _is_explained_by_faults(history, operation):
 
 
 CHECKS = (
-    *(check_errors, check_exactly_once, check_durability, check_strict_serializability),
-    check_suspended_calls,
+    *(check_errors, check_exactly_once, check_durability, check_strict_serializability, check_results),
+    *(check_suspended_calls, check_clocks, check_random_values),
     *(check_messages, check_timers, check_watches, check_upgrades, check_findings, check_names),
-    *(check_tokens, check_leases, check_refusals, check_queue, check_expiry, check_thread_order),
+    *(check_tokens, check_leases, check_refusals, check_queue, check_expiry, check_thread_order, check_log),
 )

@@ -7,16 +7,17 @@ import re
 import time
 from functools import partial
 
-import ray
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
 from rayrdma.actors.objects.persistence.backups import accept_replay
 from rayrdma.actors.objects.primitives import claims
 from rayrdma.actors.objects.spec.actor_spec import NotRestored
-from tests.simulation.actors import Refused, ledger_class, variant
-from tests.simulation.configuration import MAX_MEMBER_BYTES, MAX_OUTGROWN_BYTES, POOL
+from tests.simulation.actors import LOGGED_SOURCES, Refused, ledger_class, variant
+from tests.simulation.configuration import POOL
 from tests.simulation.history import Watch, reports_divergence
+from tests.simulation.limits import MAX_MEMBER_BYTES, MAX_OUTGROWN_BYTES
+from tests.simulation.sequences import CallSequence
 
 RETRY_DELAY_S = 0.3
 WITNESS_TIMEOUT_S = 2.0
@@ -129,7 +130,8 @@ class Client:
 
     def new_ledger(self, **options):
         cls = ledger_class(0, self.configuration.waits(options["name"]))
-        return rayrdma.replicated(cls).options(**options).remote()
+        is_atomic = options["name"] in self.configuration.atomic
+        return rayrdma.replicated(atomic=is_atomic)(cls).options(**options).remote()
 
 
 class Founder(Client):
@@ -172,7 +174,7 @@ class Caller(Client):
         self.pools = dict(self.configuration.ledgers)
         actions = {
             "reads": [self.read, self.read],
-            "remote": [self.call_through_ray],
+            "remote": [self.call_in_sequence],
             "async": [self.call_from_tasks],
             "join": [self.join],
             "transactions": [self.transaction, self.transaction, self.nested_call],
@@ -227,11 +229,15 @@ class Caller(Client):
             try:
                 operation.heads[name] = getattr(handle, method).options(timeout=seconds)(operation.id, *args)
             except Refused as refusal:
+                if name in self.configuration.atomic:
+                    operation.expected += (Refused,)
+                    raise
                 operation.heads[name] = refusal.head
         return operation
 
-    def write(self):
-        self.call("write", name := self.pick(), variant("append", self.pick_source(name)))
+    def write(self, name=None):
+        name = name or self.pick()
+        self.call("write", name, variant("append", self.pick_source(name)))
 
     def write_slowly(self):
         if self.configuration.dense or self.random.random() < 0.3:
@@ -248,31 +254,14 @@ class Caller(Client):
         raising = variant("append_and_raise", self.pick_source(name))
         self.call("write", name, *self.random.choice([(raising,), ("append_and_keep", size), ("append", bytes(size))]))
 
-    def read(self):
-        name, stale, (seconds, expected) = self.pick(), self.random.random() < 0.25, self.timeout()
+    def read(self, name=None):
+        name, stale, (seconds, expected) = name or self.pick(), self.random.random() < 0.25, self.timeout()
         handle = self.handle(name)
         with self.operation("stale read" if stale else "read", name, expected=expected) as read, self.interruptible():
             read.heads[name] = handle.head.options(timeout=seconds, stale=stale)()
 
-    def call_through_ray(self):
-        name, pending = self.pick(), []
-        handle, append = self.handle(name), variant("append", self.pick_source(name))
-        for _ in range(self.random.randint(1, 4)):
-            kind, (seconds, expected) = self.random.choice(["write", "write", "read"]), self.timeout()
-            operation = self.begin(kind, name, expected=expected)
-            try:
-                reference = handle.head.remote() if kind == "read" else getattr(handle, append).remote(operation.id)
-            except Exception:
-                with self.history.completing(operation):
-                    raise
-            else:
-                operation.through_ray = True
-                pending.append((operation, reference, seconds))
-        if self.random.random() < 0.3:
-            self.call("write", name, "append")
-        for operation, reference, seconds in pending:
-            with self.history.completing(operation):
-                operation.heads[name] = ray.get(reference, timeout=seconds)
+    def call_in_sequence(self):
+        CallSequence(self).run()
 
     def call_from_tasks(self):
         name, first = self.pick(), len(self.history.operations)
@@ -317,7 +306,7 @@ class Caller(Client):
         names, (seconds, expected) = self.pick_pooled(self.random.randint(2, 3)), self.timeout()
         source = self.pick_source(*names, has_trial=False)
         # A finding covers all methods of a transaction, so only a source that causes none is mixed with plain calls.
-        first = "" if source in ("drawn", "declared") else source
+        first = "" if source in (*LOGGED_SOURCES, "declared") else source
         methods = [
             getattr(self.handle(name), variant("append", source if n else first)) for n, name in enumerate(names)
         ]
@@ -388,3 +377,10 @@ class Caller(Client):
             self.run.contested += name not in self.run.created
             self.run.created[name] = None
             self.call("write", name, "append")
+
+
+class Streamer(Caller):
+    """Makes only sequences of calls, so that most faults strike while a backlog of ``.remote()`` calls is in flight."""
+
+    def step(self):
+        self.call_in_sequence()

@@ -7,16 +7,27 @@ everything enabled would spend little time on any one combination.
 import random
 from dataclasses import dataclass, replace
 
-from tests.simulation.actors import SOURCES
+from tests.simulation.actors import LOGGED_SOURCES, SOURCES
 from tests.simulation.history import LOSSES
+from tests.simulation.limits import ECONOMICAL_SHARE, draw_limits
 
 CALLER_FEATURES = (
-    *("reads", "remote", "async", "join", "transactions", "slow", "awkward"),
+    *("reads", "async", "join", "transactions", "slow", "awkward"),
     *("messages", "timers", "upgrades", "names"),
 )
 """The features that compete for the callers' time."""
-INDEPENDENT_FEATURES = "timeouts", "interrupts", "watches", "leases", "queue", "ttl"
-"""The features that take no time from the others, and can therefore be enabled more often."""
+INDEPENDENT_FEATURES = {
+    "remote": 0.8,
+    "references": 0.5,
+    "duplicates": 0.6,
+    "timeouts": 0.6,
+    "interrupts": 0.6,
+    "watches": 0.4,
+    "leases": 0.45,
+    "queue": 0.45,
+    "ttl": 0.3,
+}
+"""The features that take little time from the others, each with the probability that a seed enables it."""
 FAULTS = {"kill": 4, "pause": 3, "clock": 2, "kill_client": 1, "pause_client": 1, "stalls": 1, "full_shared_memory": 1}
 """The faults that suit every configuration, each with the weight by which it is drawn."""
 NETWORK_FAULTS = {"partition": 8, "lose_node": 6, "reset_connections": 2, "empty_shared_memory": 2}
@@ -32,16 +43,14 @@ DENSE_WEIGHTS = {"kill": 3, "empty_shared_memory": 2, "take_over": 2, "full_shar
 """The factors by which `draw_dense` scales `FAULTS`, in favor of the faults that start or hinder a recovery."""
 LIFECYCLE_FEATURES = "join", "slow", "upgrades", "names"
 """The features that create an actor, move it out of its pool, or change its replicas."""
+DENSE_FEATURES = "watches", "remote", "references"
+"""The independent features that `draw_dense` enables more often, because they must follow an actor that moves."""
 
 LEASE_S = 3.0
 ENDLESS_LEASE_S = 1e6
 """A lease that never expires during a run, so that a leaked permit stays visible."""
 TTL_S = 3.0
 POOL = "simulated"
-MAX_MEMBER_BYTES = 300_000
-"""Replaces the size at which a member outgrows its pool, so that runs stay quick."""
-MAX_OUTGROWN_BYTES = 500_000
-"""Replaces the size from which a write has to wait for that move."""
 WAITING_LEDGER = "a"
 """The stand-alone ledger that may have async methods."""
 
@@ -61,6 +70,9 @@ class Configuration:
         dense: whether the nemesis prompts the clients' operations, and aims each fault at one or at a recovery.
         direct_remote: whether ``.remote()`` calls bypass Ray, as they do by default on a real cluster.
         max_tail: the limit on the tail of commands (rule W4), if `WAITING_LEDGER` has async methods; otherwise 0.
+        atomic: the ledgers that have ``atomic=True``.
+        limits: the other limits that differ from the shipped ones, as pairs of a name and a value.
+        economical: whether the framework polls and digests less often, which saves CPU time.
     """
 
     nodes: int = 1
@@ -80,6 +92,9 @@ class Configuration:
     max_tail: int = 0
     dense: bool = False
     direct_remote: bool = False
+    atomic: tuple[str, ...] = ()
+    limits: tuple[tuple[str, float], ...] = ()
+    economical: bool = False
 
     def waits(self, name):
         """Return whether a ledger has async methods."""
@@ -93,6 +108,8 @@ def _fault_weights(nodes, stored):
 def _usable(features, faults, ledgers):
     """Return the features that are possible with these faults and ledgers."""
     excluded = set() if "p" in dict(ledgers) else {"transactions"}
+    if "remote" not in features or "transactions" in {*features} - excluded:
+        excluded |= {"references"}  # a transaction may overtake a call that waits for its argument
     if "take_over" in faults:  # only the actors that exist from the start are taken over
         excluded |= {"names", "ttl"}
     return tuple(sorted({*features} - excluded))
@@ -100,7 +117,8 @@ def _usable(features, faults, ledgers):
 
 def _with_nondeterminism(configuration, rng):
     """Add sources of nondeterminism, and the fault that deposes a leader between executing and committing."""
-    sources = rng.sample([*SOURCES], rng.choice([0, 1, 2, 3, 5]))
+    candidates = [*SOURCES] if rng.random() < 0.6 else LOGGED_SOURCES
+    sources = rng.sample(candidates, min(len(candidates), rng.choice([0, 1, 2, 3, 6])))
     names = [name for name, _ in configuration.ledgers]
     verified = rng.sample(names, rng.randint(1, len(names))) if "undeclared" in sources or rng.random() < 0.1 else ()
     configuration = replace(configuration, sources=tuple(sorted(sources)), verified=tuple(sorted(verified)))
@@ -127,6 +145,21 @@ def _with_growth(configuration, rng):
     return replace(configuration, faults=faults, fault_count=configuration.fault_count + 1)
 
 
+def _with_atomic_ledgers(configuration, rng):
+    """Make some ledgers atomic. A rollback replays earlier calls, so that needs methods that are fit for replay."""
+    if not {*configuration.sources} <= {*LOGGED_SOURCES}:
+        return configuration
+    atomic = [name for name, _ in configuration.ledgers if not configuration.waits(name) and rng.random() < 0.6]
+    return replace(configuration, atomic=tuple(atomic))
+
+
+def _completed(configuration, rng):
+    """Add the choices that are drawn in the same way for dense runs and for others."""
+    for add in _with_nondeterminism, _with_async_methods, _with_growth, _with_atomic_ledgers:
+        configuration = add(configuration, rng)
+    return replace(configuration, limits=draw_limits(rng), economical=rng.random() < ECONOMICAL_SHARE)
+
+
 def draw(seed):
     """Return the configuration of a seed."""
     rng = random.Random(f"configuration {seed}")
@@ -134,8 +167,8 @@ def draw(seed):
     nodes, stored = rng.choices([1, 3, 4], [15, 4, 1])[0], rng.random() < 0.7
     weights = _fault_weights(nodes, stored)
     faults = {*rng.choices([*weights], [*weights.values()], k=rng.randint(3, 6))}
-    features = rng.sample(CALLER_FEATURES, rng.randint(3, 7))
-    features += [feature for feature in INDEPENDENT_FEATURES if rng.random() < 0.6]
+    features = rng.sample(CALLER_FEATURES, rng.randint(2, 6))
+    features += [feature for feature, probability in INDEPENDENT_FEATURES.items() if rng.random() < probability]
     pooled = [("p", POOL), ("q", POOL), ("r", POOL)]
     layouts = [pooled, [("a", None)]] + [[*pooled, ("a", None)], [("a", None), ("b", None)]] * (nodes == 1)
     ledgers = rng.choice(layouts)
@@ -156,7 +189,7 @@ def draw(seed):
         fault_count=len(faults) + rng.randint(0, 2),
         direct_remote=seed % 4 != 0,
     )
-    return _with_growth(_with_async_methods(_with_nondeterminism(configuration, rng), rng), rng)
+    return _completed(configuration, rng)
 
 
 def draw_dense(seed):
@@ -168,7 +201,9 @@ def draw_dense(seed):
         weights = {kind: weight for kind, weight in weights.items() if kind not in LOSSES}
     faults = {*rng.choices([*weights], [*weights.values()], k=rng.randint(3, 5))}
     features = [*rng.sample(LIFECYCLE_FEATURES, rng.randint(1, 2)), *rng.sample(CALLER_FEATURES, rng.randint(1, 3))]
-    features += [feature for feature in INDEPENDENT_FEATURES if rng.random() < (0.6 if feature == "watches" else 0.2)]
+    features += [
+        feature for feature in INDEPENDENT_FEATURES if rng.random() < (0.5 if feature in DENSE_FEATURES else 0.2)
+    ]
     pooled = [("p", POOL), ("q", POOL), ("r", POOL)]
     layouts = [[("r", POOL)], [("a", None)]] * 2 + [[("r", POOL), ("a", None)]]
     ledgers = pooled if "transactions" in features else rng.choice([pooled, *layouts])
@@ -187,4 +222,4 @@ def draw_dense(seed):
         dense=True,
         direct_remote=seed % 4 != 0,
     )
-    return _with_growth(_with_async_methods(_with_nondeterminism(configuration, rng), rng), rng)
+    return _completed(configuration, rng)

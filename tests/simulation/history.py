@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import math
+from collections import Counter
 from dataclasses import dataclass, field
 
 import rayrdma
@@ -98,6 +99,8 @@ class History:
         unrepeatable: the methods that the ledgers' statuses report as nondeterministic.
         remaining_items: the items that the queue held at the end.
         free_permits: how many permits could be acquired at the end; None without a semaphore.
+        recoveries: how often the framework has taken each recovery path.
+        logged: the framework's warnings and errors, each with its time and its process.
     """
 
     configuration: object
@@ -112,6 +115,8 @@ class History:
     unrepeatable: set = field(default_factory=set)
     remaining_items: list = field(default_factory=list)
     free_permits: int | None = None
+    recoveries: Counter = field(default_factory=Counter)
+    logged: list = field(default_factory=list)
     _order: object = field(default_factory=itertools.count)
 
     def begin(self, kind, client, thread, actors, expected=()):

@@ -7,23 +7,24 @@ import math
 import random
 import time
 import traceback
-from dataclasses import dataclass
+from collections import Counter
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from rayrdma.actors.objects.direct.ray_hooks import SWITCH
-from rayrdma.actors.objects.hosting import manager_actor
-from rayrdma.replication.coroutines import planner, tail
-from rayrdma.replication.executor import member_checks, pooled
-from rayrdma.replication.pools import member_table, members
+from rayrdma.testing.replicas import Replicas
 from rayrdma.testing.world.kernel import WaitQueue
 from rayrdma.testing.world.world import World
 from tests.simulation.auditor import Auditor
 from tests.simulation.checks import CHECKS, Violation, require
-from tests.simulation.clients import Caller, Founder, Witness
-from tests.simulation.configuration import MAX_MEMBER_BYTES, MAX_OUTGROWN_BYTES, draw, draw_dense
+from tests.simulation.clients import Caller, Founder, Streamer, Witness
+from tests.simulation.configuration import draw, draw_dense
+from tests.simulation.duplicates import LateDuplicates
 from tests.simulation.history import History
+from tests.simulation.limits import apply_limits
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.primitive_clients import Holder, Tenant, Worker
+from tests.simulation.recoveries import count_recoveries
 from tests.simulation.waiting_clients import Waiter
 
 RECOVERY_S = 120.0
@@ -31,8 +32,6 @@ RECOVERY_S = 120.0
 MAX_SWITCHES = 1_500_000
 """The limit on thread switches in one run. A run that exceeds it is in a busy loop."""
 POLL_S = 0.25
-SILENT_NS = 8 * 10**9
-"""A shorter limit on the time for which nobody polls a call, because the real one would take most of a run's time."""
 
 
 @dataclass(frozen=True)
@@ -44,6 +43,9 @@ class Outcome:
     summary: str
     signature: str = ""
     report: str = ""
+    operations: int = 0
+    cpu_seconds: float = 0.0
+    recoveries: Counter = field(default_factory=Counter)
 
 
 class Run:
@@ -58,6 +60,7 @@ class Run:
         progress: wakes whenever a client finishes.
         created, contested: the ledgers that callers have created, and the number in the name that they compete for.
         expiring: the names of the actors with a ttl.
+        replicas: the replicas that are alive, each with its process.
         upgrading: the ledgers that a caller is upgrading.
     """
 
@@ -69,6 +72,7 @@ class Run:
         self.created, self.contested, self.expiring, self.upgrading = {}, 0, [], set()
         primitives = [name for feature, name in (("leases", "semaphore"), ("queue", "queue")) if self._has(feature)]
         self.permanent_actors = [*dict(configuration.ledgers), *primitives]
+        self.replicas = Replicas(world)
         self._random = random.Random(f"{seed} placement")
 
     def _has(self, feature):
@@ -76,18 +80,12 @@ class Run:
 
     def execute(self):
         """Run the workload, and raise `Violation` if a guarantee is broken."""
-        for module in member_checks, member_table, pooled:
-            self.world.linker.patch(module, "MAX_MEMBER_BYTES", MAX_MEMBER_BYTES)
-        self.world.linker.patch(member_checks, "MAX_OUTGROWN_BYTES", MAX_OUTGROWN_BYTES)
-        self.world.linker.patch(members, "SLOW_PICKLE_NS", 0)  # pickling takes no virtual time
-        self.world.linker.patch(member_checks, "FORKED_CHECK_NS", 0)
-        if self.configuration.max_tail:
-            self.world.linker.patch(tail, "MAX_TAIL_COMMANDS", self.configuration.max_tail)
-            self.world.linker.patch(planner, "SILENT_NS", SILENT_NS)
-        if "add_nodes" in self.configuration.faults:
-            self.world.linker.patch(manager_actor, "SPREAD_CHECK_INTERVAL_S", 0.3)
+        apply_limits(self.world, self.configuration)
+        self.history.recoveries = count_recoveries(self.world)
+        if self._has("duplicates"):
+            LateDuplicates(self)
         self.finish([self.start_client(Founder)], "creating the actors")
-        roles = [Caller] * self._random.randint(2, 3) + [Tenant] * self._has("ttl")
+        roles = [Caller] * 2 + [Streamer if self._has("remote") else Caller] + [Tenant] * self._has("ttl")
         roles += [Holder] * (self.configuration.permits + 1) * self._has("leases") + [Worker] * 2 * self._has("queue")
         roles += [Waiter] * 3 * bool(self.configuration.max_tail)
         for role in roles:
@@ -104,7 +102,7 @@ class Run:
         client = role(self, f"{role.__name__.lower()} {len(self.clients)}")
         client.process = self.world.start_client(node or self._random.choice(self.nodes), client.name, client.main)
         self.clients[client.process] = client
-        if role in (Caller, Witness, Tenant, Holder, Worker, Waiter):
+        if role in (Caller, Streamer, Witness, Tenant, Holder, Worker, Waiter):
             self.working.append(client)
         return client
 
@@ -192,6 +190,7 @@ def run_seed(seed, log=None, configuration=None, dense=False):
     with _captured_log() as logged, World(seed, configuration.nodes, environ=environ) as world:
         logged.kernel = kernel = world.kernel
         run, kernel.log = Run(seed, configuration, world), log
+        run.history.logged = logged.lines
         try:
             run.execute()
         except Violation as violation:
@@ -206,8 +205,9 @@ def run_seed(seed, log=None, configuration=None, dense=False):
         kernel.log, digest, count = None, kernel.digest, len(run.history.operations)
         summary = f"{count} operations, {kernel.now:.1f} virtual s, {kernel.switches} switches, digest {digest:08x}"
     gc.collect()  # now, so that no finalizer of this run executes during the next
-    summary = f"seed {seed}: {signature or 'passed'}; {summary}, {time.process_time() - started:.2f} s of CPU"
-    return Outcome(seed, digest, summary, signature, report)
+    cpu_seconds = time.process_time() - started
+    summary = f"seed {seed}: {signature or 'passed'}; {summary}, {cpu_seconds:.2f} s of CPU"
+    return Outcome(seed, digest, summary, signature, report, count, cpu_seconds, run.history.recoveries)
 
 
 def _print_history(history, log):

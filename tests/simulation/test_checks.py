@@ -7,10 +7,14 @@ from ray.exceptions import ActorDiedError, GetTimeoutError
 from ray.util.queue import Empty
 
 import rayrdma
+from rayrdma.testing.world.clock import START_OF_TIME_NS
 from tests.simulation import checks
-from tests.simulation.actors import Refused
+from tests.simulation.actors import BUSY_S, Refused
 from tests.simulation.configuration import ENDLESS_LEASE_S, Configuration
 from tests.simulation.history import Fault, History, Operation, Watch
+from tests.simulation.recoveries import DIVERGENCE
+
+START_S = START_OF_TIME_NS / 1e9
 
 
 class Story(History):
@@ -388,3 +392,62 @@ def test_only_a_read_through_ray_may_fail_during_a_restore():
     story.rejected("read raised")
     read.through_ray = True
     story.accepted()
+
+
+def test_a_call_that_got_the_result_of_another():
+    story = Story()
+    first, second = (story.write(at=(n, 10 + n), client=str(n)) for n in range(2))
+    story.accepted()
+    second.heads = first.heads
+    story.rejected("another's result")
+
+
+@pytest.mark.parametrize(
+    ("times", "faults", "signature"),
+    [
+        ((0.5, 2.5), (), None),
+        ((0.5, 3.5), (), "not the time of the call"),
+        ((0.5, 3.5), ("clock",), None),
+        ((0.5, 0.4), ("clock",), "went backwards"),
+    ],
+)
+def test_log_time(times, faults, signature):
+    story = Story(faults=faults)
+    for seconds in times:
+        story.write(entry=("call", START_S + seconds))
+    story.rejected(signature) if signature else story.accepted()
+
+
+@pytest.mark.parametrize(
+    ("computed", "slept", "signature"),
+    [(BUSY_S, BUSY_S, None), (0, BUSY_S, "stood still"), (BUSY_S, 0, "ignored its sleep")],
+)
+def test_the_clock_within_a_method(computed, slept, signature):
+    story, started = Story(), START_S + 0.5
+    story.record("a", "value", 0, "timed", (started, started + computed, started + computed + slept))
+    story.write()
+    story.rejected(signature) if signature else story.accepted()
+
+
+def test_a_random_value_that_repeats():
+    story = Story()
+    for values in ("an id", 0.1), ("another id", 0.2):
+        story.record("a", "value", story.write().id, "drawn", (START_S, *values))
+    story.accepted()
+    story.record("b", "value", story.write().id, "drawn", (START_S, "an id", 0.3))
+    story.rejected("the same random value")
+
+
+@pytest.mark.parametrize(("sources", "is_explained"), [(("drawn", "declared"), False), (("undeclared",), True)])
+def test_a_replica_that_differs(sources, is_explained):
+    story = Story(sources=sources)
+    story.recoveries[DIVERGENCE] += 1
+    story.accepted() if is_explained else story.rejected("differ on a replica")
+
+
+def test_a_programming_error_in_a_background_job():
+    story = Story()
+    story.logged.append("checkpoint failed: OSError: no space left on device")
+    story.accepted()
+    story.logged.append("checkpoint failed: KeyError: 7")
+    story.rejected("logged KeyError")

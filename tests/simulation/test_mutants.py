@@ -41,6 +41,7 @@ def test_a_snippet_must_occur_exactly_once(snippet):
         Mutant("stale", ".", ((snippet, "\n"),)).patched_sources()
 
 
+@pytest.mark.slow
 def test_the_workload_finds_a_mutant_that_shows_under_any_schedule(capsys):
     first = next(seed for seed in itertools.count(0, 2) if "upgrades" in draw(seed).features and not draw(seed).stored)
     assert main(["upgrade_ignores_captured_values", "--first", str(first), "--seconds", "200"]) == 0
@@ -49,16 +50,19 @@ def test_the_workload_finds_a_mutant_that_shows_under_any_schedule(capsys):
     assert lines[-1] == "1 of 1 mutants were found"
 
 
+@pytest.mark.slow
 def test_a_missing_name_does_not_count():
     with pytest.raises(StaleMutant, match="uses a missing name"):
         failing_with("no_such_name").search(ONE_SEED_S)
 
 
+@pytest.mark.slow
 def test_a_violation_that_is_not_the_symptom_does_not_count():
     found = replace(failing_with("raise KeyError"), symptom="a queue item is lost").search(ONE_SEED_S)
     assert (found.violation, [seed for seed, _ in found.unrelated]) == ("", [0])
 
 
+@pytest.mark.slow
 def test_a_seed_that_the_shipped_code_fails_too_does_not_count(monkeypatch):
     monkeypatch.setattr(mutant, "run_seed", lambda seed, dense: Outcome(seed, 0, "", "a bug"))
     found = failing_with("raise KeyError").search(ONE_SEED_S)

@@ -4,19 +4,21 @@ import os
 import re
 import subprocess
 import sys
+from collections import Counter
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from tests.simulation import runner
+from tests.simulation import limits, patching, recoveries, runner
 from tests.simulation.__main__ import main
 from tests.simulation.actors import SOURCES
 from tests.simulation.checks import require
-from tests.simulation.configuration import CALLER_FEATURES, INDEPENDENT_FEATURES, draw, draw_dense
+from tests.simulation.configuration import CALLER_FEATURES, INDEPENDENT_FEATURES, Configuration, draw, draw_dense
 from tests.simulation.runner import run_seed
 
-SEEDS = 0, 1, 2, 6, 7, 8, 9, 12, 14, 17, 23
-REPLAYED_SEED = 14
+SEEDS = 4, 14, 40, 51, 91
+REPLAYED_SEED = 17
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -28,6 +30,8 @@ def test_the_fixed_seeds_use_every_feature():
     assert {feature for seed in SEEDS for feature in draw(seed).features} == {*CALLER_FEATURES, *INDEPENDENT_FEATURES}
     assert {source for seed in SEEDS for source in draw(seed).sources} == {*SOURCES}
     assert len({draw(seed).max_tail for seed in SEEDS}) > 2
+    assert any(draw(seed).atomic for seed in SEEDS)
+    assert any(draw(seed).nodes > 1 for seed in SEEDS)
     assert any("depose" in draw(seed).faults for seed in SEEDS)
 
 
@@ -39,6 +43,36 @@ def test_the_dense_draw_has_every_feature_and_fault_on_every_number_of_nodes():
     assert combinations(draw_dense) >= combinations(draw)
 
 
+def test_every_limit_and_recovery_path_exists():
+    names = [*limits.ALWAYS, *limits.CHOICES, *limits.ECONOMICAL]
+    for name in names:
+        if name.startswith(limits.SHAPE):
+            assert hasattr(patching.current("limits.POOL_SHAPE"), name.removeprefix(limits.SHAPE))
+        else:
+            assert isinstance(patching.current(name), int | float)
+    assert all(callable(patching.current(path.function)) for path in recoveries.PATHS.values())
+    with pytest.raises(LookupError, match=r"no single channel\.NO_SUCH_LIMIT"):
+        patching.current("channel.NO_SUCH_LIMIT")
+
+
+def test_a_small_ring_is_overtaken_only_while_its_seed_runs():
+    configuration = Configuration(
+        features=("remote",), faults=("kill",), fault_count=2, seconds=0.5, economical=True, limits=(("shape.ring", 8),)
+    )
+    path = "a replica installs a snapshot"
+    assert run_seed(0, configuration=configuration).recoveries[path]
+    assert not run_seed(0, configuration=replace(configuration, limits=())).recoveries[path]
+
+
+@pytest.mark.parametrize("missed", [0, 1])
+def test_the_soak_fails_if_a_recovery_path_is_never_taken(monkeypatch, capsys, missed):
+    taken = Counter([*recoveries.PATHS][missed:])
+    monkeypatch.setattr(runner.Run, "execute", lambda run: run.history.recoveries.update(taken))
+    assert main(["--seed", "0", "--all-paths"]) == missed
+    assert ("1 recovery paths were never taken" in capsys.readouterr().out) == bool(missed)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("dense", [False, True])
 def test_a_seed_replays_in_this_process_and_under_any_hash_seed(monkeypatch, dense):
     # Another test module imports CPython's package `test`. Its name occurs in the pickle of a class from `tests`, so it

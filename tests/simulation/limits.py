@@ -1,0 +1,109 @@
+"""The framework's limits, which each seed shrinks in its own way.
+
+With the shipped limits, a run of a thousand calls would never fill a window, wrap a ring or unload an actor. A limit
+decides only what something costs, so every check must pass with any of these values.
+"""
+
+import msgspec
+
+from tests.simulation import patching
+
+MAX_MEMBER_BYTES = 300_000
+"""Replaces the size at which a member outgrows its pool."""
+MAX_OUTGROWN_BYTES = 500_000
+"""Replaces the size from which a write has to wait for that move."""
+
+ALWAYS = {
+    "member_table.MAX_MEMBER_BYTES": MAX_MEMBER_BYTES,
+    "member_table.MAX_OUTGROWN_BYTES": MAX_OUTGROWN_BYTES,
+    # Pickling takes no virtual time, so it would never count as slow.
+    "members.SLOW_PICKLE_NS": 0,
+    "member_checks.FORKED_CHECK_NS": 0,
+    # The shipped values of these would take most of a run's time.
+    "planner.SILENT_NS": 8 * 10**9,
+    "spreading.SPREAD_CHECK_INTERVAL_S": 0.3,
+}
+"""The values that every seed uses."""
+
+SHAPE = "shape."
+"""The prefix of the entries of `CHOICES` that are fields of each log's `LogShape`."""
+CHOICES = {
+    # The log
+    "shape.ring": (8, 16, 64),
+    "shape.large_bytes": (2_000, 20_000),
+    "log.MAX_ENTRIES_PER_READ": (1, 3),
+    "requests.TURN_BYTES": (1 << 16,),
+    "snapshots.MIN_INCREMENT_BUDGET_BYTES": (1_000,),
+    "snapshots.SLOW_COPY_BYTES": (10_000,),
+    "renewal.MIN_STEP_BYTES": (10_000,),
+    "leader.CHEAP_SNAPSHOT_BYTES": (0,),
+    # Callers
+    "channel.MAX_WINDOW": (4, 8),
+    "channel.MAX_WINDOW_BYTES": (100,),
+    "pipeline.MAX_GROUP_BYTES": (100,),
+    "handle_queue.MAX_BACKLOG_BYTES": (0,),
+    "ray_calls.MAX_BATCHED_CALLS": (2,),
+    "call_router.PROBE_AFTER_IDLE_S": (0.1,),
+    "live_process.MAX_MESSAGES_PER_STEP": (2,),
+    # Checks and rollbacks
+    "auditor.MAX_CALL_DIGEST_BYTES": (2_000, 1 << 16),
+    "auditor.MAX_AUDITS_AT_ONCE": (1,),
+    "atomic.COMMANDS_PER_CHECKPOINT": (2, 8),
+    "background_copy.MIN_BACKGROUND_BYTES": (2_000,),
+    "tail.MIN_COMMANDS_PER_BASE": (16,),
+    # Pools
+    "member_table.MAX_LOADED_MEMBERS": (1, 2),
+    "member_table.UNLOAD_AFTER_IDLE_NS": (10**8,),
+    "member_table.MAX_TRACKED_CHANGES": (1,),
+    "member_calls.COMMANDS_PER_MAINTENANCE": (1, 4),
+    "members.REPICKLE_AFTER_BYTES": (200,),
+    "members.MIN_SLOW_PICKLE_BYTES": (2_000,),
+    # Messages
+    "outbox.MAX_MESSAGES_PER_DELIVERY": (1, 2),
+    "delivery_batch.MAX_BATCH_ROUTES": (1, 2),
+    "delivery.ROUTE_TIME_SLICE_S": (0.001,),
+    # Storage
+    "checkpoints.MIN_BYTES_BETWEEN": (2_000, 20_000),
+    "wal_writer.MAX_UNSTORED_BYTES": (1_000,),
+    "folder.PREALLOCATE_BYTES": (256,),
+}
+"""The values that a seed may give each limit."""
+
+ECONOMICAL = {
+    # A real leader digests few of a busy actor's calls, because that takes time. In a simulation it takes none.
+    "auditor.MAX_CALL_DIGEST_BYTES": 0,
+    "incarnation.MULTI_NODE_HEARTBEAT_INTERVAL_S": 0.1,
+    "incarnation.MULTI_NODE_FOLLOWER_POLL_S": 0.16,
+    "incarnation.MIN_FOLLOWER_POLL_S": 0.04,
+    "live_process.REMOTE_POLL_INTERVAL_S": 1.0,
+    "leader.TERM_POLL_DELAY_MS": 100.0,
+    "leader.IDLE_COMMIT_DELAY_MS": 20.0,
+    "watchdog.MULTI_NODE_CHECK_INTERVAL_S": 0.1,
+    "watchdog.SINGLE_NODE_CHECK_INTERVAL_S": 0.25,
+    "failover.MIN_RETRY_DELAY_S": 0.004,
+    "failover.MAX_RETRY_DELAY_S": 0.15,
+    "failover.MIN_LIVENESS_CHECK_S": 0.004,
+    "failover.MAX_LIVENESS_CHECK_S": 0.06,
+}
+"""Fewer digests, and longer intervals for the loops that only poll. Those would take most of a run's CPU time."""
+ECONOMICAL_SHARE = 0.95
+"""The share of the seeds that use `ECONOMICAL`. The others keep the shipped timing."""
+
+
+def draw_limits(rng):
+    """Return the limits that a seed changes, as pairs of a name and a value. Some seeds change none, others most."""
+    share = rng.choice([0.0, 0.3, 0.3, 0.7])
+    return tuple((name, rng.choice(values)) for name, values in CHOICES.items() if rng.random() < share)
+
+
+def apply_limits(world, configuration):
+    """Put a configuration's limits into effect, until the world ends."""
+    limits = ALWAYS | (ECONOMICAL if configuration.economical else {}) | dict(configuration.limits)
+    if configuration.max_tail:
+        limits["tail.MAX_TAIL_COMMANDS"] = configuration.max_tail
+    fields = {name.removeprefix(SHAPE): limits.pop(name) for name in list(limits) if name.startswith(SHAPE)}
+    shape_for = patching.current("limits.shape_for")
+    limits["limits.shape_for"] = lambda state_bytes: msgspec.structs.replace(shape_for(state_bytes), **fields)
+    limits["limits.POOL_SHAPE"] = msgspec.structs.replace(patching.current("limits.POOL_SHAPE"), **fields)
+    for name, value in limits.items():
+        patching.replace(world, name, value)
