@@ -57,15 +57,10 @@ class Mutant:
     @contextlib.contextmanager
     def installed(self):
         """Yield a function that runs ``python -m`` with the given arguments on a patched copy of the package."""
-        with tempfile.TemporaryDirectory(prefix="rayrdma-mutant-") as directory:
-            shutil.copytree(ROOT / "rayrdma", Path(directory, "rayrdma"))
-            for path, text in self.patched_sources().items():
-                Path(directory, path).write_text(text, "utf-8")
-            environment = os.environ | {"PYTHONPATH": os.pathsep.join([directory, str(ROOT)])}
+        with patched_package(self.patched_sources()) as location:
 
             def run(*arguments, **options):
-                command = [sys.executable, "-m", *map(str, arguments)]
-                return subprocess.run(command, cwd=directory, env=environment, text=True, **options)
+                return subprocess.run([sys.executable, "-m", *map(str, arguments)], text=True, **location, **options)
 
             yield run
 
@@ -90,6 +85,16 @@ class Mutant:
                 elif found.violation and cpu_seconds <= max_cpu_seconds:
                     return Search(seed, cpu_seconds, found.violation, unrelated)
         return Search(seed, cpu_seconds, "", unrelated)
+
+
+@contextlib.contextmanager
+def patched_package(sources):
+    """Copy the package with other text in some files. Yield the options with which a subprocess imports that copy."""
+    with tempfile.TemporaryDirectory(prefix="rayrdma-mutant-") as directory:
+        shutil.copytree(ROOT / "rayrdma", Path(directory, "rayrdma"))
+        for path, text in sources.items():
+            Path(directory, path).write_text(text, "utf-8")
+        yield {"cwd": directory, "env": os.environ | {"PYTHONPATH": os.pathsep.join([directory, str(ROOT)])}}
 
 
 @cache
