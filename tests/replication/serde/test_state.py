@@ -19,6 +19,7 @@ from rayrdma.replication.serde.instance import load_state, pack_initial_state, p
 from rayrdma.replication.serde.state import dump_with_code, is_smaller
 from rayrdma.replication.serde.values import check_copyable, load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from tests.replication.states import TOO_DEEP
 
 
 class State:
@@ -259,7 +260,7 @@ def test_the_digest_of_a_chain_of_equal_links_notices_a_change_at_its_far_end():
 
 
 def test_deeply_nested_containers_are_refused():
-    assert refusal(count=1, cells=chain(lambda key, older: (key, older), 20_000)) == (
+    assert refusal(count=1, cells=chain(lambda key, older: (key, older), TOO_DEEP)) == (
         "State.cells cannot be copied to other replicas: it is nested too deeply; "
         "link instances of a plain class instead of nesting lists, tuples or dicts"
     )

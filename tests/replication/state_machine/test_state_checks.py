@@ -14,6 +14,7 @@ from rayrdma.replication.consensus.interface import REFUSE
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from tests.replication.pool_members import LedActor
 from tests.replication.state_machine.test_actor_machine import Account, call
+from tests.replication.states import TOO_DEEP
 
 
 class Holder:
@@ -75,7 +76,7 @@ HOW = "; create it in the method that uses it, or exclude it from the state with
             lambda: Holder(Forgetful()),
             "Holder.jobs['a'][1] cannot be copied to other replicas: the copy differs" + HOW,
         ),
-        (lambda: Holder(chain(10_000)), "Holder.jobs cannot be copied to other replicas: it is nested too deeply"),
+        (lambda: Holder(chain(TOO_DEEP)), "Holder.jobs cannot be copied to other replicas: it is nested too deeply"),
     ],
 )
 def test_what_can_not_be_copied_is_refused_by_its_name(make: Any, message: str) -> None:
