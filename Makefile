@@ -15,9 +15,16 @@ KERNELS := $(wildcard setup.py clusters/*.c rayrdma/simulator/batch/*.c rayrdma/
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 # The tests start hundreds of processes; without cached bytecode, each would recompile every module.
 unexport PYTHONDONTWRITEBYTECODE
+# Where make test-tools puts programs.
+export PATH := $(PATH):$(CURDIR)/$(VENV)/minio/bin:$(CURDIR)/$(VENV)/prometheus/usr/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-simulated test-live check verbs test-verbs test-cluster test-versions test-browser kills soak bench compare docs lock clean
+.PHONY: help setup demo test test-all test-changed test-tools test-simulated test-live check verbs test-verbs \
+	test-cluster test-versions test-browser kills soak bench compare docs lock clean
+# tests/suites/definitions.py says which tests each suite has.
+SUITES := $(BIN)/python -m tests.suites
+# Runs a command, and ends the processes that it leaves behind.
+SUPERVISED := $(BIN)/python -m tests.suites.processes
 # A test that times out kills its worker. If pytest-xdist replaces that worker, it can hang forever.
 CRASH := --max-worker-restart 0
 WITHOUT_RAY := not live and not verbs and not guests and not browser and not machines
@@ -34,15 +41,25 @@ demo: $(STAMP) ## show an actor that survives kill -9 and a restart of Ray, then
 	$(BIN)/python examples/survive_restart.py
 	$(BIN)/rayrdma table
 
-test: test-simulated test-live ## run the tests: first in the simulator, then with real processes (no VM or browser needed)
+test: $(STAMP) ## run the quick tests of every part; needs neither root nor a network
+	$(SUITES) quick
+
+test-all: $(STAMP) ## run make test and the slow suites; ALL=1 adds the longest tests in virtual machines
+	$(SUITES) $(if $(ALL),--all)
+
+test-changed: $(STAMP) ## run what CI adds to make test: the framework's slow tests, and the suites whose inputs have changed
+	$(SUITES) --changed --without quick
+
+test-tools: $(STAMP) ## install what some tests are skipped without: PyTorch, an S3 server, promtool and (as root) nftables
+	.ci/install-tools
 
 # The tests on the simulated world get processes of their own, because other tests leave real threads behind.
 test-simulated: $(STAMP)
-	$(BIN)/python -m pytest -m "world and not live" -n 2 --dist worksteal $(CRASH)
-	$(BIN)/python -m pytest -m "not world and $(WITHOUT_RAY)" -n 2 --dist worksteal $(CRASH)
+	$(SUPERVISED) $(BIN)/python -m pytest -m "world and not live" -n 2 --dist worksteal $(CRASH)
+	$(SUPERVISED) $(BIN)/python -m pytest -m "not world and $(WITHOUT_RAY)" -n 2 --dist worksteal $(CRASH)
 
 test-live: $(STAMP)
-	$(BIN)/python -m pytest -m live -n 3 --dist loadfile $(CRASH)
+	$(SUPERVISED) $(BIN)/python -m pytest -m live -n 3 --dist loadfile $(CRASH)
 
 check: $(STAMP) ## check formatting, lint and types
 	$(BIN)/python -m ruff check .
@@ -53,21 +70,21 @@ verbs: $(STAMP) ## make Debian's pyverbs (apt install python3-pyverbs) importabl
 	$(BIN)/python -m rayrdma.transports.verbs.pyverbs_link
 
 test-verbs: $(STAMP) ## run the tests that need an RDMA device, in VMs with a software device; ALL=1 runs more; installs nothing
-	$(BIN)/python -m tests.guest test $(if $(ALL),--all)
+	$(SUITES) $(if $(ALL),verbs-all,verbs)
 
 test-cluster: $(STAMP) ## test partitions and node loss on emulated nodes; reports tests skipped for lack of root, iproute2 or nftables
-	$(BIN)/python -m pytest -m machines -rs -n 2 --dist loadfile $(CRASH) tests/machines tests/actors
+	$(SUITES) cluster-sample cluster
 
 test-versions: $(STAMP) ## run a few tests with the oldest and newest supported Ray and Python; PAIRS=2.55.1/3.12 selects others
-	$(BIN)/python -m tests.versions $(PAIRS)
+	$(if $(PAIRS),$(SUPERVISED) $(BIN)/python -m tests.versions $(PAIRS),$(SUITES) versions)
 
 test-browser: $(STAMP) ## test the diagrams in Chromium (the installed one, or one unpacked from Debian); installs nothing
-	$(BIN)/python -m pytest -m browser
+	$(SUITES) browser
 
 kills: $(STAMP) ## kill -9 protocol leaders, log leaders and the processes of replicated actors at random points
 	$(BIN)/python -m tests.actors.kills
 
-soak: $(STAMP) ## run the soak test: 100 times as many schedules, examples and kills as make test, and the combined workload
+soak: $(STAMP) ## run the soak test: 100 times as many schedules, examples and kills as the tests, and the combined workload
 	$(BIN)/python -m pytest -m "not world and $(WITHOUT_RAY)" \
 		--times 100 --timeout 0 -o faulthandler_timeout=0 -n auto --dist worksteal
 	$(BIN)/python -m tests.simulation.mutants

@@ -14,7 +14,7 @@ from .schedules import schedules, version
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # shells have what they start in the background ignore Ctrl-C
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-pytest_plugins = ["tests.on_ray", "tests.simulated"]
+pytest_plugins = ["tests.on_ray", "tests.simulated", "tests.suites.plugin"]
 
 # The garbage collector comes every few runs, while what they left is still in the processor's cache.
 gc.set_threshold(10_000, 20, 50)

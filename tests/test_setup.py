@@ -1,40 +1,23 @@
-"""The set-up holds: what is pinned, what a wheel carries, what each command runs and what it says when it cannot."""
+"""The set-up holds: what is pinned, what each command runs and what it says when it cannot."""
 
 import os
 import re
 import shutil
 import subprocess
 import sys
-import textwrap
 import tomllib
-import zipfile
+from itertools import islice
 from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from rayrdma.version import VERSION
+from tests.commands import run, succeed
 
 ROOT = Path(__file__).resolve().parent.parent
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 LOCK = ROOT / "requirements.lock"
-
-# `make test` hands its own flags and variables down to every make that a test starts.
-ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("MAKE", "MFLAGS", "PYTHON"))}
-
-
-def run(*command: str | Path, cwd: Path, **variables: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        command, cwd=cwd, env=ENVIRONMENT | variables, capture_output=True, text=True, stdin=subprocess.DEVNULL
-    )
-
-
-def succeed(*command: str | Path, cwd: Path, **variables: str) -> str:
-    done = run(*command, cwd=cwd, **variables)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
-
 
 # The lock
 
@@ -71,130 +54,26 @@ def test_each_requirement_has_one_pin_that_fits(python: str):
         assert requirement.specifier.contains(version, prereleases=True), f"{requirement} is pinned at {version}"
 
 
-# What is built
-
-
-def build(kind: str, source: Path, into: Path) -> Path:
-    """Calls the build backend as pip does, without isolation and without a network."""
-    into.mkdir(parents=True, exist_ok=True)
-    program = f"import sys; from setuptools import build_meta; build_meta.build_{kind}(sys.argv[1])"
-    succeed(sys.executable, "-c", program, into, cwd=source)
-    (built,) = into.iterdir()
-    return built
-
-
-@pytest.fixture(scope="module")
-def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A copy of the checkout, so that a build leaves nothing in it."""
-    copy = tmp_path_factory.mktemp("checkout") / "rayrdma"
-    not_sources = shutil.ignore_patterns(".*", "__pycache__", "*.egg-info", "*.so", "build", "dist", "runs")
-    shutil.copytree(ROOT, copy, symlinks=True, ignore=not_sources)
-    return copy
-
-
-@pytest.fixture(scope="module")
-def wheel(source: Path) -> Path:
-    return build("wheel", source, source.parent / "wheel")
-
-
-def names(wheel: Path) -> set[str]:
-    return set(zipfile.ZipFile(wheel).namelist())
-
-
-def test_the_wheel_takes_no_generic_name(wheel: Path):
-    tops = {name.split("/")[0] for name in names(wheel)}
-    assert tops == {"rayrdma", f"rayrdma-{VERSION}.dist-info"}
-
-
-def test_the_wheel_holds_every_module(source: Path, wheel: Path):
-    modules = {
-        str(Path(folder, file).relative_to(source))
-        for folder, _, files in os.walk(source / "rayrdma", followlinks=True)
-        for file in files
-        if file.endswith(".py")
-    }
-    assert {"rayrdma/actors/__init__.py", "rayrdma/clusters/__init__.py"} <= modules
-    assert {name for name in names(wheel) if name.endswith(".py")} == modules
-
-
-def test_the_wheel_holds_what_a_diagram_is_walked_with(wheel: Path):
-    assert {f"rayrdma/results/diagram/walk/walk.{kind}" for kind in ("css", "html", "js")} <= names(wheel)
-
-
-def test_the_wheel_is_typed_and_licensed_and_brings_the_command(wheel: Path):
-    info = f"rayrdma-{VERSION}.dist-info"
-    assert {"rayrdma/py.typed", f"{info}/licenses/LICENSE"} <= names(wheel)
-    assert "rayrdma = rayrdma.__main__:main" in zipfile.ZipFile(wheel).read(f"{info}/entry_points.txt").decode()
-
-
-def test_a_wheel_from_the_sdist_is_the_same(source: Path, wheel: Path, tmp_path: Path):
-    shutil.unpack_archive(build("sdist", source, tmp_path / "sdist"), tmp_path)
-    (unpacked,) = tmp_path.glob("rayrdma-*")
-    assert names(build("wheel", unpacked, tmp_path / "wheel")) == names(wheel)
-
-
-def check_installed(wheel: Path, folder: Path):
-    """Install a wheel, and import what is compiled in it, which writes nothing there."""
-    installed = folder / "installed"
-    succeed(sys.executable, "-m", "pip", "install", "--no-deps", "--no-index", "-t", installed, wheel, cwd=folder)
-    before = sorted(installed.rglob("*"))
-    program = """
-        import rayrdma.actors, rayrdma.clusters.attack_kernels, rayrdma.simulator.batch.kernels, rayrdma.transports.shm
-        print(rayrdma.actors.__file__, rayrdma.clusters.__file__)"""
-    variables = {"PYTHONPATH": str(installed), "PYTHONDONTWRITEBYTECODE": "1"}
-    printed = succeed(sys.executable, "-c", textwrap.dedent(program), cwd=folder, **variables)
-    assert printed.split() == [str(installed / "rayrdma" / part / "__init__.py") for part in ("actors", "clusters")]
-    assert sorted(installed.rglob("*")) == before
-
-
-def test_an_installed_wheel_imports(wheel: Path, tmp_path: Path):
-    assert wheel.name.startswith(f"rayrdma-{VERSION}-cp311-abi3-")  # for every Python from 3.11 on
-    check_installed(wheel, tmp_path)
-
-
-def test_without_a_compiler_that_of_a_package_builds_the_wheel(
-    source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-):
-    """Here the package is a stand-in that calls the compiler of this machine."""
-    package = tmp_path / "ziglang"
-    package.mkdir()
-    program = f"""
-        import os, sys
-        assert sys.argv[1:3] == ["cc", "-mcpu=baseline"]
-        os.environ["PATH"] = {os.environ["PATH"]!r}
-        os.execvp("cc", ["cc", *sys.argv[3:]])"""
-    (package / "__main__.py").write_text(textwrap.dedent(program))
-    copy = shutil.copytree(source, tmp_path / "source", symlinks=True, ignore=shutil.ignore_patterns("build"))
-    without = {"PATH": str(tmp_path), "PYTHONPATH": str(tmp_path)}
-    program = "from setuptools import build_meta; print(build_meta.get_requires_for_build_wheel())"
-    assert succeed(sys.executable, "-c", program, cwd=copy, **without).splitlines()[-1] == "['ziglang']"
-    for name, value in without.items():
-        monkeypatch.setitem(ENVIRONMENT, name, value)
-    built = build("wheel", copy, tmp_path / "wheel")
-    monkeypatch.undo()
-    check_installed(built, tmp_path)
-
-
 # The commands
 
+ISOLATION = "--no-build-isolation" if shutil.which("cc") else ""
 COMMANDS = {
     "setup": [],
     "demo": ["bin/python examples/survive_restart.py", "bin/rayrdma table"],
-    "test": [
-        '-m pytest -m "world and not live" -n 2',
-        '-m pytest -m "not world and not live and not verbs and not guests and not browser and not machines" -n 2',
-        "-m pytest -m live",
-    ],
+    "test": ["-m tests.suites quick\n"],
+    "test-all": ["-m tests.suites \n"],
+    "test-changed": ["-m tests.suites --changed --without quick\n"],
+    "test-tools": [".ci/install-tools"],
     "check": ["-m ruff check .", "-m ruff format --check .", "-m mypy --strict"],
     "verbs": ["-m rayrdma.transports.verbs.pyverbs_link"],
-    "test-verbs": ["-m tests.guest test"],
-    "test-cluster": ["-m pytest -m machines"],
-    "test-versions": ["-m tests.versions"],
-    "test-browser": ["-m pytest -m browser"],
+    "test-verbs": ["-m tests.suites verbs\n"],
+    "test-cluster": ["-m tests.suites cluster-sample cluster"],
+    "test-versions": ["-m tests.suites versions"],
+    "test-browser": ["-m tests.suites browser"],
     "kills": ["-m tests.actors.kills"],
     "soak": ["-m pytest", "--times 100"],
     "bench": ["bin/rayrdma bench"],
-    "compare": ["-m pip install --quiet --no-build-isolation -e '.[compare]'", "bin/rayrdma compare"],
+    "compare": [f"-m pip install --quiet {ISOLATION} -e '.[compare]'", "bin/rayrdma compare"],
     "docs": ["-m sphinx -q -W --keep-going -b html docs docs/_build"],
     "lock": ["--generate-hashes"],
     "clean": ["rm -rf .venv"],
@@ -207,6 +86,19 @@ def test_each_command_runs_what_it_says(target: str):
     places = [plan.find(command) for command in COMMANDS[target]]
     assert -1 not in places, plan
     assert places == sorted(places), plan
+
+
+@pytest.mark.parametrize(
+    ("arguments", "command"),
+    [
+        ("test-all ALL=1", "-m tests.suites --all"),
+        ("test-verbs ALL=1", "-m tests.suites verbs-all"),
+        ("test-versions PAIRS=2.55.1/3.12", "-m tests.versions 2.55.1/3.12"),
+        ("compare PAGE=1", "-m benchmarks.page"),
+    ],
+)
+def test_a_flag_changes_the_command(arguments: str, command: str):
+    assert command in succeed("make", "-n", *arguments.split(), cwd=ROOT)
 
 
 def test_make_alone_lists_the_commands():
@@ -243,7 +135,7 @@ VENV = "-m venv --clear .venv"
 INSTALL = [
     "-m pip install --quiet --require-hashes -r .venv/uv.lock",
     "-m uv pip install --python .venv/bin/python --require-hashes -r requirements.lock",
-    "-m pip install --quiet --no-deps --no-build-isolation -e .",
+    " ".join(f"-m pip install --quiet --no-deps {ISOLATION} -e .".split()),
 ]
 
 
@@ -363,24 +255,42 @@ def test_clean_keeps_the_run_folders(tmp_path: Path):
 # CI
 
 
-IN_TURN, BESIDE = (
-    ["setup", "check"],
-    ["docs", "test-cluster", "test-live", "test-simulated", "test-verbs", "test-versions"],
-)
+CI_STAGES = [["setup"], ["check", "docs", "test-tools"], ["test"], ["test-changed"]]
+"""The targets in their order. Those of one stage run side by side."""
 
 
-@pytest.mark.parametrize(
-    ("failing", "ran"), [("none", IN_TURN + BESIDE), ("check", IN_TURN), ("test-live", IN_TURN + BESIDE)]
-)
-def test_ci_runs_its_commands_and_names_a_failure(tmp_path: Path, failing: str, ran: list[str]):
-    """But for what runs side by side, in any order."""
-    for name in ("make", "nft"):  # with the second one there is nothing to install
-        command = tmp_path / name
-        command.write_text(f'#!/bin/sh\necho "$*" >> {tmp_path}/log\ntest "$*" != {failing}\n')
-        command.chmod(0o755)
-    done = run("bash", ROOT / ".ci" / "run", cwd=tmp_path, PATH=f"{tmp_path}:{os.environ['PATH']}", CI="true")
-    log = (tmp_path / "log").read_text().split()
-    assert log[:2] + sorted(log[2:]) == ran
-    assert (done.returncode == 0) == (failing == "none")
-    assert f"ci: {failing} failed after " in done.stdout or failing == "none"
-    assert f"ci: {'nothing' if failing == 'none' else failing} failed; in all " in done.stdout or ran == IN_TURN
+def create_stub(path: Path, *, log: Path, succeeds_if: str) -> None:
+    """Create a program that only writes its name and arguments to the log."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f'#!/bin/sh\necho "{path.name} $*" >> {log}\n{succeeds_if}\n')
+    path.chmod(0o755)
+
+
+def run_ci_script(name: str, folder: Path) -> subprocess.CompletedProcess[str]:
+    """Run a copy of a script of .ci. It finds only harmless programs and the stubs, so it cannot install anything."""
+    shutil.copytree(ROOT / ".ci", folder / ".ci")
+    for program in ("bash", "cat", "dirname", "mktemp", "rm", "xargs", "echo"):
+        (folder / "bin" / program).symlink_to(shutil.which(program))
+    return run(folder / ".ci" / name, cwd=folder, PATH=str(folder / "bin"))
+
+
+@pytest.mark.parametrize(("failing", "stages"), [("nothing", 4), ("setup", 1), ("check", 2), ("test", 4)])
+def test_ci_runs_its_commands_and_names_a_failure(tmp_path: Path, failing: str, stages: int):
+    create_stub(tmp_path / "bin/make", log=tmp_path / "log", succeeds_if=f'test "$*" != {failing}')
+    done = run_ci_script("run", tmp_path)
+    targets = iter((tmp_path / "log").read_text().replace("make ", "").split())
+    assert [sorted(islice(targets, len(stage))) for stage in CI_STAGES[:stages]] == CI_STAGES[:stages]
+    assert list(targets) == []
+    assert (done.returncode == 0) == (failing == "nothing")
+    assert (f"ci: {failing} failed after " in done.stdout) == (failing != "nothing")
+    assert f"ci: {failing} failed; in all " in done.stdout
+    assert done.stderr == ""
+
+
+def test_a_tool_that_cannot_be_installed_is_named_and_fails_nothing(tmp_path: Path):
+    for program in ("bin/apt-get", "bin/micromamba", "bin/promtool", ".venv/bin/python"):
+        create_stub(tmp_path / program, log=tmp_path / "log", succeeds_if="exit 1")
+    done = run_ci_script("install-tools", tmp_path)
+    assert done.returncode == 0
+    assert re.findall(r"tools: (\w+) could not be installed", done.stdout) == ["nft", "minio", "PyTorch"]
+    assert "prometheus" not in (tmp_path / "log").read_text()

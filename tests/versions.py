@@ -19,6 +19,8 @@ import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
+from tests.suites.report import note_skip
+
 ROOT = Path(__file__).resolve().parent.parent
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 (OLDEST_RAY,) = (each.removeprefix("ray>=") for each in PROJECT["dependencies"] if each.startswith("ray>="))
@@ -46,7 +48,7 @@ def find_python(version: str, folder: Path) -> str:
     for candidate in filter(shutil.which, candidates(version, folder)):
         if found := subprocess.run([candidate, "-c", program], capture_output=True, text=True).stdout.strip():
             return found
-    print(f"versions: no Python {version} is in PATH or to be had from pyenv or micromamba; taking the one of .venv")
+    note_skip(f"Python {version}", f"needs Python {version} in PATH, pyenv or micromamba; that of .venv ran instead")
     return sys.executable
 
 

@@ -43,3 +43,7 @@ power cut would.
 
 class GuestError(Exception):
     """What went wrong with a guest, in one line for people."""
+
+
+class Unavailable(GuestError):
+    """This host lacks root or a tool that making a guest needs. The suites then skip the tests in guests."""

@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from tests.guest import GuestError
+from tests.guest import GuestError, Unavailable
 
 
 def candidates(names: Iterable[str]) -> dict[str, str]:
@@ -75,7 +75,7 @@ def unpack(packages: Sequence[str], into: Path) -> None:
 def update(reason: str) -> None:
     """Fetch apt's package lists anew, which only root may."""
     if os.geteuid() != 0:
-        raise GuestError(f"{reason}; run as root: apt-get update")
+        raise Unavailable(f"{reason}; run as root: apt-get update")
     _ask("apt-get", "update")
 
 
@@ -87,7 +87,7 @@ def _ask(*command: str, folder: Path | None = None) -> str:
             command, cwd=folder, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True
         )
     except FileNotFoundError:
-        raise GuestError(f"no {command[0]} here: the guest is made from Debian's packages, on Debian") from None
+        raise Unavailable(f"no {command[0]} here: the guest is made from Debian's packages, on Debian") from None
     if done.returncode:
         complaints = [line for line in done.stderr.splitlines() if line.startswith(("E: ", "dpkg-deb: error"))]
         said = (complaints or done.stderr.splitlines() or ["no reason given"])[0]

@@ -3,8 +3,6 @@
 An emulated processor takes twenty times as long. So CI has guests carry out what needs a device or another host:
 processes that race each other for a memory, are stopped and killed, keys that the device has to refuse, a cable that is
 pulled. What one process shows by itself runs on `tests.verbs.stub`. With ``ALL=1`` all of it runs on the device.
-
-Without that nothing is run again that has passed on this machine with the same files in the rooms that it is about.
 """
 
 from __future__ import annotations
@@ -17,7 +15,8 @@ from contextlib import contextmanager
 
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.transports.verbs.pyverbs_link import DEBIAN, check
-from tests.guest import GuestError, build, cache, compiled, run, uml
+from tests.guest import GuestError, Unavailable, build, compiled, run, uml
+from tests.suites.report import note_skip
 
 
 def _files(folder: str, *names: str) -> list[str]:
@@ -59,33 +58,18 @@ ACTOR_PARTS = {
     "nodes": ["tests/verbs/on_ray/test_nodes.py"],
 }
 """The tests of replicated actors over verbs. The subset shares one Ray. They need the speed of User-Mode Linux."""
-WHOLE = "rayrdma/model", "rayrdma/replication", "rayrdma/transports", "tests/guest", "tests/parity", "tests/verbs"
-FILES = "actors/**/*.py", "rayrdma/transports/**/*.[ch]", *(f"{room}/**/*.py" for room in WHOLE)
-"""What these tests run. Protocols have tests of their own."""
 INSIDE = "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 python -m pytest -p pytest_timeout -o timeout=900 -m verbs"
 INSIDE_LIMIT = 60 * 60.0
 """Seconds for all tests inside a guest."""
 
 
-def main(everything: bool) -> int:
-    """Run them, up to the first part that fails; its exit status.
-
-    Raises:
-        GuestError: there is no guest to run them in.
-    """
-    key = cache.key({}, *(file for some in FILES for file in sorted(compiled.CHECKOUT.glob(some))))
-    if not everything and cache.present("passed", key):
-        print("verbs tests have passed on this machine with these files; make test-verbs ALL=1 runs them again")
-        return 0
-    status = _run(everything)
-    if not status:
-        cache.made("passed", key, lambda _: None)
-    return status
-
-
 def actors(parts: list[str]) -> int:
     """Run parts of `ACTOR_PARTS`, each in a guest of its own, up to the first that fails. Return its exit status."""
-    uml.kernel(make=True)
+    try:
+        uml.kernel(make=True)
+    except Unavailable as problem:
+        note_skip("the actors over verbs", str(problem))
+        return 0
     for part in parts:
         print(f"actors over verbs: {part}", flush=True)
         with run.boot(uml=True, unhurried=part != "kills", memory=8 * 1024, echo=sys.stdout.buffer) as guest:
@@ -96,10 +80,18 @@ def actors(parts: list[str]) -> int:
     return 0
 
 
-def _run(everything: bool) -> int:
+def main(everything: bool) -> int:
+    """Run them, up to the first part that fails; its exit status.
+
+    Raises:
+        GuestError: the guest could not be built.
+    """
     with _here("on a stub", "-p", "tests.verbs.stub", *IN_ONE_PROCESS) as on_a_stub:
         try:
             check(build.image().layer / DEBIAN.relative_to("/"))
+        except Unavailable as problem:
+            note_skip("the tests in guests", str(problem))
+            return on_a_stub()
         except EnvironmentProblem as problem:
             raise GuestError(str(problem)) from None
         if status := on_a_stub():

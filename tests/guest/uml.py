@@ -8,7 +8,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from tests.guest import GuestError, cache, debian
+from tests.guest import GuestError, Unavailable, cache, debian
 from tests.guest.build import say
 
 SOURCE = "linux-source"
@@ -48,7 +48,7 @@ def _make(folder: Path) -> None:
     started = time.monotonic()
     for tool in ("gcc", "make"):
         if not shutil.which(tool):
-            raise GuestError(f"no {tool} here, which a kernel is compiled with; apt install build-essential")
+            raise Unavailable(f"no {tool} here, which a kernel is compiled with; apt install build-essential")
     say("fetching the kernel's source and compiling it (about 140 MB, minutes)")
     tools, source, log = folder / "tools", folder / "source", folder / "log"
     debian.unpack([*debian.closure(TOOLS), debian.depends(SOURCE)], tools)

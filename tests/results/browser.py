@@ -13,7 +13,9 @@ from html import unescape
 from pathlib import Path
 from typing import IO, Any
 
-from tests.guest import cache, debian
+import pytest
+
+from tests.guest import Unavailable, cache, debian
 
 PACKAGE = "chromium"
 FLAGS = (
@@ -133,11 +135,14 @@ def chromium() -> tuple[str, dict[str, str]]:
     """Its command and environment: the one that is installed, else Debian's, unpacked once beside the guests.
 
     Raises:
-        GuestError: there is none, and this is no Debian, or its archive can not be reached.
+        GuestError: there is none, and Debian's archive cannot be reached.
     """
     if installed := shutil.which(PACKAGE):
         return installed, dict(os.environ)
-    packages = debian.closure([PACKAGE])
+    try:
+        packages = debian.closure([PACKAGE])
+    except Unavailable as problem:
+        pytest.skip(f"needs Chromium: {problem}")
     versions = dict(package.split("=", 1) for package in packages)
     key = cache.key(versions, Path(__file__))
     layer = cache.made(PACKAGE, key, lambda folder: _unpack(packages, folder)) / "layer"

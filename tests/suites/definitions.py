@@ -1,0 +1,304 @@
+"""The suites, their inputs, and the rule that puts every test into exactly one of them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+
+PHASES = {
+    # The simulated world gets processes of its own, because other tests leave real threads behind.
+    "world": ("-n", "2", "--dist", "worksteal"),
+    "plain": ("-n", "2", "--dist", "worksteal"),
+    # Live tests wait for a part of their time, and run alone because they are sensitive to CPU contention.
+    "live": ("-n", "3", "--dist", "loadfile"),
+    "machines": ("-n", "2", "--dist", "loadfile"),
+}
+"""The pytest options of each kind of test. A suite starts pytest once for each of its phases."""
+NO_WORKER_RESTART = ("--max-worker-restart", "0")
+"""A test that times out kills its worker. If pytest-xdist replaces that worker, it can hang forever."""
+
+
+@dataclass(frozen=True)
+class Suite:
+    """Tests that run together.
+
+    Attributes:
+        name: its name on the command line and in the record.
+        phases: the keys of `PHASES` that pytest runs for it.
+        paths: the files and directories that pytest collects. Fewer paths only save time.
+        programs: the arguments of Python for each command that is not one of the phases.
+        inputs: the files and directories whose change makes CI run it again. Without any, CI always runs it.
+        ignored: the parts of ``inputs`` that do not count.
+        on_request: whether it takes too long for CI and for a plain ``make test-all``.
+    """
+
+    name: str
+    phases: tuple[str, ...] = ()
+    paths: tuple[str, ...] = ("tests",)
+    programs: tuple[tuple[str, ...], ...] = ()
+    inputs: tuple[str, ...] = ()
+    ignored: tuple[str, ...] = ()
+    on_request: bool = False
+
+    def commands(self) -> list[tuple[str, ...]]:
+        """Return the arguments of Python for each command."""
+        pytest = ("-m", "pytest", "--suite", self.name)
+        runs = [(*pytest, "--phase", phase, *PHASES[phase], *NO_WORKER_RESTART, *self.paths) for phase in self.phases]
+        return [*runs, *self.programs]
+
+
+FRAMEWORK = (
+    "actors/objects",
+    "rayrdma/__init__.py",
+    "rayrdma/cli/actors.py",
+    "rayrdma/cli/storage.py",
+    "rayrdma/integrations",
+    "rayrdma/legacy.py",
+    "rayrdma/mypy_plugin.py",
+    "rayrdma/pytest_plugin.py",
+    "rayrdma/replication",
+    "rayrdma/storage",
+    "rayrdma/testing",
+    "rayrdma/typed.py",
+    "rayrdma/version.py",
+)
+"""The framework's code. The suites that always run test it, so the others count only the parts that they are about."""
+
+LABORATORY_TESTS = (
+    "tests/actors/laboratory",
+    "tests/byzantine",
+    "tests/checks",
+    "tests/claims",
+    "tests/cli",
+    "tests/clusters",
+    "tests/experiment/test_experiment.py",
+    "tests/faults",
+    "tests/graphs",
+    "tests/model",
+    "tests/mutants",
+    "tests/parity",
+    "tests/plays",
+    "tests/protocols",
+    "tests/results",
+    "tests/scale",
+    "tests/simulator",
+    "tests/test_effects.py",
+    "tests/test_soak.py",
+    "tests/tradeoff",
+    "tests/transports",
+)
+FRAMEWORK_TESTS_AMONG_THEM = (
+    "tests/actors/laboratory/test_clusters.py",
+    "tests/actors/laboratory/test_limits.py",
+    "tests/cli/test_storage.py",
+    "tests/clusters/test_manifests.py",
+    "tests/clusters/test_room.py",
+    "tests/results/test_slots.py",
+    "tests/transports/test_message_stream.py",
+)
+ABOUT_THE_LOG = re.compile(r"replicated-log|moving-log")
+"""The laboratory also checks the framework's replicated log. Those cases have one of these names in their IDs."""
+
+END_TO_END_TESTS = (
+    "tests/actors/ray_support",
+    "tests/bench",
+    "tests/experiment/test_examples.py",
+    "tests/test_docs.py",
+)
+"""Whole programs, many of which start a Ray of their own: examples, the manual's code, benchmarks, Ray's start."""
+
+CLUSTER_SAMPLE = (
+    "tests/machines/test_loss.py::test_a_replicated_object_goes_on_whatever_becomes_of_its_machines",
+    "tests/machines/test_power_loss.py",
+)
+"""The tests with the marker ``machines`` that CI always runs."""
+
+_ENVIRONMENT = ("pyproject.toml", "requirements.lock")
+_FIXTURES = (
+    "tests/actors/heads.py",
+    "tests/actors/leftovers.py",
+    "tests/conftest.py",
+    "tests/needs.py",
+    "tests/on_ray.py",
+    "tests/schedules.py",
+)
+_RUNTIME = ("actors/process", "actors/ray_support", "rayrdma/model", "rayrdma/transports")
+_LABORATORY_HELPERS = ("tests/fuzz.py", "tests/mutation.py", "tests/scripted.py")
+
+_SUITES = (
+    Suite("quick", phases=("world", "plain", "live")),
+    Suite("framework", phases=("world", "plain", "live")),
+    Suite("cluster-sample", phases=("machines",), paths=CLUSTER_SAMPLE),
+    Suite(
+        "cluster",
+        phases=("machines",),
+        paths=("tests/machines", "tests/actors"),
+        inputs=(
+            *_ENVIRONMENT,
+            *_FIXTURES,
+            *_RUNTIME,
+            "actors/laboratory",
+            "actors/objects/hosting/memory_actor.py",
+            "actors/objects/hosting/placement.py",
+            "actors/objects/hosting/spreading.py",
+            "actors/objects/node",
+            "actors/objects/refs/head_loss.py",
+            "actors/objects/replica/reachability.py",
+            "clusters/manifests",
+            "examples/job.py",
+            "tests/actors/emptied_node.py",
+            "tests/actors/failing_servers.py",
+            "tests/actors/laboratory/test_clusters.py",
+            "tests/actors/monitoring.py",
+            "tests/actors/objects/hosting/test_autoscaler.py",
+            "tests/actors/objects/hosting/test_manager_recovery.py",
+            "tests/actors/objects/hosting/test_multi_node.py",
+            "tests/actors/objects/replica/test_failures_in_status.py",
+            "tests/actors/process/test_sweeper.py",
+            "tests/machines",
+        ),
+    ),
+    Suite(
+        "end-to-end",
+        phases=("plain", "live"),
+        paths=END_TO_END_TESTS,
+        inputs=(
+            *_ENVIRONMENT,
+            *_FIXTURES,
+            *END_TO_END_TESTS,
+            "actors/laboratory",
+            "actors/objects/api",
+            "actors/ray_support",
+            "clusters",
+            "docs/guides",
+            "docs/laboratory",
+            "docs/operations",
+            "docs/reference",
+            "examples",
+            "rayrdma",
+            "tests/cli/command.py",
+            "tests/page_examples.py",
+            "tests/simulated.py",
+            "tests/tally.py",
+        ),
+        ignored=tuple(path for path in FRAMEWORK if path.startswith("rayrdma/")),
+    ),
+    Suite(
+        "laboratory",
+        phases=("plain", "live"),
+        paths=LABORATORY_TESTS,
+        inputs=(
+            *_ENVIRONMENT,
+            *_FIXTURES,
+            *_LABORATORY_HELPERS,
+            *LABORATORY_TESTS,
+            "actors",
+            "clusters",
+            "rayrdma",
+            "tests/effects.py",
+        ),
+        ignored=(*FRAMEWORK, *FRAMEWORK_TESTS_AMONG_THEM),
+    ),
+    Suite(
+        "setup",
+        phases=("plain",),
+        paths=("tests/test_wheel.py",),
+        inputs=(
+            *_ENVIRONMENT,
+            "clusters/attack_kernels.c",
+            "clusters/attack_kernels.py",
+            "rayrdma/simulator/batch",
+            "rayrdma/transports",
+            "setup.py",
+            "tests/commands.py",
+            "tests/needs.py",
+            "tests/test_wheel.py",
+        ),
+    ),
+    Suite(
+        "versions",
+        programs=(("-m", "tests.versions"),),
+        inputs=(
+            *_ENVIRONMENT,
+            "actors/objects/code/ray_guard.py",
+            "actors/objects/direct/forwarding.py",
+            "actors/objects/direct/object_ref.py",
+            "actors/objects/direct/ray_hooks.py",
+            "actors/objects/direct/waiting.py",
+            "actors/objects/directory/ray_proxy.py",
+            "actors/objects/refs/early_cancel.py",
+            "actors/objects/refs/waiter_actor.py",
+            "actors/ray_support",
+            "rayrdma/replication/serde/state_parts.py",
+            "rayrdma/transports/ray_channel.py",
+            "tests/actors/ray_support/test_ray_versions.py",
+            "tests/versions.py",
+        ),
+    ),
+    Suite(
+        "verbs",
+        programs=(("-m", "tests.guest", "test"),),
+        inputs=(
+            *_ENVIRONMENT,
+            *_FIXTURES,
+            *_LABORATORY_HELPERS,
+            *_RUNTIME,
+            "actors/objects/hosting/verbs_host.py",
+            "actors/objects/replica/memory_connections.py",
+            "tests/cli/command.py",
+            "tests/clusters/zoo.py",
+            "tests/effects.py",
+            "tests/graphs",
+            "tests/guest",
+            "tests/parity",
+            "tests/protocols/mixed.py",
+            "tests/protocols/patient.py",
+            "tests/protocols/test_delays.py",
+            "tests/replication/killed.py",
+            "tests/verbs",
+        ),
+    ),
+    Suite(
+        "browser",
+        programs=(("-m", "pytest", "--suite", "browser", "tests/results"),),
+        inputs=(*_ENVIRONMENT, "rayrdma/results", "tests/fuzz.py", "tests/results"),
+    ),
+    Suite("verbs-all", programs=(("-m", "tests.guest", "test", "--all"),), on_request=True),
+    Suite("verbs-actors", programs=(("-m", "tests.guest", "actors"),), on_request=True),
+)
+SUITES = {suite.name: suite for suite in _SUITES}
+
+
+def is_within(path: str, places: Collection[str]) -> bool:
+    """Return whether a path or test ID equals one of the places, or lies inside one."""
+    return any(path == place or path.startswith((f"{place}/", f"{place}::", f"{place}[")) for place in places)
+
+
+def phase_of(markers: Collection[str]) -> str:
+    """Return the key of `PHASES` for a test with these markers."""
+    return next((phase for phase in ("machines", "live", "world") if phase in markers), "plain")
+
+
+def suite_of(test_id: str, markers: Collection[str]) -> str:
+    """Return the name of a test's suite. `tests.guest.suite` divides the tests of ``verbs`` further."""
+    if "verbs" in markers or "guests" in markers:
+        return "verbs"
+    if "browser" in markers:
+        return "browser"
+    if "machines" in markers:
+        return "cluster-sample" if is_within(test_id, CLUSTER_SAMPLE) else "cluster"
+    if is_within(test_id, SUITES["setup"].paths):
+        return "setup"
+    if "slow" not in markers:
+        return "quick"
+    if "world" in markers:
+        return "framework"
+    if is_within(test_id, END_TO_END_TESTS):
+        return "end-to-end"
+    if is_within(test_id, FRAMEWORK_TESTS_AMONG_THEM) or ABOUT_THE_LOG.search(test_id):
+        return "framework"
+    return "laboratory" if is_within(test_id, LABORATORY_TESTS) else "framework"

@@ -1,0 +1,80 @@
+"""The pytest plugin that selects the tests of a suite, and writes the suite's report."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Generator
+
+import pytest
+
+from tests.suites import report
+from tests.suites.definitions import PHASES, SUITES, phase_of, suite_of
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--suite", choices=SUITES, help="run only the tests of this suite")
+    parser.addoption("--phase", choices=PHASES, help="with --suite, run only the tests of this phase")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    # Remove the variable, or else the workers and the pytest runs that tests start would also write to the report.
+    path = os.environ.pop(report.VARIABLE, None)
+    if path is not None:
+        config.pluginmanager.register(Reporter(path, config.option.suite))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
+    """Keep the tests of the chosen suite and phase. This runs last, when all tests have their markers."""
+    yield
+    if config.option.suite is None:
+        return
+    selected = []
+    deselected = []
+    sampled_functions = set()
+    for item in items:
+        markers = {marker.name for marker in item.iter_markers()}
+        phase = phase_of(markers)
+        if "sampled" in markers:
+            function = (item.nodeid.partition("[")[0], phase)
+            if function in sampled_functions:
+                markers.add("slow")
+            sampled_functions.add(function)
+        suite = SUITES[suite_of(item.nodeid, markers)]
+        if suite.phases and phase not in suite.phases:
+            raise pytest.UsageError(f"no command runs {item.nodeid}; add the phase {phase} to the suite {suite.name}")
+        is_chosen = suite.name == config.option.suite and config.option.phase in (None, phase)
+        (selected if is_chosen else deselected).append(item)
+    config.hook.pytest_deselected(items=deselected)
+    items[:] = selected
+
+
+class Reporter:
+    """Appends each test to the report when its teardown has ended."""
+
+    def __init__(self, path: str, suite: str | None) -> None:
+        self._path = path
+        self._suite = suite
+        self._seconds: Counter[str] = Counter()
+        self._skip_reasons: dict[str, str] = {}
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        self._seconds[report.nodeid] += report.duration
+        if report.skipped and not hasattr(report, "wasxfail"):  # pytest counts an expected failure as skipped
+            self._skip_reasons[report.nodeid] = _skip_reason(report)
+
+    def pytest_runtest_logfinish(self, nodeid: str) -> None:
+        seconds = self._seconds.pop(nodeid, 0.0)
+        report.append(self._path, nodeid, seconds=seconds, skipped=self._skip_reasons.pop(nodeid, None))
+
+    def pytest_collectreport(self, report: pytest.CollectReport) -> None:
+        """Report a module that has skipped itself, unless none of its tests could be in this suite."""
+        if report.skipped and self._suite in (None, suite_of(report.nodeid, []), suite_of(report.nodeid, ["slow"])):
+            self._skip_reasons[report.nodeid] = _skip_reason(report)
+            self.pytest_runtest_logfinish(report.nodeid)
+
+
+def _skip_reason(outcome: pytest.TestReport | pytest.CollectReport) -> str:
+    _, _, reason = outcome.longrepr
+    return reason.removeprefix("Skipped: ")
