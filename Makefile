@@ -73,7 +73,7 @@ test-verbs: $(STAMP) ## run the tests that need an RDMA device, in VMs with a so
 	$(SUITES) $(if $(ALL),verbs-all,verbs)
 
 test-cluster: $(STAMP) ## test partitions and node loss on emulated nodes; reports tests skipped for lack of root, iproute2 or nftables
-	$(SUITES) cluster-sample cluster
+	$(SUITES) cluster
 
 test-versions: $(STAMP) ## run a few tests with the oldest and newest supported Ray and Python; PAIRS=2.55.1/3.12 selects others
 	$(if $(PAIRS),$(SUPERVISED) $(BIN)/python -m tests.versions $(PAIRS),$(SUITES) versions)

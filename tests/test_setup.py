@@ -67,7 +67,7 @@ COMMANDS = {
     "check": ["-m ruff check .", "-m ruff format --check .", "-m mypy --strict"],
     "verbs": ["-m rayrdma.transports.verbs.pyverbs_link"],
     "test-verbs": ["-m tests.suites verbs\n"],
-    "test-cluster": ["-m tests.suites cluster-sample cluster"],
+    "test-cluster": ["-m tests.suites cluster"],
     "test-versions": ["-m tests.suites versions"],
     "test-browser": ["-m tests.suites browser"],
     "kills": ["-m tests.actors.kills"],

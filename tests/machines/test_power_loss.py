@@ -16,7 +16,7 @@ from rayrdma.storage.epochs import claim_epoch
 from rayrdma.storage.files import open_storage_files, run_storage_steps
 from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
 
-pytestmark = pytest.mark.machines
+pytestmark = [pytest.mark.live, pytest.mark.slow]
 IMAGE_BYTES = 16 << 20
 BATCH = b"b" * 10_000  # several blocks
 

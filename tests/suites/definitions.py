@@ -111,12 +111,6 @@ END_TO_END_TESTS = (
 )
 """Whole programs, many of which start a Ray of their own: examples, the manual's code, benchmarks, Ray's start."""
 
-CLUSTER_SAMPLE = (
-    "tests/machines/test_loss.py::test_a_replicated_object_goes_on_whatever_becomes_of_its_machines",
-    "tests/machines/test_power_loss.py",
-)
-"""The tests with the marker ``machines`` that CI always runs."""
-
 _ENVIRONMENT = ("pyproject.toml", "requirements.lock")
 _FIXTURES = (
     "tests/actors/heads.py",
@@ -132,7 +126,6 @@ _LABORATORY_HELPERS = ("tests/fuzz.py", "tests/mutation.py", "tests/scripted.py"
 _SUITES = (
     Suite("quick", phases=("world", "plain", "live")),
     Suite("framework", phases=("world", "plain", "live")),
-    Suite("cluster-sample", phases=("machines",), paths=CLUSTER_SAMPLE),
     Suite(
         "cluster",
         phases=("machines",),
@@ -290,7 +283,7 @@ def suite_of(test_id: str, markers: Collection[str]) -> str:
     if "browser" in markers:
         return "browser"
     if "machines" in markers:
-        return "cluster-sample" if is_within(test_id, CLUSTER_SAMPLE) else "cluster"
+        return "cluster"
     if is_within(test_id, SUITES["setup"].paths):
         return "setup"
     if "slow" not in markers:

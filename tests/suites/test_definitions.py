@@ -81,7 +81,6 @@ def imported_files(path: str) -> set[str]:
         ("tests/test_docs.py::test", ["world", "slow"], "framework"),
         ("tests/guest/test_guests.py::test", ["guests"], "verbs"),
         ("tests/machines/test_head.py::test", ["machines"], "cluster"),
-        ("tests/machines/test_power_loss.py::test[file://]", ["machines"], "cluster-sample"),
         ("tests/results/test_browser.py::test", ["browser"], "browser"),
         ("tests/test_wheel.py::test", [], "setup"),
     ],
@@ -92,10 +91,7 @@ def test_a_test_gets_its_suite(test_id: str, markers: list[str], expected: str) 
 
 def test_every_named_path_exists() -> None:
     places = {place for suite in SUITES.values() for place in (*suite.paths, *suite.inputs, *suite.ignored)}
-    for place in places:
-        path, _, function = place.partition("::")
-        assert (ROOT / path).exists(), place
-        assert not function or f"def {function}(" in text_of(path), place
+    assert [place for place in places if not (ROOT / place).exists()] == []
 
 
 def test_every_test_is_collected_by_its_suite() -> None:
