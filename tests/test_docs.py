@@ -65,6 +65,7 @@ def test_the_readme_shows_its_example_file() -> None:
     assert sum(map(bool, programs[0].splitlines())) <= 10
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_the_code_for_ray_runs(on_ray: str, tmp_path: Path) -> None:
     (code,) = (code for code in CODE if ON_RAY in code)
@@ -73,6 +74,7 @@ def test_the_code_for_ray_runs(on_ray: str, tmp_path: Path) -> None:
     assert (ran.returncode, ran.stdout) == (0, "1\n"), ran.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.parametrize("page", [name for name, text in PAGES.items() if "```pycon" in text])
 def test_python_answers_as_the_page_says(on_ray: str, page: str) -> None:
@@ -81,6 +83,7 @@ def test_python_answers_as_the_page_says(on_ray: str, page: str) -> None:
     assert ran.returncode == 0, ran.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "code", [code for code in CODE if ON_RAY not in code], ids=lambda code: code.strip().splitlines()[0]
 )
@@ -102,6 +105,7 @@ def simulated(command: str) -> bool:
     return "--engine ray" not in command and "replay" not in command
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("command", [each for each in ONCE if simulated(each)])
 def test_the_commands_work(command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """With fewer schedules than a page says, where a search finds nothing anyway, and with a smaller graph."""
@@ -118,6 +122,7 @@ def test_the_run_is_replayed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     assert main(shlex.split(replay)[1:]) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.parametrize("command", [each for each in ONCE if "--engine ray" in each])
 def test_the_live_commands_work(on_ray: str, command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -144,6 +149,7 @@ def test_getting_started_prints_what_the_page_says(on_ray: str, tmp_path: Path) 
     assert re.findall(r"(?m)(?:before|after) the kill: \d+|^\d+$", printed) == shown.splitlines(), printed
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_the_commands_about_storage_print_what_the_page_says(on_ray: str, tmp_path: Path) -> None:
     """Here Ray keeps running between the commands; `test_storing.py` kills it."""
@@ -155,6 +161,7 @@ def test_the_commands_about_storage_print_what_the_page_says(on_ray: str, tmp_pa
     )
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_the_commands_for_monitoring_work(on_ray: str, tmp_path: Path) -> None:
     """The `rayrdma resume` of deploy.md needs several nodes, so `tests/machines/test_head.py` runs it."""

@@ -41,6 +41,7 @@ def live(observation: Observation) -> Observation:
     return dataclasses.replace(observation, trace=None, log=log, derived={})
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "protocol",
     [

@@ -50,6 +50,7 @@ ROWS: tuple[Row, ...] = (
 )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("row", ROWS, ids=str)
 def test_it_holds_under_any_schedule(row: Row) -> None:
     for seed in schedules(row.schedules):

@@ -53,6 +53,7 @@ def check_errors(checker: str, errors: dict[int, str]) -> None:
     assert not wrong, "\n".join(f"{lines[number].strip()}: {errors.get(number, 'no error')}" for number in wrong)
 
 
+@pytest.mark.slow
 def test_mypy(tmp_path: Path) -> None:
     (tmp_path / "mypy.ini").write_text(MYPY_CONFIG)
     (tmp_path / "program.py").write_text(PROGRAM)
@@ -68,6 +69,7 @@ def test_mypy(tmp_path: Path) -> None:
     assert re.findall(r"caller\.py:(\d+): error: .*\[(\S+)\]", output) == [("3", "arg-type")]
 
 
+@pytest.mark.slow
 def test_pyright(tmp_path: Path) -> None:
     (tmp_path / "pyrightconfig.json").write_text(json.dumps({"extraPaths": [str(ROOT)]}))
     (tmp_path / "program.py").write_text(PROGRAM)

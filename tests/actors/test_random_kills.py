@@ -19,6 +19,7 @@ SIZES = {"pools": {"kills": 10, "objects": 250}, "pooled-messages": {"kills": 10
 """Smaller runs than those of `make kills`. Ten kills cover every combination of victim and signal."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "transport"), sorted(KILLED))
 def test_leaders_are_killed_at_random_points(on_ray: str, kind: str, transport: str) -> None:
     number = 1 + schedules.first % 2  # by turns at operations and at moments, with a large ring and with a small one

@@ -78,6 +78,7 @@ def test_lost_are_answered_calls_alone(runner: asyncio.Runner, forgets: int, los
     assert wait.p50 > 0
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_actors_are_called_in_each_way_and_only_the_plain_one_loses_calls(
     on_ray: str, runner: asyncio.Runner, tmp_path: Path

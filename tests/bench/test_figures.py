@@ -47,6 +47,7 @@ def test_decisions_over_shared_memory_are_measured_beside_the_bare_copies() -> N
     assert min(write.p50, read.p50) > 0
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_the_log_is_measured_beside_single_decisions_and_with_two_followers() -> None:
     command, read, rate = log(bursts=3, batches=3)

@@ -36,6 +36,7 @@ ALONE = [siege for siege in SIEGES if siege.f == 1]
 PAIRS = [(siege, behaviour) for siege in ALONE for behaviour in attacks_on(siege.protocol)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("siege", ALONE, ids=str)
 def test_what_was_said_in_one_instance_is_worth_nothing_in_the_next(siege: Siege) -> None:
     for seed in schedules(10):
@@ -139,6 +140,7 @@ ENOUGH = 2
 """Runs out of a hundred. Most attacks show in nearly all, those that wait for their moment in a few."""
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("siege", "behaviour"), PAIRS, ids=lambda part: getattr(part, "name", None) or str(part))
 def test_no_attack_is_vacuous(siege: Siege, behaviour: type[Behaviour]) -> None:
     """It changes what correct processes see, and they see what it is about."""
@@ -158,6 +160,7 @@ def test_no_attack_is_vacuous(siege: Siege, behaviour: type[Behaviour]) -> None:
     pytest.fail(f"{changed} of 100 runs changed, {shown} show it")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("protocol", "f"), [(PBFTPastItsBound, 1), (PBFTPastItsBound, 2), (FaB, 1)])
 def test_one_past_the_bound_the_silence_of_one_more_blocks(protocol: type[Protocol], f: int) -> None:
     """n = 3f for PBFT, and one silent process too many for FaB."""

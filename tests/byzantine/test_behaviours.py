@@ -68,6 +68,7 @@ def test_a_mistake_in_a_behaviour_does_not_look_like_an_attack() -> None:
         attack(PBFT, 4, 0, 1, [Byzantine(0, Breaks)])
 
 
+@pytest.mark.slow
 def test_an_honest_execution_behind_a_facade_is_as_good_as_one_without() -> None:
     class Honest(Behaviour):
         name = "honest"

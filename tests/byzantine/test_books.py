@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import msgspec
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -123,6 +124,7 @@ class Shows(Behaviour):
         return type(found)(**fields)
 
 
+@pytest.mark.slow
 @given(data=st.data(), protocol=st.sampled_from((RobustBackupPaxos, PreferentialPaxos)), liar=st.integers(0, 2))
 def test_books_without_sense_break_nobody(data: Any, protocol: Any, liar: int) -> None:
     class ShowsThese(Shows):

@@ -45,6 +45,7 @@ def test_the_leader_decides_with_one_signature() -> None:
     assert (0, True, 1) in made
 
 
+@pytest.mark.slow
 def test_sometimes_all_decide_sometimes_only_the_leader_and_sometimes_nobody() -> None:
     """Else the schedules would show little about aborts."""
     came: Counter[str] = Counter()

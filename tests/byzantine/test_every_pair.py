@@ -23,6 +23,7 @@ EVENTS = 1500
 """A protocol that knows crashes only may try for ever against a liar."""
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", NAMED)
 def test_no_pair_ends_with_an_error(name):
     for behaviour in BEHAVIOURS.values():

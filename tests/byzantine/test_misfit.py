@@ -87,6 +87,7 @@ class Tight(Protocol):
         self.process.decide("v0")
 
 
+@pytest.mark.slow
 def test_a_search_skips_a_behaviour_that_raises_and_says_so_once():
     found = explore(OwnChanges, "150", byzantine=["omit-locks"], faults=["byzantine"], jobs=1)
     assert (found.violations, found.found, found.schedules) == (0, [], 150)

@@ -22,6 +22,7 @@ def test_a_value_that_is_too_long_is_not_proposed(protocol: type[Protocol]) -> N
         Experiment(protocol, ["x" * 256] * 3).run()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS, ids=lambda protocol: protocol.name)
 def test_the_longest_values_leave_room_for_everything(protocol: type[Protocol]) -> None:
     for seed in schedules(15):

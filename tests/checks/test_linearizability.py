@@ -192,6 +192,7 @@ EVERY = 10
 """CI looks at one in so many, `make soak` at all."""
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("specification", "kinds"), [(CompareAndSwapRegister(), ON_REGISTERS), (Text(), ON_TEXTS)])
 def test_all_histories_of_three_operations(specification: Specification, kinds: Sequence[tuple[str, Any, Any]]) -> None:
     for turns in islice(every(kinds, 3), schedules.first % EVERY, None, max(1, EVERY // schedules.times)):
@@ -207,6 +208,7 @@ def test_all_histories_of_three_operations(specification: Specification, kinds: 
         assert check_linearizability(history).linearizable == explicable(history), history.operations
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("blocks", [distinct.steps, lambda *_: None], ids=["with blocks", "without"])
 def test_both_verdicts_are_those_of_the_definition(blocks: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also if the search has to look at registers of distinct values, too."""
@@ -235,6 +237,7 @@ def test_what_a_specification_says_of_its_operations_changes_no_verdict(seed: in
 HINTS = "looks", "overwrites", "silent", "sight"
 
 
+@pytest.mark.slow
 def test_both_ways_find_the_same_operation() -> None:
     found = 0
     for seed in range(2000):
@@ -262,6 +265,7 @@ def searched(history: History) -> search.Found:
             return found
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("clients", "kinds", "values", "doubts", "steps"),
     [
@@ -304,6 +308,7 @@ def test_one_stale_read_among_ten_thousand() -> None:
     assert old.argument not in counterexample.states
 
 
+@pytest.mark.slow
 def test_atomic_registers_of_a_run() -> None:
     assert ZOO["C_5"].n == 5
     outcomes: Counter[Any] = Counter()
@@ -458,6 +463,7 @@ RIGHT: dict[str, tuple[ModuleType, list[tuple[str, str]]]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("module", "edits"), [*CHECKERS.values(), *RIGHT.values()], ids=[*CHECKERS, *RIGHT])
 def test_a_wrong_checker_is_caught(
     module: ModuleType, edits: list[tuple[str, str]], monkeypatch: pytest.MonkeyPatch

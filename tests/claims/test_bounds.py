@@ -14,6 +14,7 @@ MANY = range(40)
 """Seeds: two decide differently in few schedules."""
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("bound", BOUNDS, ids=lambda bound: f"{bound.protocol.name}-{bound.side}-{bound.processes}")
 def test_every_bound_is_as_expected(bound: Bound) -> None:
     seeds = MANY if bound.expected == VIOLATED else MANY[:12]
@@ -57,6 +58,7 @@ def test_a_partition_is_told_by_its_quorums() -> None:
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("bound", [bound for bound in BOUNDS if bound.expected != VIOLATED], ids=str)
 def test_a_claim_that_is_not_so_does_not_hold(bound: Bound) -> None:
     wrong = DECIDED if bound.expected == BLOCKED else BLOCKED

@@ -52,6 +52,7 @@ def findings(table: Table, row: str, system: str) -> str:
     return "; ".join(f"{finding.what}: {finding.found}" for finding in cells(table, row)[system].findings)
 
 
+@pytest.mark.slow
 def test_it_is_the_talks_table(simulated: Table) -> None:
     assert [system.name for system in simulated.columns] == [
         "Shared memory", "Message passing", "RDMA Full", "RDMA Scale",
@@ -198,6 +199,7 @@ def test_without_the_simulator_its_cells_are_not_measured() -> None:
     assert cells(table, "Crash tolerance")["RDMA Full"].measured == "not measured"
 
 
+@pytest.mark.slow
 def test_the_folder_has_the_json_and_the_page(simulated: Table) -> None:
     assert simulated.folder is not None
     folder = Path(simulated.folder)
@@ -211,6 +213,7 @@ def test_an_engine_that_is_not_there() -> None:
         measure_table("dask")
 
 
+@pytest.mark.slow
 def test_what_was_measured_is_kept_when_ray_is_not_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def missing(*arguments: object) -> None:
         raise EnvironmentProblem("Ray could not be started on this machine: no room")
@@ -226,11 +229,13 @@ def test_what_was_measured_is_kept_when_ray_is_not_there(tmp_path: Path, monkeyp
     assert "Unfinished: Ray could not be started" in (folder / "table.html").read_text()
 
 
+@pytest.mark.slow
 def test_the_page_is_whole_and_loads_nothing(whole: Table) -> None:
     assert Page(render(whole)).loads == []
     assert not re.search(r"https?://|@import|url\((?!#)", render(whole))
 
 
+@pytest.mark.slow
 def test_every_figure_of_the_json_is_on_the_page(whole: Table) -> None:
     text = " ".join(" ".join(Page(render(whole)).text).split())
     for row in whole.rows:
@@ -244,6 +249,7 @@ def test_every_figure_of_the_json_is_on_the_page(whole: Table) -> None:
     assert whole.versions["python"] in text
 
 
+@pytest.mark.slow
 def test_a_figure_that_changes_changes_the_page(whole: Table) -> None:
     changed = [msgspec.structs.replace(latency, p50=123e-6) for latency in whole.latencies]
     other = msgspec.structs.replace(whole, latencies=changed)
@@ -251,6 +257,7 @@ def test_a_figure_that_changes_changes_the_page(whole: Table) -> None:
     assert "123 µs" in render(other)
 
 
+@pytest.mark.slow
 def test_text_from_a_run_can_not_break_the_page(whole: Table) -> None:
     nasty = "<script>alert('&')</script>"
     bounds: list[BoundMeasured] = [msgspec.structs.replace(bound, why=nasty) for bound in whole.bounds]

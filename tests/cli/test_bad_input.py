@@ -186,6 +186,7 @@ def files(tmp_path: Path) -> None:
     (tmp_path / "broken.py").write_text("from rayrdma import Protocol\n1 / 0\n")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("arguments", "names"), USAGE, ids=lambda value: " ".join(value) or "nothing")
 def test_wrong_usage_is_one_line_and_64(rayrdma: Command, arguments: list[str], names: list[str]) -> None:
     rayrdma.fails(64, names, *arguments)
@@ -203,6 +204,7 @@ def test_a_protocol_that_misbehaves_is_one_line_and_65(rayrdma: Command, referen
     rayrdma.fails(65, names, "run", reference)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("command", [("run",), ("explore", "--jobs", 1, "--go-on"), EXHAUSTIVE], ids=str)
 @pytest.mark.parametrize(
     ("reference", "line"),
@@ -220,6 +222,7 @@ def test_a_protocol_that_never_gives_way_is_one_line_and_65(
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("command", [("run",), ("explore", "--jobs", 1)], ids=str)
 @pytest.mark.parametrize("reference", ["own.py:Clocked", "own.py:Drawing", "own.py:Counting"])
 def test_a_protocol_that_does_not_go_the_same_way_twice_is_one_line_and_65(

@@ -60,6 +60,7 @@ def test_a_protocol_that_promises_nothing_says_so(rayrdma: Command) -> None:
     assert "disk-paxos promises nothing if processes are Byzantine" in ran.output
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("byzantine", "names"),
     [

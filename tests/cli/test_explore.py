@@ -49,6 +49,7 @@ def broken() -> Path:
     return file
 
 
+@pytest.mark.slow
 def test_a_counterexample_is_kept_and_replayed(rayrdma: Command, broken: Path) -> None:
     found = rayrdma("explore", f"{broken}:Hasty", "--budget", 5000, "--jobs", 2, "--json")
     assert found.code == 1
@@ -84,6 +85,7 @@ def test_a_search_goes_on_if_it_is_to(rayrdma: Command, broken: Path) -> None:
     assert found["violations"] > 5
 
 
+@pytest.mark.slow
 def test_where_nothing_is_wrong_nothing_is_written(rayrdma: Command) -> None:
     found = rayrdma("explore", "protected-memory-paxos", "--budget", 200, "--jobs", 1)
     assert (found.code, found.errors) == (0, "")
@@ -121,6 +123,7 @@ def test_what_was_found_is_told_though_it_can_not_be_written(rayrdma: Command, b
     assert found.errors.startswith("found: ")
 
 
+@pytest.mark.slow
 def test_every_schedule(rayrdma: Command, broken: Path) -> None:
     found = rayrdma("explore", "protected-memory-paxos", "--strategy", "exhaustive", "--json")
     assert (found.code, found.errors) == (0, "")

@@ -19,6 +19,7 @@ from tests.cli.command import ROOT, Command
 OWN = f"{ROOT}/examples/own_protocol.py:CompareAndSwap"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("processes", "memories"), [(2, 2), (3, 3)])
 @pytest.mark.parametrize("protocol", NAIVE, ids=lambda protocol: protocol.name)
 def test_what_is_quick_with_static_permissions_decides_twice(
@@ -66,6 +67,7 @@ def test_the_others_decide_while_one_is_held_back() -> None:
             assert observation.decisions[0].process == 1
 
 
+@pytest.mark.slow
 def test_without_words_it_is_a_table(rayrdma: Command) -> None:
     shown = rayrdma("impossibility")
     assert (shown.code, shown.errors) == (0, "")

@@ -67,6 +67,7 @@ def hard() -> History:
     return history
 
 
+@pytest.mark.slow
 def test_what_takes_too_long_is_unknown(rayrdma: Command) -> None:
     write_history(Path("hard.jsonl"), hard())
     for budget in ("1000", "0.1s"):

@@ -11,6 +11,7 @@ from tests.cli.command import run_alone
 pytestmark = pytest.mark.live
 
 
+@pytest.mark.slow
 def test_the_live_part_of_the_table(on_ray: str, tmp_path: Path) -> None:
     finished = run_alone("table", "--engine", "ray", "--json", folder=tmp_path)
     assert finished.code == 0, finished

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.cli.command import Command
 
 VERDICTS = {"caught", "harmless"}
 
 
+@pytest.mark.slow
 def test_every_mistake_in_a_small_protocol_is_caught(rayrdma: Command) -> None:
     scored = rayrdma("mutants", "disk-paxos", "--budget", 5000, "--jobs", 2, "--json")
     assert (scored.code, scored.errors) == (0, "")
@@ -19,6 +22,7 @@ def test_every_mistake_in_a_small_protocol_is_caught(rayrdma: Command) -> None:
     assert scored.json["jobs"] == 2
 
 
+@pytest.mark.slow
 def test_it_takes_as_many_schedules_whoever_looks(rayrdma: Command) -> None:
     alone, together = (
         rayrdma("mutants", "disk-paxos", "paxos", "--budget", 50, "--jobs", jobs, "--json").json["mutants"]

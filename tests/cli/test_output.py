@@ -28,6 +28,7 @@ def shell(line: str, folder: Path, **more: str) -> Finished:
     return Finished(done.returncode, done.stdout.decode(), done.stderr.decode())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "said"),
     [
@@ -41,22 +42,26 @@ def test_an_answer_that_can_not_be_written_is_one_line_and_74(tmp_path: Path, li
     assert (finished.code, finished.said()) == (74, said)
 
 
+@pytest.mark.slow
 def test_a_disk_that_fills_up_is_one_line_and_74(tmp_path: Path) -> None:
     finished = shell(f"ulimit -f 16; rayrdma {RUN} --rounds 1000", tmp_path)
     assert finished.code == 74
     assert finished.said().startswith("cannot write runs/paxos/")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", [f"{RUN} --json | true", "run --help | head -1 >/dev/null", f"{RUN} 2>&- >/dev/null"])
 def test_who_does_not_listen_is_no_fault(tmp_path: Path, line: str) -> None:
     assert shell(f"rayrdma {line}", tmp_path) == Finished(0, "", "")
 
 
+@pytest.mark.slow
 def test_a_verdict_stands_though_nobody_reads_it_or_its_error(tmp_path: Path) -> None:
     assert shell("rayrdma run disk-paxos --crash m0@0,m1@0 | true", tmp_path).code == 2
     assert shell("rayrdma run raft 2>/dev/full", tmp_path).code == 64
 
 
+@pytest.mark.slow
 def test_letters_that_the_terminal_lacks_are_escaped_and_json_is_utf_8(tmp_path: Path) -> None:
     for option, shown in (("", r"decision    '\u03bb' by p0, p1, p2"), ("--json", '"decisions":{"p0":"λ"')):
         finished = shell(f"rayrdma {RUN} --inputs λ,λ,λ {option}", tmp_path, PYTHONIOENCODING="ascii")

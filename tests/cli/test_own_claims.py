@@ -79,6 +79,7 @@ def files(rayrdma: Command) -> None:
     Path("tells.py").write_text(TELLS)
 
 
+@pytest.mark.slow
 def test_a_derived_protocol_says_what_it_promises(rayrdma: Command) -> None:
     found = rayrdma("explore", "own.py:Inheriting", "--budget", 500, "--jobs", 1)
     assert found.code == 1
@@ -89,6 +90,7 @@ def test_a_derived_protocol_says_what_it_promises(rayrdma: Command) -> None:
     assert rayrdma("explore", "own.py:Flexible", "--budget", 100, "--jobs", 1).code == 0
 
 
+@pytest.mark.slow
 def test_a_parameter_has_another_value(rayrdma: Command) -> None:
     found = rayrdma("explore", "own.py:Flexible,more=0", "--budget", 2000, "--jobs", 2, "--json")
     assert found.code == 1
@@ -118,6 +120,7 @@ def test_no_run_has_fewer_processes_than_the_protocol_needs(rayrdma: Command) ->
     assert rayrdma("explore", "own.py:ForFour", "--budget", 50, "--jobs", 1).code == 0
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("instead", "why"),
     [
@@ -141,6 +144,7 @@ def test_what_a_protocol_says_and_nobody_understands(rayrdma: Command, instead: 
     assert why in told.output + told.errors
 
 
+@pytest.mark.slow
 def test_each_kind_of_violation_is_told_once(rayrdma: Command) -> None:
     found = rayrdma("explore", "own.py:Inheriting,more=0", "--budget", 200, "--go-on", "--jobs", 1, "--json").json
     assert found["violations"] > 2
@@ -148,6 +152,7 @@ def test_each_kind_of_violation_is_told_once(rayrdma: Command) -> None:
     assert {what.partition(":")[0] for wrong in found["found"] for what in wrong["what"]} == {"A4", "agreement"}
 
 
+@pytest.mark.slow
 def test_an_attack_of_ones_own(rayrdma: Command) -> None:
     """Nothing else is tried. Files that stand beside each other can import each other's classes: the same ones."""
     Path("told.py").write_text(TELLS)  # in one process one name is imported once, from wherever it is
@@ -165,6 +170,7 @@ def test_a_message_that_was_not_declared_is_sent_in_the_simulator(rayrdma: Comma
     assert rayrdma("run", "tells.py:Tells,secretly=true", "--inputs", "v0,v0,v0").code == 2  # for all wait for a Word
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_a_message_that_was_not_declared_is_sent_nowhere_on_ray(on_ray: str, rayrdma: Command) -> None:
     assert rayrdma("run", "tells.py:Tells", "--engine", "ray").code == 0

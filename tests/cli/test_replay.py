@@ -17,6 +17,7 @@ def record(rayrdma: Command, *arguments: object) -> Path:
     return Path(result["folder"]) / "replay.json"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -71,6 +72,7 @@ def changed(change: Callable[[dict[str, Any]], object]) -> Callable[[bytes], byt
     return apply
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("spoil", "code", "names"),
     [

@@ -40,6 +40,7 @@ def test_the_summary_says_the_same(rayrdma: Command) -> None:
     assert "runs/disk-paxos/" in finished.output
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("faults", "never"),
     [
@@ -154,6 +155,7 @@ def test_the_run_folder_keeps_result_trace_and_replay(rayrdma: Command, tmp_path
     assert {"Sent", "Delivered", "Decided"} == {event["type"] for event in events}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("protocol", ["paxos", "disk-paxos", "protected-memory-paxos"])
 def test_an_own_seed_gives_an_own_run(rayrdma: Command, tmp_path: Path, protocol: str) -> None:
     traces = []
@@ -163,6 +165,7 @@ def test_an_own_seed_gives_an_own_run(rayrdma: Command, tmp_path: Path, protocol
     assert traces[0] == traces[1] != traces[2]
 
 
+@pytest.mark.slow
 def test_the_same_seed_gives_the_same_trace_in_another_process(tmp_path: Path) -> None:
     arguments = ["run", "protected-memory-paxos", "--schedule", "adversary", "--seed", "5", "--crash", "p1@write:3"]
     for hash_seed in ("0", "4242"):
@@ -185,6 +188,7 @@ def _wait_for_rounds(folder: Path, running: subprocess.Popen[str]) -> None:
         sizes.update(trace.stat().st_size for trace in folder.glob("*/trace.jsonl"))
 
 
+@pytest.mark.slow
 def test_an_interrupted_run_leaves_what_it_had(tmp_path: Path) -> None:
     folder = tmp_path / "runs" / "paxos"
     with started("run", "paxos", "--rounds", 10_000_000, "--json", folder=tmp_path) as running:
@@ -203,6 +207,7 @@ def test_an_interrupted_run_leaves_what_it_had(tmp_path: Path) -> None:
     assert "byte for byte" in again.output
 
 
+@pytest.mark.slow
 def test_a_killed_run_leaves_no_broken_link(tmp_path: Path) -> None:
     folder = tmp_path / "runs" / "paxos"
     with started("run", "paxos", "--rounds", 10_000_000, folder=tmp_path) as running:
@@ -211,6 +216,7 @@ def test_a_killed_run_leaves_no_broken_link(tmp_path: Path) -> None:
     assert (next(folder.iterdir()) / "trace.jsonl").stat().st_size > 0
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("imported", "heavy"),
     [

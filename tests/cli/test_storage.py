@@ -17,6 +17,7 @@ def storage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "objects"
 
 
+@pytest.mark.slow
 def test_a_backup_brings_an_object_back(rayrdma: Command, storage: Path) -> None:
     rayrdma.fails(64, [f"the storage path {storage} does not exist"], "ls")
     storage.mkdir()
@@ -58,6 +59,7 @@ def test_what_can_not_be_had_is_named(rayrdma: Command, storage: Path, tmp_path:
 NAMES = ["Shop", "a/b", "a-b", "a\nb", "a\0b", "x" * 300, "..", "-a", "50%", "caf\u00e9", "cafe\u0301"]
 
 
+@pytest.mark.slow
 def test_each_name_is_that_of_one_object(rayrdma: Command, storage: Path) -> None:
     sell(begin(spec_of(storage))[0], 3)
     assert rayrdma("backup", "shop", "shop").code == 0

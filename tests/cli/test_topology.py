@@ -17,6 +17,7 @@ def shown(rayrdma: Command, *arguments: object) -> str:
     return " ".join(finished.output.split())
 
 
+@pytest.mark.slow
 def test_a_graph_for_people(rayrdma: Command) -> None:
     text = shown(rayrdma, "petersen")
     for part in (

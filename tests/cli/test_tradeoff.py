@@ -11,6 +11,7 @@ from tests.cli.command import Command
 SMALL = ("tradeoff", "--processes", "10,16", "--degrees", "3,4")
 
 
+@pytest.mark.slow
 def test_it_prints_a_line_for_each_graph_and_where_the_page_is(rayrdma: Command, tmp_path: Path) -> None:
     done = rayrdma(*SMALL)
     assert done.code == 0, done.errors
@@ -24,6 +25,7 @@ def test_it_prints_a_line_for_each_graph_and_where_the_page_is(rayrdma: Command,
     assert (tmp_path / page).is_file()
 
 
+@pytest.mark.slow
 def test_as_json_it_is_one_object(rayrdma: Command) -> None:
     done = rayrdma(
         "tradeoff",
@@ -51,6 +53,7 @@ def test_as_json_it_is_one_object(rayrdma: Command) -> None:
     assert done.errors == ""
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [

@@ -30,6 +30,7 @@ def test_represented_are_the_survivors_and_their_neighbours() -> None:
     assert represented(ring, range(8)) == 8
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ZOO)
 def test_in_a_small_graph_no_survivors_are_worse(name: str) -> None:
     topology = ZOO[name]
@@ -41,6 +42,7 @@ def test_in_a_small_graph_no_survivors_are_worse(name: str) -> None:
         assert represented(topology, found) == worst
 
 
+@pytest.mark.slow
 def test_one_seed_gives_one_set_of_survivors() -> None:
     topology = make_topology("random-regular", processes=120, degree=4, seed=1)
     for search in (attack_a_fifth, blocking_set, cut_side, least_expanding):
@@ -52,6 +54,7 @@ def attack_a_fifth(topology: Topology, *, seed: int) -> np.ndarray:
     return attack(topology, topology.n // 5, seed=seed)
 
 
+@pytest.mark.slow
 def test_the_search_is_far_worse_than_chance() -> None:
     topology = make_topology("random-regular", processes=600, degree=8, seed=1)
     survivors = 90
@@ -59,6 +62,7 @@ def test_the_search_is_far_worse_than_chance() -> None:
     assert represented(topology, attack(topology, survivors)) < 0.75 * represented(topology, by_chance)
 
 
+@pytest.mark.slow
 def test_a_blocking_set_represents_no_more_than_half() -> None:
     topology = make_topology("random-regular", processes=501, degree=6, seed=2)
     found = blocking_set(topology)
@@ -71,6 +75,7 @@ def test_no_set_blocks_a_complete_graph() -> None:
     assert len(blocking_set(ZOO["K_8"])) == len(cut_side(ZOO["K_8"])) == 0
 
 
+@pytest.mark.slow
 def test_hubs_do_not_make_a_search_long() -> None:
     star = make_topology("star", processes=20_000)
     assert represented(star, attack(star, 5_000)) == 5_001

@@ -34,16 +34,19 @@ def solved(topology: Topology) -> None:
             assert expansion_of(topology, least) == naive.h
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ZOO)
 def test_the_zoo(name: str) -> None:
     solved(ZOO[name])
 
 
+@pytest.mark.slow
 @given(graphs(most=8))
 def test_any_small_graph(topology: Topology) -> None:
     solved(topology)
 
 
+@pytest.mark.slow
 def test_a_solver_that_gives_up_says_so() -> None:
     topology = make_topology("random-regular", processes=60, degree=5, seed=1)
     blocking, most = largest_blocking_set(topology, 0.0)

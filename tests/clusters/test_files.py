@@ -168,6 +168,7 @@ MEANT = [
 ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize(("suffix", "content", "edges"), MEANT)
 def test_a_file_is_read_as_it_was_meant(suffix: str, content: str, edges: str, encoding: str, tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ LARGE = {3: 0.530, 4: 0.571, 6: 0.644, 8: 0.698, 12: 0.767, 16: 0.812, 32: 0.896
 """Certified tolerance over n of large random regular graphs by degree (10.4, Large graphs)."""
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("degree", LARGE)
 def test_the_figures_of_large_graphs(degree: int) -> None:
     topology = make_topology("random-regular", processes=500, degree=degree, seed=7)
@@ -22,6 +23,7 @@ def test_the_figures_of_large_graphs(degree: int) -> None:
     assert certified / topology.n == pytest.approx(LARGE[degree], abs=0.009)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ZOO)
 def test_a_certificate_is_never_more_than_the_truth(name: str) -> None:
     topology, naive, certified = ZOO[name], look_at_every_set(ZOO[name]), spectrum(ZOO[name])
@@ -75,6 +77,7 @@ def test_lanczos_is_on_the_safe_side_of_the_whole_spectrum(topology: Topology, m
     assert by_lanczos == spectrum(topology)
 
 
+@pytest.mark.slow
 def test_20_000_processes_of_degree_16() -> None:
     topology = make_topology("random-regular", processes=20_000, degree=16, seed=0)
     certified = spectrum(topology)
@@ -83,6 +86,7 @@ def test_20_000_processes_of_degree_16() -> None:
     assert 0.6 < certified.expansion < 0.65
 
 
+@pytest.mark.slow
 def test_what_is_found_is_below_what_is_certified() -> None:
     for name, more in (("margulis-gabber-galil", {}), ("random-regular", {"degree": 3}), ("ring", {})):
         topology = make_topology(name, processes=100, seed=1, **more)

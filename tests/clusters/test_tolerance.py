@@ -60,6 +60,7 @@ def analysed(name: str) -> Tolerance:
     return analyse(ZOO[name])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("row", TABLE, ids=lambda row: row[0])
 def test_the_table_of_worked_examples(
     row: tuple[str, int, tuple[int, int], str, int, int | None, int, int, list[int]],
@@ -97,11 +98,13 @@ def test_every_witness_is_one(name: str) -> None:
     expands(topology, found.expansion)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ZOO)
 def test_every_answer_is_that_of_looking_at_every_set(name: str) -> None:
     holds_against_every_set(ZOO[name], analysed(name))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ZOO)
 def test_a_certificate_is_no_more_and_an_attack_no_less(name: str) -> None:
     between(ZOO[name], analyse(ZOO[name], seconds=0))
@@ -115,6 +118,7 @@ def graphs(draw: st.DrawFn, most: int = 9) -> Topology:
     return Topology.from_edges(n, np.array(chosen, int).reshape(-1, 2), "drawn")
 
 
+@pytest.mark.slow
 @given(graphs())
 def test_any_small_graph(topology: Topology) -> None:
     found = analyse(topology)
@@ -174,11 +178,13 @@ def test_the_slide_read_with_the_closed_neighbourhood_is_the_papers_formula(h: F
         assert slide_formula(n, h) <= f
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("n", range(5, 17))
 def test_rings(n: int) -> None:
     assert hbo_tolerance(make_topology("ring", processes=n)).value == (n + 1) // 2 + 1
 
 
+@pytest.mark.slow
 def test_exact_tolerance_of_a_random_4_regular_graph_of_32() -> None:
     topology = make_topology("random-regular", processes=32, degree=4, seed=0)
     found = hbo_tolerance(topology)
@@ -186,6 +192,7 @@ def test_exact_tolerance_of_a_random_4_regular_graph_of_32() -> None:
     blocks(topology, found)
 
 
+@pytest.mark.slow
 def test_a_partition_bound_that_is_too_hard_is_a_certificate_and_the_same_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -198,6 +205,7 @@ def test_a_partition_bound_that_is_too_hard_is_a_certificate_and_the_same_again(
     assert 23 < bound.value <= 36  # between message passing and a cut that was found
 
 
+@pytest.mark.slow
 def test_one_seed_gives_one_answer() -> None:
     topology = make_topology("random-regular", processes=90, degree=6, seed=5)
     first = analyse(topology, seconds=0, seed=3)

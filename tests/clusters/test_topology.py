@@ -91,6 +91,7 @@ def test_random_regular_graphs_are_regular_and_simple(n: int, degree: int) -> No
         assert (topology.matrix().data == 1).all()
 
 
+@pytest.mark.slow
 def test_random_regular_graphs_have_as_many_triangles_as_chance_has() -> None:
     """(d - 1)^3 / 6 on average, for large n."""
     count = 0
@@ -100,6 +101,7 @@ def test_random_regular_graphs_have_as_many_triangles_as_chance_has() -> None:
     assert count / 400 == pytest.approx(27 / 6, abs=0.4)
 
 
+@pytest.mark.slow
 def test_100_000_processes_of_degree_32() -> None:
     topology = make_topology("random-regular", processes=100_000, degree=32, seed=1)
     assert (topology.edges, topology.degree_min, topology.degree_max) == (1_600_000, 32, 32)
@@ -189,6 +191,7 @@ def test_a_graph_too_large_for_the_memory_is_refused_with_the_estimate(monkeypat
     )
 
 
+@pytest.mark.slow
 def test_the_estimate_is_above_what_is_taken() -> None:
     """Measured by the interpreter itself, which numpy tells of its arrays."""
     import tracemalloc

@@ -51,6 +51,7 @@ def test_its_own_check_is_applied_and_can_fail(tmp_path: Path) -> None:
     assert any(violation.startswith("first swap decides: p1 decided 'b', not 'a'") for violation in result.violations)
 
 
+@pytest.mark.slow
 def test_a_register_is_linearizable_if_its_readers_write_back() -> None:
     register = f"{EXAMPLES}/register.py:SharedRegister"
     assert explore(register, "100", jobs=1).violations == 0
@@ -60,6 +61,7 @@ def test_a_register_is_linearizable_if_its_readers_write_back() -> None:
     assert (result.verdict, result.exit_code) == ("done", 0)
 
 
+@pytest.mark.slow
 def test_byzantine_leader(tmp_path: Path) -> None:
     cheap_quorum, fast_and_robust = run("byzantine_leader.py", tmp_path).split("fast-and-robust:\n")
     assert cheap_quorum.startswith("cheap-quorum:\n  a process aborted, and none disagreed: ")
@@ -68,6 +70,7 @@ def test_byzantine_leader(tmp_path: Path) -> None:
         assert sum(int(line.split(": ")[1].split()[0]) for line in part.splitlines()) == 50
 
 
+@pytest.mark.slow
 def test_closed_register(tmp_path: Path) -> None:
     assert run("closed_register.py", tmp_path).startswith("7 of 9 are Byzantine; p7 and p8 agreed in all 100 schedules")
 
@@ -80,6 +83,7 @@ def test_sparse_graph(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_leader_election(tmp_path: Path) -> None:
     reliable, lossy = run("leader_election.py", tmp_path).split("omega-over-lossy-links:")
     for part in (reliable.removeprefix("omega:"), lossy):
@@ -90,6 +94,7 @@ def test_leader_election(tmp_path: Path) -> None:
         assert [f"p{p} on m3" in reads for p in range(4)] == [True, False, True, part is lossy]
 
 
+@pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.parametrize(
     ("name", "says"),
@@ -116,17 +121,20 @@ def test_the_readme_shows_the_output_of_its_example(on_ray: str, tmp_path: Path)
     assert "\n".join(["$ python examples/inventory.py", *lines, "```"]) in (ROOT / "README.md").read_text("utf-8")
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_an_actor_survives_a_kill_and_a_restart_of_ray(private: tuple[str, Path], tmp_path: Path) -> None:
     """The `private` fixture fails the test if the example leaves a process or a file behind."""
     assert re.findall(r"apples: (\d+)", run("survive_restart.py", tmp_path)) == ["3", "4", "4"]
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_a_replay_buffer_survives_its_cluster(private: tuple[str, Path], tmp_path: Path) -> None:
     assert re.findall(r": (\d+)", run("replay_buffer.py", tmp_path)) == ["32", "32", "8"]
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_orders_are_charged_shipped_and_reminded_of(on_ray: str, tmp_path: Path) -> None:
     (here := tmp_path / "here").mkdir()
@@ -137,12 +145,14 @@ def test_orders_are_charged_shipped_and_reminded_of(on_ray: str, tmp_path: Path)
     assert sorted(re.findall(r"(?m)^(?:book|lamp):(?: [a-z]+)+", said)) == news
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_a_web_service_loses_no_count(on_ray: str, tmp_path: Path) -> None:
     said = run("quota.py", tmp_path, "300", str(free_port()))
     assert re.search(r"(?m)^300 of 300 requests were granted, 300 are counted; [1-9]\d* kills$", said), said
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_quickstart(on_ray: str, tmp_path: Path) -> None:
     lines = run("quickstart.py", tmp_path).splitlines()
@@ -152,6 +162,7 @@ def test_quickstart(on_ray: str, tmp_path: Path) -> None:
     assert lines[3].endswith("microseconds in the last of 20 rounds")
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_own_protocol_on_ray(on_ray: str, tmp_path: Path) -> None:
     finished = subprocess.run(
@@ -166,6 +177,7 @@ def test_own_protocol_on_ray(on_ray: str, tmp_path: Path) -> None:
     assert "2 to the first decision" in finished.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_kill_the_leader(on_ray: str, tmp_path: Path) -> None:
     output = run("kill_the_leader.py", tmp_path)  # Ray tells of the death in between

@@ -30,6 +30,7 @@ FAULTS = {STAR: 4, PETERSEN: 4, make_topology("ring", processes=8).graph(5): 2}
 """Messages alone survive 2, 3 and 2."""
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("on", FAULTS, ids=lambda on: on.name)
 def test_nobody_can_say_two_things(on: Graph) -> None:
     for seed in schedules(60):

@@ -44,6 +44,7 @@ def test_messages_are_as_many_as_processes_and_edges() -> None:
         assert sum(isinstance(event, Sent) and event.time < decided for event in trace) == 2 * n
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["star", "Petersen", "C_8", "no edges, n=5", "K_4"])
 def test_the_other_quorum_tolerates_all_that_the_graph_can(name: str) -> None:
     n, f = graph(name).n, RESILIENCE[name]

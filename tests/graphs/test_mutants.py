@@ -13,6 +13,7 @@ from .runs import ring, run_on
 WORST = ("half are enough", "its own vote instead of the object's")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)
 def test_mutant_is_caught(mutant: SeededMutant) -> None:
     assert mutant.first_caught(range(mutant.budget)) is not None

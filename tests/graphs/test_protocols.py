@@ -46,6 +46,7 @@ def test_if_inputs_agree_one_round_decides_them(
     assert outcome.observation.rounds_taken == 1
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("protocol", [BenOr, HybridBenOr, HybridBenOrRegisters], ids=lambda protocol: protocol.name)
 def test_inputs_that_agree_are_decided_in_the_first_round_whatever_the_schedule(protocol: type[Protocol]) -> None:
     for seed in schedules(50):

@@ -29,6 +29,7 @@ def numbered(count, padding=0):
     return [{"number": number, "padding": "x" * padding} for number in range(count)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("pool", [None, "studies"])
 def test_a_study_survives_a_restart_of_the_cluster(simulated_cluster, pool):
     study = open_study(pool=pool)
@@ -42,6 +43,7 @@ def test_a_study_survives_a_restart_of_the_cluster(simulated_cluster, pool):
     assert [trial.state.name for trial in study.trials] == ["COMPLETE"] * 5 + ["FAIL"] + ["COMPLETE"] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.simulated_cluster(seeds=3, faults=True, nodes=3)
 def test_workers_share_a_study(simulated_cluster):
     study = open_study()
@@ -55,6 +57,7 @@ def test_workers_share_a_study(simulated_cluster):
     assert sorted(trial.value for trial in study.trials) == sorted([*range(4)] * 5)
 
 
+@pytest.mark.slow
 @pytest.mark.simulated_cluster(seeds=3, faults=True)
 def test_concurrent_batches_are_appended_whole_and_once(simulated_cluster):
     backend = JournalBackend("journal")
@@ -125,6 +128,7 @@ def test_a_backend_that_has_read_lost_records_is_refused(simulated_cluster):
         fresh.append_logs([{"lost": False}])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("options", "pooled"), [({}, False), ({"replicas": 2}, False), ({"pool": "p"}, True), ({"shares": "p"}, True)]
 )

@@ -16,6 +16,7 @@ from tests.cli.command import ROOT, environment
 TUNE, WORKERS = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/optuna.md").read_text(), re.DOTALL)
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_tune_and_other_workers_continue_after_the_leader_is_killed(on_ray, tmp_path):
     """One process runs both programs, because starting it costs more than the trials do."""

@@ -38,6 +38,7 @@ class TestPlain(pytest_storages.StorageTestCase):
         return JournalStorage(JournalBackend("journal"))
 
 
+@pytest.mark.slow
 class TestWhileLeadersAreKilled(pytest_storages.StorageTestCase):
     @pytest.fixture
     def storage(self, world, request, monkeypatch):

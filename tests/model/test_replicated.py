@@ -102,6 +102,7 @@ def first_wrong(memory: type[ReplicatedMemory], seeds: Iterable[int], m: int = 3
     return None
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("m", [1, 3, 5])
 def test_it_is_a_regular_register(m: int) -> None:
     assert first_wrong(ReplicatedMemory, range(700), m) is None

@@ -94,6 +94,7 @@ def test_names_are_those_of_mutants() -> None:
     assert set(FROM) | BY_HAND <= set(map(str, MUTANTS))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "mutant", [mutant for mutant in MUTANTS if not mutant.harmless and str(mutant) not in BY_HAND], ids=str
 )
@@ -111,6 +112,7 @@ def test_a_mistake_is_caught_and_can_be_run_again(mutant: Mutant) -> None:
         assert len(again.numbers) == finding.events
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("mutant", [mutant for mutant in MUTANTS if mutant.harmless], ids=str)
 def test_what_is_harmless_is_let_be(mutant: Mutant) -> None:
     """It breaks what its table says, at most."""

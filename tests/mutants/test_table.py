@@ -44,6 +44,7 @@ def test_names_differ() -> None:
     assert len({str(mutant) for mutant in MUTANTS}) == len(MUTANTS)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)
 def test_a_mutant_is_another_protocol_held_against_the_same_checks(mutant: Mutant) -> None:
     assert resolve(mutant.protocol.name) is mutant.protocol

@@ -5,6 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from rayrdma.model.outcomes import ACK, NAK
 from rayrdma.transports.connection import PENDING
 
@@ -46,6 +48,7 @@ def whole_memory(arm: Arm, process: int) -> int:
     return number
 
 
+@pytest.mark.slow
 def test_whoever_is_killed_leaves_nothing_half_made(arm: Arm) -> None:
     """SIGKILL at any instruction of writes, swaps, and changes of permission; another one at once goes on."""
     unacked = 0
@@ -62,6 +65,7 @@ def test_whoever_is_killed_leaves_nothing_half_made(arm: Arm) -> None:
     assert unacked, "none was killed in the middle of a write"
 
 
+@pytest.mark.slow
 def test_whoever_is_stopped_holds_nobody_up(arm: Arm) -> None:
     """SIGSTOP at any instruction of writes, swaps, and changes of permission; another one at once goes on."""
     victim = arm.worker(0)
@@ -76,6 +80,7 @@ def test_whoever_is_stopped_holds_nobody_up(arm: Arm) -> None:
     assert arm.worker(1).operate(write("open", 0, "on we go")) is ACK
 
 
+@pytest.mark.slow
 def test_a_memory_outlives_its_writer(arm: Arm) -> None:
     writer, other = arm.workers(2)
     assert writer.operate(write("slots", 0, "its last words")) is ACK
@@ -90,6 +95,7 @@ def test_a_memory_outlives_its_writer(arm: Arm) -> None:
     assert successor.operate(write("slots", 0, "the permission went with it")) is NAK
 
 
+@pytest.mark.sampled
 def test_a_crashed_memory_never_answers(arm: Arm) -> None:
     """Neither with an error nor with a refusal; the others answer on."""
     first, second = arm.workers(2)
@@ -107,6 +113,7 @@ def test_a_crashed_memory_never_answers(arm: Arm) -> None:
         assert worker.call(scripts.lost, 1) is None
 
 
+@pytest.mark.slow
 def test_a_memory_that_crashes_under_load_acks_nothing_that_it_then_forgets(arm: Arm) -> None:
     """An ack was given for an effect before the crash; afterwards nobody is answered, so nobody sees more."""
     writer, other = arm.workers(2)
@@ -124,6 +131,7 @@ def test_a_memory_that_crashes_under_load_acks_nothing_that_it_then_forgets(arm:
     writer.kill()
 
 
+@pytest.mark.slow
 @on(CHANNEL)
 def test_a_memory_that_is_slow_answers_in_the_end(arm: Arm) -> None:
     """It can not be told from a crashed one meanwhile. Over shm no process of a memory takes part at all."""
@@ -145,6 +153,7 @@ def test_a_memory_that_is_slow_answers_in_the_end(arm: Arm) -> None:
     assert second.operate(write("slots", 1, "mine")) is ACK
 
 
+@pytest.mark.slow
 @on(CHANNEL)
 def test_what_became_of_an_operation_on_a_killed_memory_is_unknown(arm: Arm) -> None:
     """Its actor is killed: no answer is made up, neither for what was under way nor for what comes after."""
@@ -161,6 +170,7 @@ def test_what_became_of_an_operation_on_a_killed_memory_is_unknown(arm: Arm) -> 
             assert set(worker.call(scripts.poll, 0, 500)) == {PENDING}
 
 
+@pytest.mark.slow
 @on(CHANNEL)
 def test_a_connection_that_was_closed_says_so_and_nothing_else(arm: Arm) -> None:
     first, second = arm.workers(2)
@@ -177,6 +187,7 @@ def test_a_connection_that_was_closed_says_so_and_nothing_else(arm: Arm) -> None
     assert arm.worker(0).operate(read("slots", 1)) == "alone"
 
 
+@pytest.mark.slow
 @on(SHM)
 def test_a_memory_outlives_whoever_made_its_segment(arm: Arm, tmp_path: Path) -> None:
     """Shared memory is operated on by its users alone."""

@@ -248,6 +248,7 @@ MUTANTS: list[tuple[type[SimulatedConnection] | type[Memory], Callable[[Arm], No
 ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("mutant", "test"),
     [pytest.param(mutant, test, id=f"{mutant.__name__}-{test.__name__[5:]}") for mutant, test in MUTANTS],

@@ -22,6 +22,7 @@ MORE = 100
 one_by_one = on(*EVERY, FLAGS)
 
 
+@pytest.mark.sampled
 @one_by_one
 def test_reading_and_writing_are_separate_rights(arm: Arm) -> None:
     reader, writer, both, nobody = arm.workers(4)
@@ -41,6 +42,7 @@ def test_reading_and_writing_are_separate_rights(arm: Arm) -> None:
     assert reader.operate(read_region("rights")) == ("four",)
 
 
+@pytest.mark.sampled
 @one_by_one
 def test_compare_and_swap_needs_both_rights(arm: Arm) -> None:
     reader, writer, both, nobody = arm.workers(4)
@@ -52,6 +54,7 @@ def test_compare_and_swap_needs_both_rights(arm: Arm) -> None:
     assert reader.operate(read("rights")) == "taken"
 
 
+@pytest.mark.sampled
 @one_by_one
 def test_compare_and_swap_needs_both_rights_whenever_they_change(arm: Arm) -> None:
     """A process that has just swapped loses the one right, and then the other, and gets each back."""
@@ -67,6 +70,7 @@ def test_compare_and_swap_needs_both_rights_whenever_they_change(arm: Arm) -> No
         assert worker.operate(swap("big", 0, number or None, number + 1)) == (number or None)
 
 
+@pytest.mark.sampled
 @one_by_one
 def test_a_right_holds_for_its_region_at_its_memory_alone(arm: Arm) -> None:
     first, second = arm.workers(2)
@@ -79,6 +83,7 @@ def test_a_right_holds_for_its_region_at_its_memory_alone(arm: Arm) -> None:
     assert first.operate(read_region("slots", memory=1)) == (None, 7, None, None)
 
 
+@pytest.mark.sampled
 @one_by_one
 def test_the_sets_of_a_permission_are_disjoint_on_the_way_to_a_memory_and_at_it(arm: Arm) -> None:
     """Every permission that can be made comes into force as it is; one with overlapping sets can not be made."""
@@ -94,6 +99,7 @@ def test_the_sets_of_a_permission_are_disjoint_on_the_way_to_a_memory_and_at_it(
         Permission(read=[0], write=[0])
 
 
+@pytest.mark.sampled
 @one_by_one
 def test_a_change_that_is_not_legal_is_silent_and_does_nothing(arm: Arm) -> None:
     first, second = arm.workers(2)
@@ -110,6 +116,7 @@ def test_a_change_that_is_not_legal_is_silent_and_does_nothing(arm: Arm) -> None
     assert first.operate(read_region("slots")) == ("still mine", "mine now", None, None)
 
 
+@pytest.mark.sampled
 @on(SHM, CHANNEL, VERBS, FLAGS)
 def test_a_permission_for_processes_that_there_are_not_does_nothing(arm: Arm) -> None:
     """Over shm the issuer is told so. The simulator's memory does not know how many processes there are."""
@@ -119,6 +126,7 @@ def test_a_permission_for_processes_that_there_are_not_does_nothing(arm: Arm) ->
     assert second.operate(write("big", 0, b"as before")) is ACK
 
 
+@pytest.mark.sampled
 def test_what_was_issued_with_permission_and_comes_after_the_revocation_is_refused(arm: Arm) -> None:
     """A writer is stopped in the middle of its writes, loses its permission, and goes on: the memory decides."""
     writer, other = arm.workers(2)
@@ -150,6 +158,7 @@ def test_what_was_issued_with_permission_and_comes_after_the_revocation_is_refus
     assert late, "no write was under way when its permission went"
 
 
+@pytest.mark.sampled
 def test_a_range_whose_writer_loses_its_permission_has_a_beginning_of_it(arm: Arm) -> None:
     """It is stopped in the middle of writing ranges, and goes on when somebody else may write; or it is killed."""
     tried, acked = arm.ledger.tried, arm.ledger.acked
@@ -177,6 +186,7 @@ def test_a_range_whose_writer_loses_its_permission_has_a_beginning_of_it(arm: Ar
     assert half or arm.name not in ("simulated", "shm"), "no range was half written"
 
 
+@pytest.mark.sampled
 @one_by_one
 def test_what_is_not_there_is_refused_or_named(arm: Arm) -> None:
     (worker,) = arm.workers(1)

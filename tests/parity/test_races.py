@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import pytest
+
 from rayrdma.model.outcomes import ACK
 
 from . import scripts
@@ -60,16 +62,19 @@ def race(arm: Arm, parties: int, pairs: int, lost: int, disturb: Callable[[], An
     assert 0 < late < naks, "writes have to be revoked before they are issued, and while they are under way"
 
 
+@pytest.mark.sampled
 def test_revocation_is_a_barrier(arm: Arm) -> None:
     """No acked write is missed by the new holder, and no write takes effect after its revocation was completed."""
     race(arm, *PAIRS[arm.name])
 
 
+@pytest.mark.slow
 def test_revocation_is_a_barrier_among_many(arm: Arm) -> None:
     """More parties than processors: they are interrupted anywhere."""
     race(arm, PROCESSES, CROWD[arm.name], 20)
 
 
+@pytest.mark.slow
 @on(SHM, CHANNEL, VERBS)
 def test_revocation_is_a_barrier_for_parties_that_are_stopped_anywhere(arm: Arm) -> None:
     """Everybody in turn is stopped, until the others have gone on, and resumed."""
@@ -89,6 +94,7 @@ def test_revocation_is_a_barrier_for_parties_that_are_stopped_anywhere(arm: Arm)
     print(f"{arm.name}: {STOPS[arm.name]} stops meanwhile")
 
 
+@pytest.mark.slow
 def test_of_concurrent_revokers_one_holds_the_permission_afterwards(arm: Arm) -> None:
     winners = set()
     for _ in range(LAST[arm.name]):
@@ -105,6 +111,7 @@ def test_of_concurrent_revokers_one_holds_the_permission_afterwards(arm: Arm) ->
     print(f"{arm.name}: the last of them was {sorted(winners)}")
 
 
+@pytest.mark.slow
 def test_a_reader_never_sees_a_torn_value(arm: Arm) -> None:
     """Values from 8 bytes to the most that a register takes; registers and blocks."""
     writers, reader = arm.workers(2), arm.worker(2)
@@ -118,6 +125,7 @@ def test_a_reader_never_sees_a_torn_value(arm: Arm) -> None:
     assert min(written) > 10
 
 
+@pytest.mark.sampled
 def test_no_compare_and_swap_is_lost_or_counted_twice(arm: Arm) -> None:
     workers = arm.workers(3)
     increments = COUNTS[arm.name]
@@ -132,6 +140,7 @@ def test_no_compare_and_swap_is_lost_or_counted_twice(arm: Arm) -> None:
     assert missed > 10
 
 
+@pytest.mark.slow
 def test_permissions_can_be_a_lock(arm: Arm) -> None:
     """The policy is evaluated on the permission that is replaced, in the same instant: else two would hold it."""
     workers = arm.workers(3)
@@ -148,6 +157,7 @@ def test_permissions_can_be_a_lock(arm: Arm) -> None:
 RESETS = often({"shm": 50, "tcp": 20, "ray-channel": 20, "verbs": 5})
 
 
+@pytest.mark.slow
 @on(SHM, CHANNEL, VERBS)
 def test_nothing_of_an_old_instance_slips_into_the_new_one(arm: Arm) -> None:
     """A party that missed the new instance writes, swaps and takes permissions on: all of it is refused.

@@ -21,6 +21,7 @@ VALUES = [
 ]  # fmt: skip
 
 
+@pytest.mark.sampled
 def test_a_value_comes_back_as_it_was_written(arm: Arm) -> None:
     writer, reader = arm.workers(2)
     assert reader.operate(read("open")) is None
@@ -34,6 +35,7 @@ def test_a_value_comes_back_as_it_was_written(arm: Arm) -> None:
     assert writer.operate(read("open", 1)) is None
 
 
+@pytest.mark.sampled
 def test_a_value_of_the_most_bytes_fits_and_one_more_does_not(arm: Arm) -> None:
     worker, other = arm.workers(2)
     whole = bytes(range(256)) * 256
@@ -52,6 +54,7 @@ def test_a_value_of_the_most_bytes_fits_and_one_more_does_not(arm: Arm) -> None:
     assert other.operate(read("big")) == b"and on it goes"
 
 
+@pytest.mark.sampled
 def test_a_range_is_written_and_read_in_one_operation(arm: Arm) -> None:
     writer, reader = arm.workers(2)
     assert reader.operate(read_range("slots", 1, 2)) == (None, None)
@@ -70,6 +73,7 @@ def test_a_range_is_written_and_read_in_one_operation(arm: Arm) -> None:
     assert reader.operate(read_range("slots", 0, 2)) == (b"\x00", "x" * 254)
 
 
+@pytest.mark.sampled
 def test_compare_and_swap_compares_values(arm: Arm) -> None:
     """And returns the old one, whether it took place or not."""
     worker, other = arm.workers(2)
@@ -90,6 +94,7 @@ def test_compare_and_swap_compares_values(arm: Arm) -> None:
         assert other.operate(read("open")) == (new if expected == held else held)
 
 
+@pytest.mark.sampled
 def test_one_operation_of_a_process_is_under_way_at_a_memory(arm: Arm) -> None:
     """Those posted after it wait, and take effect in the order in which they were posted; memories are independent."""
     responses, issued, most = arm.worker(0).call(pipeline, 40, [0, 1])
@@ -98,6 +103,7 @@ def test_one_operation_of_a_process_is_under_way_at_a_memory(arm: Arm) -> None:
     assert most == {0: 1, 1: 1}
 
 
+@pytest.mark.sampled
 def test_a_memory_that_does_not_answer_keeps_its_own_operations_alone(arm: Arm) -> None:
     arm.worker(0)
     arm.crash(1)
@@ -107,6 +113,7 @@ def test_a_memory_that_does_not_answer_keeps_its_own_operations_alone(arm: Arm) 
     assert most == {0: 1, 1: 1}
 
 
+@pytest.mark.sampled
 def test_a_view_is_read_in_one_operation_by_who_may_read_all_of_it(arm: Arm) -> None:
     first, second = arm.workers(2)
     assert first.operate(write("slots", 2, "a slot")) is ACK
@@ -117,6 +124,7 @@ def test_a_view_is_read_in_one_operation_by_who_may_read_all_of_it(arm: Arm) -> 
     assert second.operate(read_region("not all")) is NAK  # it may only write in "rights"
 
 
+@pytest.mark.sampled
 def test_a_view_is_read_and_nothing_else(arm: Arm) -> None:
     (worker,) = arm.workers(1)
     assert worker.operate(write("some", 0, "no")) is NAK

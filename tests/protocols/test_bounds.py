@@ -28,6 +28,7 @@ from .bounds import (
 )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("bound", [bound for bound in AT_THE_BOUND if bound.crashed_processes], ids=str)
 def test_some_crash_after_they_decided_and_some_before(bound: Bound) -> None:
     """Else uniform agreement would never be at stake, or termination."""
@@ -63,6 +64,7 @@ def tolerable(protocol: type[Protocol], rng: random.Random, n: int, m: int) -> t
     return rng.randrange(n if m else (n + 1) // 2), rng.randrange((m + 1) // 2) if m else 0
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("protocol", CRASH_TOLERANT, ids=lambda protocol: protocol.name)
 def test_rounds_on_the_same_parties(protocol: type[Protocol]) -> None:
     """As many crashes as the protocol tolerates, and pauses, over four rounds: every round is a good one."""

@@ -131,6 +131,7 @@ LIARS: list[type[Behaviour]] = [
 """Attacks on `Certified` alone there are more of, in the sieges of Robust Backup."""
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("liar", LIARS, ids=lambda liar: liar.name)
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_a_liar_is_believed_one_thing_and_silences_nobody(variant: type[Broadcast], liar: type[Behaviour]) -> None:
@@ -192,6 +193,7 @@ class SaysTooMuch(Spoken):
         self.show(self.process.id, *said)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("says", "taken"),
     [

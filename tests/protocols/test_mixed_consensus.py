@@ -41,6 +41,7 @@ def test_hbo_blocks_where_this_decides(name: str, survivors: set[int], reason: s
         assert {decided.process for decided in decides.observation.decisions} == survivors
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PARTITIONED)
 def test_who_does_not_wait_for_enough_decides_on_both_sides_of_a_cut(name: str) -> None:
     """P18's proof as a run: all but two sides crash, who reach no common memory and hear each other late."""
@@ -63,6 +64,7 @@ def test_who_does_not_wait_for_enough_decides_on_both_sides_of_a_cut(name: str) 
     assert whole.decided()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", RESILIENCE)
 def test_if_inputs_agree_a_write_and_a_collect_decide_them(name: str) -> None:
     n, value = graph(name).n, len(name) % 2
@@ -93,6 +95,7 @@ def test_inputs_that_agree_are_decided_by_the_second_round_whatever_the_schedule
         assert rounds(outcome) <= {1, 2}, outcome
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("mutant", CONSENSUS, ids=str)
 def test_mutant_is_caught(mutant: SeededMutant) -> None:
     assert mutant.first_caught(range(mutant.budget)) is not None

@@ -32,6 +32,7 @@ from .mixed import (
 from .mixed_mutants import BREAKS, GRAPHS, REGISTERS, at_the_bound
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ZOO)
 def test_the_table_of_what_can_not_partition(name: str) -> None:
     assert partition(name, RESILIENCE[name]) is None
@@ -39,6 +40,7 @@ def test_the_table_of_what_can_not_partition(name: str) -> None:
         assert partition(name, RESILIENCE[name] + 1) is not None
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["C_5", "star", "Petersen", "K_4", "no edges, n=5", "C_8", "2 x K_3 + bridge"])
 def test_registers_are_atomic_and_wait_free(name: str) -> None:
     for seed in schedules(10):
@@ -112,17 +114,20 @@ def test_a_graph_whose_resilience_nobody_knows_is_refused() -> None:
         run_on(Script, ZOO["C_5"].graph(), 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", [mutant for mutant in REGISTERS if not mutant.harmless], ids=str)
 def test_mutant_is_caught(mutant: SeededMutant) -> None:
     assert mutant.first_caught(range(mutant.budget)) is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", [mutant for mutant in REGISTERS if mutant.harmless], ids=str)
 def test_harmless_mutant_is_let_be(mutant: SeededMutant) -> None:
     assert mutant.harmless
     assert mutant.first_caught(schedules(mutant.budget // 4)) is None
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("invariant", BREAKS)
 def test_every_invariant_can_be_broken(invariant: str) -> None:
     mutant = next(mutant for mutant in REGISTERS if mutant.name == BREAKS[invariant])

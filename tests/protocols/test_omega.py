@@ -46,6 +46,7 @@ def accusations(outcome: Run) -> list[int]:
     return [protocol.accusations for protocol in outcome.kernel._protocols]  # type: ignore[attr-defined]
 
 
+@pytest.mark.slow
 @both
 def test_a_leader_for_all_who_stays_whoever_crashes_but_the_last_timely_process(omega: type[Omega]) -> None:
     for seed in range(0, N * N, N):
@@ -55,6 +56,7 @@ def test_a_leader_for_all_who_stays_whoever_crashes_but_the_last_timely_process(
         assert len(leaders(outcome.observation)) == N - len(faults) == N - seed // N
 
 
+@pytest.mark.slow
 @both
 def test_after_the_leader_another_one(omega: type[Omega]) -> None:
     before = run(omega, 0)
@@ -74,6 +76,7 @@ def test_who_was_paused_comes_back(omega: type[Omega]) -> None:
     assert leader not in {note.value for note in notes}, "another one led meanwhile"
 
 
+@pytest.mark.sampled
 @both
 @pytest.mark.parametrize("n", [1, 2, 7])
 def test_any_number_of_processes(omega: type[Omega], n: int) -> None:
@@ -81,6 +84,7 @@ def test_any_number_of_processes(omega: type[Omega], n: int) -> None:
     assert not outcome.violations(), outcome
 
 
+@pytest.mark.slow
 @both
 def test_short_runs_with_many_changes(omega: type[Omega]) -> None:
     changes = 0
@@ -91,6 +95,7 @@ def test_short_runs_with_many_changes(omega: type[Omega]) -> None:
     assert changes > 100
 
 
+@pytest.mark.slow
 @both
 def test_one_timely_process_is_enough(omega: type[Omega]) -> None:
     """However slow everything else is, and all messages; it is accused until patience suffices, and no more."""
@@ -104,6 +109,7 @@ def test_one_timely_process_is_enough(omega: type[Omega]) -> None:
         assert all(accusations(outcome)[slow] for slow in range(N) if slow != timely), "all were given a try"
 
 
+@pytest.mark.slow
 def test_heartbeats_by_message_never_settle_where_messages_get_slower_and_slower() -> None:
     for seed in range(2):
         outcome = one_timely(OmegaByHeartbeats, seed)
@@ -119,6 +125,7 @@ def test_heartbeats_by_message_settle_where_messages_are_fast() -> None:
     )
 
 
+@pytest.mark.slow
 def test_steady_traffic_over_reliable_links() -> None:
     for seed in range(2):
         outcome = run(Omega, seed)
@@ -130,6 +137,7 @@ def test_steady_traffic_over_reliable_links() -> None:
         assert traffic(outcome.kernel.trace or ()).messages, "there was something to stop"
 
 
+@pytest.mark.slow
 def test_steady_traffic_over_lossy_links() -> None:
     for seed in range(2):
         outcome = run(OmegaOverLossyLinks, seed)
@@ -140,6 +148,7 @@ def test_steady_traffic_over_lossy_links() -> None:
         assert set(late.reads) == {(other, leader) for other in others} | {(p, p) for p in range(N)}
 
 
+@pytest.mark.slow
 def test_what_is_lost_is_lost_to_omega_over_reliable_links() -> None:
     """That is what the counters in memory are for."""
     for seed in range(2):
@@ -164,11 +173,13 @@ def test_a_graph_with_too_few_edges_is_refused() -> None:
         Kernel(Omega, [None] * 3, 3, Constant(), graph=path)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)
 def test_mutant_is_caught(mutant: SeededMutant) -> None:
     assert mutant.first_caught(range(mutant.budget)) is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", HARMLESS, ids=str)
 def test_harmless_mutant_is_let_be(mutant: SeededMutant) -> None:
     assert mutant.harmless

@@ -196,6 +196,7 @@ class ClaimsTheImpossible(Behaviour):
         await self.process.event()
 
 
+@pytest.mark.slow
 def test_who_claims_what_never_comes_is_never_heard_and_blocks_nobody() -> None:
     for seed in schedules(20):
         liar = seed % 3
@@ -302,6 +303,7 @@ def backed_up(protocol: type[Protocol]) -> type[RobustBackup]:
     return type(f"RobustBackup{protocol.__name__}", (RobustBackup,), {"name": "backed-up", "of": protocol})
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("protocol", CRASH_TOLERANT, ids=lambda protocol: protocol.name)
 def test_every_message_passing_protocol_can_be_backed_up(protocol: type[Protocol]) -> None:
     for seed in schedules(10):

@@ -213,6 +213,7 @@ def test_the_same_trace_gives_the_same_bytes() -> None:
     assert page(take_over().observation, "decided") == page(take_over().observation, "decided")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_every_protocol_is_drawn(name: str) -> None:
     of = PROTOCOLS[name]
@@ -318,6 +319,7 @@ def test_without_a_trace_there_is_none(tmp_path: Path) -> None:
     assert not list(tmp_path.rglob("diagram.html"))
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_a_live_run_is_drawn_with_causes_before_effects(on_ray: str, tmp_path: Path) -> None:
     config = RunConfig(engine="ray", transport="shm", storage=tmp_path, trace=True, rounds=3)

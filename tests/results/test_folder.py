@@ -25,6 +25,7 @@ def _make(storage: Path) -> str:
     return str(folder.path)
 
 
+@pytest.mark.slow
 def test_names_of_several_processes_do_not_collide(tmp_path: Path) -> None:
     with multiprocessing.get_context("spawn").Pool(2) as pool:
         paths = pool.map(_make, [tmp_path] * 40)

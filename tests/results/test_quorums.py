@@ -42,6 +42,7 @@ def test_the_quorum_of_each_decision_is_told(protocol: str, first: str, second: 
     assert told[1].endswith(second)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("protocol", "quorum"),
     [

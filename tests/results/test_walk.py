@@ -144,6 +144,7 @@ RUNS: dict[str, tuple[Any, Sequence[Any], dict[str, Any]]] = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("what", RUNS)
 def test_whatever_is_offered_is_a_play_that_does_what_it_says(what: str, tmp_path: Path) -> None:
     protocol, faults, config = RUNS[what]
@@ -238,6 +239,7 @@ def local() -> type[Protocol]:
     return Local
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("protocol", "config", "why"),
     [
@@ -295,6 +297,7 @@ class Long(Protocol):
         self.process.decide(value)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("count", "why"), [(400, ""), (1700, "more than 5,000 events")])
 def test_of_a_long_run_what_is_drawn_is_walked(count: int, why: str, tmp_path: Path) -> None:
     walk = walked(tmp_path, Long, inputs=[count], scaling=ScalingConfig(memories=1))

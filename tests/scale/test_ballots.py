@@ -81,6 +81,7 @@ def population_of(topology: Topology, alive: Any) -> Population:
     return Population(np.array(alive, bool), np.zeros(topology.n, np.int8), *topology.closed())
 
 
+@pytest.mark.slow
 @given(
     n=st.integers(4, 64),
     degree=st.sampled_from((2, 3, 4, 6)),

@@ -22,6 +22,7 @@ from .simulated import Simulated, simulate
 ROUNDS = 6
 
 
+@pytest.mark.slow
 @given(run=runs(), shards=st.integers(1, 4), losses=st.dictionaries(st.integers(0, 5), st.integers(0, 3), max_size=3))
 def test_all_engines_take_the_same_course(run: dict[str, Any], shards: int, losses: dict[int, int]) -> None:
     """A shard that is lost when all have gone through a phase is one that was lost before it."""
@@ -45,6 +46,7 @@ def test_all_engines_take_the_same_course(run: dict[str, Any], shards: int, loss
         assert_same(run, batch, simulate(*run.values(), ROUNDS))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("arrival", ARRIVALS)
 @pytest.mark.parametrize("coin", COINS)
 def test_neither_is_a_large_run_another_one(coin: str, arrival: str) -> None:
@@ -63,6 +65,7 @@ def _plain(said: list[list[int]]) -> list[list[object]]:
     return [[(0, 1, UNSURE, None)[vote] for vote in phase] for phase in said]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arrival", ARRIVALS)
 @pytest.mark.parametrize("coin", COINS)
 @pytest.mark.parametrize("seed", range(3))

@@ -64,6 +64,7 @@ USAGE = [  # what the command alone knows of, or else `test_scale` has it
 ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("arguments", "named"), USAGE, ids=lambda each: " ".join(each))
 def test_wrong_usage_is_one_line(rayrdma: Command, arguments: list[str], named: list[str]) -> None:
     finished = rayrdma(*RUN, *arguments)

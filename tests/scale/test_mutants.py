@@ -107,6 +107,7 @@ CAUGHT = [
 ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("kind", "graph", "live", "seen"), CAUGHT, ids=[kind.__name__ for kind, *_ in CAUGHT])
 def test_the_mistake_is_seen(kind: type[Shard], graph: list[list[int]], live: list[int], seen: set[str]) -> None:
     found = Counter(wrong(batch) for batch in runs(kind, graph, live))
@@ -121,6 +122,7 @@ def wrong(batch: Batch) -> str:
     return f"represented {batch.course.represented} of 8, needs > 4" if batch.course.blocked else ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Shard, HearsByHand])
 def test_what_makes_no_mistake_is_not_blamed(kind: type[Shard]) -> None:
     told = 0

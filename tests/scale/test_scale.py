@@ -30,6 +30,7 @@ def run(topology: Topology = REGULAR, **more: Any) -> ScaleResult:
     return run_scale(ScaleConfig(topology, engine="sim", **more))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", TOLERATED)
 def test_at_the_bound_the_worst_survivors_decide(name: str) -> None:
     graph = ZOO[name]
@@ -40,6 +41,7 @@ def test_at_the_bound_the_worst_survivors_decide(name: str) -> None:
         assert result.decided_own + result.decided_told == len(survivors)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PAST)
 def test_one_past_it_they_block_and_say_why(name: str) -> None:
     graph = ZOO[name]
@@ -51,6 +53,7 @@ def test_one_past_it_they_block_and_say_why(name: str) -> None:
         assert 2 * result.represented <= graph.n
 
 
+@pytest.mark.slow
 def test_the_worst_crashes_are_worse_than_random_ones_and_tolerated_up_to_the_certified_number() -> None:
     graph = make_topology("random-regular", processes=100, degree=8, seed=1)
     random = run(graph, crash="random", fraction=0.7, coin="common", seed=1)
@@ -67,6 +70,7 @@ def test_the_worst_crashes_are_worse_than_random_ones_and_tolerated_up_to_the_ce
     assert run(graph, crash="worst", fraction=0.9, coin="common", seed=1).verdict == "blocked"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ZOO)
 def test_if_no_fraction_is_given_as_many_crash_as_are_tolerated(name: str) -> None:
     result = run(ZOO[name], crash="worst", coin="common")
@@ -101,6 +105,7 @@ def test_local_coins_are_enough_where_everybody_hears_everybody() -> None:
     assert all(result.messages_mean == result.messages_p99 == 200 for result in results)
 
 
+@pytest.mark.slow
 def test_rounds_with_local_coins_grow_exponentially_with_n_as_the_example_shows() -> None:
     command = [sys.executable, str(ROOT / "examples/local_coins.py")]
     shown = subprocess.run(command, env=environment(), capture_output=True, text=True, check=True).stdout

@@ -19,6 +19,7 @@ from .fingerprints import SEEDS, fingerprints
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.slow
 def test_another_process_makes_the_same_bytes_and_another_seed_makes_others() -> None:
     here = list(fingerprints())
     assert len(here) == len(PROTOCOLS) * len(SEEDS)
@@ -35,6 +36,7 @@ def test_another_process_makes_the_same_bytes_and_another_seed_makes_others() ->
     assert there.stdout.splitlines() == here
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("protocol", PROTOCOLS.values(), ids=lambda protocol: protocol.name)
 def test_a_recorded_schedule_makes_the_same_bytes(protocol: type) -> None:
     for seed in range(5):

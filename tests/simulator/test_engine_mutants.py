@@ -36,6 +36,7 @@ def fuzz(engine: type[Kernel], protocol: type[Protocol], seed: int) -> Run:
     return run(protocol, 3, m, seed, faults, engine=engine)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("engine", "protocol", "check", "budget"),
     [

@@ -67,6 +67,7 @@ def test_schedules_are_counted_as_if_each_had_been_gone_through(reduce: bool) ->
     assert walk.space.schedules > 10 * walk.space.states / 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("protocol", "n", "memories"), SMALL)
 def test_what_is_left_out_makes_no_difference(protocol: type[Protocol], n: int, memories: int) -> None:
     small, reduced = outcomes(StateGraph(scenario(protocol, n, memories), ONCE), symmetric=memories > 1)
@@ -76,6 +77,7 @@ def test_what_is_left_out_makes_no_difference(protocol: type[Protocol], n: int, 
     assert small.space.schedules < large.space.schedules
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reduce", [True, False])
 def test_memories_in_another_order_are_no_other_schedules(reduce: bool) -> None:
     system = scenario(DiskPaxos, 2, 2)
@@ -146,6 +148,7 @@ class Impatient(MMPaxos):
     patience = 0
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("reduce", [True, False])
 @pytest.mark.parametrize(
     "system",
@@ -187,6 +190,7 @@ NEED_MORE = {
 """Mistakes that do not show in so small a system, or do not let it come to anything wrong."""
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("mutant", mistakes_in(DiskPaxos, ProtectedMemoryPaxos), ids=str)
 def test_a_mistake_shows_where_it_can(mutant: Mutant) -> None:
     protocol = mutant.build()
@@ -200,6 +204,7 @@ def test_a_mistake_shows_where_it_can(mutant: Mutant) -> None:
     assert again.wrong == finding.wrong
 
 
+@pytest.mark.slow
 def test_a_lying_follower() -> None:
     found = exhaust([scenario(CheapQuorum, 3, 1, Byzantine(2, "fakes-panic"))], ONCE)
     assert found.finished
@@ -207,6 +212,7 @@ def test_a_lying_follower() -> None:
     assert found.outcomes > 5
 
 
+@pytest.mark.slow
 def test_there_may_be_more_than_the_budget() -> None:
     found = exhaust([scenario(ProtectedMemoryPaxos, 3, 3)], ONCE, seconds=0.1)
     assert not found.finished

@@ -47,6 +47,7 @@ def found(protocol: type[Protocol], first: int = 0) -> Finding:
     return finding
 
 
+@pytest.mark.slow
 def test_what_is_found_shrinks_to_a_few_events() -> None:
     """Of Protected Memory Paxos, whose mistakes are the rare ones."""
     events = []
@@ -61,6 +62,7 @@ def test_what_is_found_shrinks_to_a_few_events() -> None:
     assert median(events) <= FEW_EVENTS, sorted(events)
 
 
+@pytest.mark.slow
 def test_leaders_in_a_row_that_are_each_cut_off_show_figure_8_of_raft() -> None:
     """Four of them. What they do is all that is left of the run: 34 events; the right protocol stands it."""
     smallest = shrink(found(RaftFigure8, FIGURE_8))
@@ -69,12 +71,14 @@ def test_leaders_in_a_row_that_are_each_cut_off_show_figure_8_of_raft() -> None:
     assert not hunt(Raft, range(FIGURE_8, FIGURE_8 + 50), "swarm").findings
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("mistake", MISTAKES, ids=lambda mistake: mistake.name)
 def test_published_mistakes_are_found_that_take_several_leaders_in_a_row(mistake: type[Log]) -> None:
     smallest = shrink(found(mistake, mistake.shown_by))
     assert smallest.events <= 40
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("right", [Log, Durable], ids=lambda right: right.name)
 def test_nothing_is_wrong_where_they_are_not_made(right: type[Protocol]) -> None:
     assert not hunt(right, schedules(100), "swarm").findings
@@ -96,6 +100,7 @@ def test_shrinking_drops_what_does_not_matter() -> None:
     assert shrink(smaller[-1]) == smaller[-1]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("protocol", [*PROTOCOLS.values(), *LOGS.values()], ids=lambda protocol: protocol.name)
 def test_what_should_happen_sometimes_happens(protocol: type[Protocol]) -> None:
     """Else a suite of these schedules has not tried what it is there for."""
@@ -109,6 +114,7 @@ def test_what_should_happen_sometimes_happens(protocol: type[Protocol]) -> None:
     raise AssertionError(f"never: {', '.join(sorted(wanted - set(tally.goals)))}")
 
 
+@pytest.mark.slow
 def test_a_finding_is_kept_where_other_runs_have_no_end(monkeypatch: pytest.MonkeyPatch) -> None:
     """Of one disk, a minority is none: a wait for it is over at once, again and again."""
     monkeypatch.setattr(watchdog, "STEP_TIMEOUT_S", 0.1)
@@ -146,6 +152,7 @@ def test_what_shows_by_its_own_delays_alone_is_told_by_its_seed(monkeypatch: pyt
 # What a seed stands for
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("protocol", PROTOCOLS.values(), ids=lambda protocol: protocol.name)
 def test_kinds_of_faults_are_on_in_some_runs_and_off_in_others(protocol: type[Protocol]) -> None:
     draws = [draw(protocol, seed, "swarm") for seed in range(200)]
@@ -182,6 +189,7 @@ def test_one_process_alone_can_be_explored_too(memories: int) -> None:
             assert course.wrong == (), seed
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("protocol", [*PROTOCOLS.values(), OneMemory], ids=lambda protocol: protocol.name)
 def test_no_more_fails_than_is_tolerated(protocol: type[Protocol]) -> None:
     """A memory of which somebody lost a completion counts as one that failed."""
@@ -227,6 +235,7 @@ def test_a_budget_is_seconds_or_schedules() -> None:
             Budget.parse(text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("jobs", [1, 2])
 def test_a_budget_of_schedules_is_spent_to_the_last(jobs: int) -> None:
     told: list[int] = []

@@ -76,6 +76,7 @@ def crosses(entry: Entry, side: set[str], both: bool) -> bool:
     return way is not None and ((way[0] in side) > (way[1] in side) or (both and (way[0] in side) < (way[1] in side)))
 
 
+@pytest.mark.slow
 def test_time_outs_come_early_in_some_runs_and_late_in_others() -> None:
     scenario = Scenario(PBFT, ("a", "b", "c", "d"), 0)
 
@@ -98,6 +99,7 @@ def is_timer(entry: Entry) -> bool:
     return describe_pending(entry)[0] == TIMER
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("protocol", PROTOCOLS.values(), ids=lambda protocol: protocol.name)
 def test_a_protocol_elects_if_it_asks_omega(protocol: type[Protocol], monkeypatch: pytest.MonkeyPatch) -> None:
     asked = 0
@@ -162,6 +164,7 @@ def timed(draws: Iterable[Draw]) -> Iterator[Draw]:
     return (one for one in draws if isinstance(one.by, Jitter))
 
 
+@pytest.mark.slow
 def test_a_lost_completion_shows_who_takes_silence_for_no_effect() -> None:
     assert wrong(timed(drawn(TakesSilenceForNoEffect, "swarm", "lost-completion", 600)), "agreement")
     for kind in ("memory-crash", None):
@@ -173,6 +176,7 @@ def test_wrong_clocks_show_who_trusts_them() -> None:
     assert not wrong(timed(drawn(TrustsClocks, "swarm", None, 200)), "agreement")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("protocol", "strategy", "kind"),
     [

@@ -36,6 +36,7 @@ m0 -> p0: write slots
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", FIRST.values(), ids=str)
 def test_what_is_found_is_told_line_by_line(mutant: Mutant) -> None:
     protocol = mutant.build()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from rayrdma import Protocol, Violation
 from rayrdma.checks.observation import notes
 from rayrdma.simulator.explore.draw import draw
@@ -42,6 +44,7 @@ def wrong(**attributes):
     return set(hunt(type("Changed", (GoesOn,), attributes), SEEDS, "swarm", [], enough=len(SEEDS)).findings)
 
 
+@pytest.mark.slow
 def test_what_goes_wrong_after_the_last_decision_is_looked_for_in_every_tenth_run() -> None:
     assert wrong(checks=(nobody_is_done,)) == {*range(5), *range(50, 55)}
 
@@ -50,10 +53,12 @@ def test_invariants_are_looked_at_after_every_early_decision() -> None:
     assert wrong(checks=(nobody_is_done,), waits=3) == set(SEEDS)
 
 
+@pytest.mark.slow
 def test_a_check_does_not_miss_what_was_still_to_come() -> None:
     assert wrong(checks=(all_are_done,)) == set()
 
 
+@pytest.mark.slow
 def test_logs_and_protocols_that_recover_or_know_crashes_only_are_run_to_their_end() -> None:
     for attributes in ({"slots": (1, 2)}, {"recovers": True}, {"decides": False}, {"byzantine": False}):
         protocol = type("Changed", (GoesOn,), {**attributes, "checks": (nobody_is_done,)})

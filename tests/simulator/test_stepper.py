@@ -60,6 +60,7 @@ def test_choosing_the_first_again_and_again_is_the_common_case(protocol: type[Pr
     assert encode_trace(trace(stepper)) == encode_trace(trace(kernel))
 
 
+@pytest.mark.sampled
 @ALL
 def test_any_order_is_a_run_of_the_model(protocol: type[Protocol]) -> None:
     for seed in range(4):
@@ -69,6 +70,7 @@ def test_any_order_is_a_run_of_the_model(protocol: type[Protocol]) -> None:
         assert times == sorted(times), seed
 
 
+@pytest.mark.sampled
 @ALL
 def test_the_choices_make_the_same_run_again(protocol: type[Protocol]) -> None:
     for seed in range(2):

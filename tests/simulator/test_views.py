@@ -74,6 +74,7 @@ def test_twins_do_not_replace_a_behaviour_that_was_asked_for(kind: str, twins: b
     assert any(fault.does is Twins for fault in faults) == twins
 
 
+@pytest.mark.slow
 def test_twins_propose_twice_and_forget_their_locks() -> None:
     proposed_twice = forgot = False
     for one in in_views(PBFT, range(100), ["byzantine:twins"]):

@@ -137,6 +137,7 @@ def soon(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watchdog, "STEP_TIMEOUT_S", 0.1)
 
 
+@pytest.mark.sampled
 @pytest.mark.usefixtures("soon")
 @pytest.mark.parametrize("protocol", [Loops, Sleeps, Listens, Awaits, Floods, Catches, Turns, Helped])
 def test_what_never_gives_way_is_ended_and_its_line_told(protocol: type[Protocol]) -> None:
@@ -152,6 +153,7 @@ def test_what_never_gives_way_is_ended_and_its_line_told(protocol: type[Protocol
     assert line.endswith("# here"), line
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("soon")
 def test_it_ends_a_step_that_was_where_no_error_is_heard() -> None:
     """Python drops what is raised in a callback of its collector; nobody is to read of that."""

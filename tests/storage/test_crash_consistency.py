@@ -372,12 +372,14 @@ def inject_at_every_call(new_actor: NewActor, scenario: str, kind: type[Fault], 
 CASES = [*((scenario, 0) for scenario in SCENARIOS), ("snapshots", 1)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("scenario", "keep"), CASES)
 def test_a_power_loss_at_any_call_loses_nothing(scenario: str, keep: float) -> None:
     for seed in schedules(2):
         assert set(SYNCS) <= set(lose_power_at_every_call(partial(Actor, *REAL, keep, seed), scenario))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("fault", [Death, FailedSync, FailedSyncThenDeath, FullDisk])
 @pytest.mark.parametrize(("scenario", "keep"), CASES)
 def test_a_fault_at_any_call_and_a_later_power_loss_lose_nothing(
@@ -418,6 +420,7 @@ def test_every_sync_has_a_mutant() -> None:
     assert len(SYNC_MUTANTS) == len(calls) > 0
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("module", "old", "new"), [*SYNC_MUTANTS, *OTHER_MUTANTS])
 def test_a_missing_sync_is_caught(module: ModuleType, old: str, new: str) -> None:
     if module is storage_folder:

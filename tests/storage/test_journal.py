@@ -190,6 +190,7 @@ class World:
                     )
 
 
+@pytest.mark.slow
 def test_nothing_that_was_told_is_lost() -> None:
     for seed in schedules(1_000):
         World(seed).run()
@@ -383,6 +384,7 @@ def test_a_damaged_snapshot_that_no_batches_replace_is_refused() -> None:
 MISTAKES = read_patches(Path(__file__).with_name("journal.diff"))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("mistake", MISTAKES, ids=lambda mistake: mistake.name)
 def test_a_mistake_in_the_order_is_caught(mistake: Patch) -> None:
     module = merged_mutant(MODULES, mistake.name, mistake.edits)

@@ -20,6 +20,8 @@ from rayrdma.studies.tradeoff.points import Point, Tradeoff
 from rayrdma.studies.tradeoff.sweep import sweep
 from tests.results.pages import Page
 
+pytestmark = pytest.mark.slow  # the sweep that the tests share takes several seconds
+
 
 @pytest.fixture(scope="module")
 def swept(tmp_path_factory: pytest.TempPathFactory) -> Tradeoff:

@@ -24,6 +24,8 @@ from rayrdma.studies.tradeoff.points import (
 )
 from rayrdma.studies.tradeoff.sweep import analyse_graph, check_sweep, run_hbo, sweep
 
+pytestmark = pytest.mark.slow  # the sweep that the tests share takes several seconds
+
 
 def naive_tolerance(topology: Topology) -> int:
     """The most crashes after which any survivors represent more than half."""

@@ -12,6 +12,7 @@ from rayrdma.transports.local_socket import LocalSocket, LocalSocketClient
 ROUNDS = 3_000
 
 
+@pytest.mark.slow
 def test_who_waits_takes_nothing_from_who_receives(tmp_path: Path) -> None:
     """Else the same event would be taken twice, and the second time there is nothing behind it."""
     door = LocalSocket(str(tmp_path / "1.door"), first=0)

@@ -44,6 +44,7 @@ def serve(requests: Any, pause: float) -> ChannelServer:
     return ChannelServer(memory, 0, requests, Silent(), pause)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("pause", [0.0, 0.001])
 def test_a_memory_whose_process_is_silent_looks_less_and_less_often(pause: float) -> None:
     requests = Silent()

@@ -122,6 +122,7 @@ def walk(world: World, party: Steps, steps: int) -> bool:
     return True
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("victim", FIRST)
 @pytest.mark.parametrize("wakes", [False, True])
 def test_who_is_stopped_after_any_step_blocks_nobody(victim: str, wakes: bool) -> None:
@@ -213,6 +214,7 @@ def caught(source: str, seeds: Iterable[int]) -> Iterator[str]:
             yield f"seed {seed}: {error}"
 
 
+@pytest.mark.slow
 def test_random_schedules() -> None:
     assert next(caught(SOURCE, schedules(1_000)), None) is None
 
@@ -284,6 +286,7 @@ def mutated(old_and_new: Sequence[str]) -> str:
     return source
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_mutant_is_caught(name: str) -> None:
     by, *old_and_new = MUTANTS[name]
@@ -296,6 +299,7 @@ TELLING = [name for name in DUELS if schedules.times > 1 or any(by == name for b
 """CI tries those duels that show a mistake, `make soak` all."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", TELLING)
 def test_two_switches_between_two_parties(name: str) -> None:
     assert next(duel(name), None) is None

@@ -131,6 +131,7 @@ def test_a_local_client_does_not_wait_for_a_full_backlog_to_drain(node: Node, wa
             clients.callback(LocalSocketClient(node.path, wait).close)
 
 
+@pytest.mark.slow
 def test_a_server_without_descriptors_keeps_serving_and_accepts_again_later(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -156,6 +157,7 @@ def test_a_server_without_descriptors_keeps_serving_and_accepts_again_later(
     poll_until(lambda: not background_failures.failures(node.path), "the recovery")
 
 
+@pytest.mark.slow
 def test_an_unexpected_error_ends_one_connection_and_not_the_server(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -157,6 +157,7 @@ def test_a_caller_tells_what_answers_and_is_no_memory(counter: HandshakeServer, 
 FRAME = ENCODE(HandshakeRequest(VERSION, "mine", 5, 1, Connect("slots", ADDRESS)))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "frame",
     [

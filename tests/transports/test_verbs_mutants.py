@@ -42,6 +42,7 @@ def hold(mutant: dict[str, Any], name: str) -> None:
         test(*case, mutant[expected.__name__])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("patch", MUTANTS, ids=lambda patch: patch.name)
 def test_a_mistake_is_found(monkeypatch: pytest.MonkeyPatch, patch: Patch) -> None:
     mutant = use(monkeypatch, patch.name, patch.edits)
@@ -49,6 +50,7 @@ def test_a_mistake_is_found(monkeypatch: pytest.MonkeyPatch, patch: Patch) -> No
         hold(mutant, patch.told_by)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("test", sorted({patch.told_by for patch in MUTANTS}))
 def test_without_a_mistake_nothing_is_found(monkeypatch: pytest.MonkeyPatch, test: str) -> None:
     hold(use(monkeypatch, "honest", ()), test)

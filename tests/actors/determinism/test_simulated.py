@@ -18,6 +18,7 @@ from rayrdma.testing import SimulatedCluster
 from tests.actors.determinism.machines import START_NS, moment, run
 
 
+@pytest.mark.slow
 def test_a_command_reads_log_time_and_sleeps_in_virtual_time():
     def body():
         sleep(600)
@@ -87,6 +88,7 @@ def issue_across_failures(seed, pool):
     return issued
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", [None, "desks"])
 def test_ids_and_a_seeded_sequence_survive_failures_and_replay_under_a_seed(pool, capsys, caplog):
     issued, plain = issue_across_failures(1, pool), random.Random(42)

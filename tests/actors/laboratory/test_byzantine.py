@@ -30,6 +30,7 @@ class Shout(Behaviour):
         await self.go_on()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("protocol", "behaviours", "packed"),
     [
@@ -53,6 +54,7 @@ def test_all_others_decide_the_same(protocol: str, behaviours: list[type[Behavio
     assert sum(result.signatures[name]["made"] >= 1 for name in result.decisions) > len(result.decisions) / 2
 
 
+@pytest.mark.slow
 def test_a_memory_gives_nobody_what_its_policy_forbids() -> None:
     """Every permission is asked for; a region whose policy is static stays as it is, and the others decide."""
     result = Experiment(
@@ -87,6 +89,7 @@ def test_the_common_case_takes_two_delays_and_one_signature() -> None:
     assert {used["made"] for used in result.signatures.values()} == {2, 3}  # the leader's value, copies, proofs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("behaviour", "transport"),
     [("leader-splits", "shm"), ("equivocate", "ray-channel")],
@@ -102,6 +105,7 @@ def test_fast_and_robust_decides_whatever_its_leader_does(behaviour: str, transp
     assert len(set(result.decisions.values())) == 1
 
 
+@pytest.mark.slow
 def test_a_leader_that_is_killed_is_one_that_falls_silent() -> None:
     faults = [Crash(process=0, at=After("write", 4)), Crash(memory=1, at=0)]
     result = Experiment("fast-and-robust", run=RunConfig(engine="ray", timeout=60), faults=faults).run()
@@ -109,6 +113,7 @@ def test_a_leader_that_is_killed_is_one_that_falls_silent() -> None:
     assert set(result.decisions.values()) == {"v0"}, "it had decided, and the others have to stay with that"
 
 
+@pytest.mark.slow
 def test_two_attackers_of_five_do_not_stop_the_backup() -> None:
     result = Experiment(
         "robust-backup-paxos",
@@ -121,6 +126,7 @@ def test_two_attackers_of_five_do_not_stop_the_backup() -> None:
     assert len(set(result.decisions.values())) == 1
 
 
+@pytest.mark.slow
 def test_who_aborts_from_cheap_quorum_is_waited_for_no_longer() -> None:
     result = Experiment(
         "cheap-quorum",

@@ -33,6 +33,7 @@ def actors_are_starting(mark: str) -> bool:
     return any(command.startswith("ray::ProcessHost") for command in processes(mark).values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", [ray_is_starting, actors_are_starting, None], ids=["Ray starts", "set-up", "rounds"])
 def test_ctrl_c_is_one_line_and_exit_code_130(
     private: Mark, tmp_path: Path, moment: Callable[[str], bool] | None
@@ -53,6 +54,7 @@ def test_ctrl_c_is_one_line_and_exit_code_130(
     wait_until_gone(lambda: processes(mark))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("number", "transport"),
     [(signal.SIGTERM, "ray-channel"), (signal.SIGKILL, "ray-channel"), (signal.SIGKILL, "shm")],
@@ -72,6 +74,7 @@ def test_a_driver_that_is_ended_in_a_round_takes_everything_along(
     run.communicate()
 
 
+@pytest.mark.slow
 def test_a_driver_that_is_killed_while_ray_starts_leaves_nothing(private: Mark) -> None:
     mark, _ = private
     run = start("-m", "tests.actors.driver", "shm")
@@ -80,6 +83,7 @@ def test_a_driver_that_is_killed_while_ray_starts_leaves_nothing(private: Mark) 
     run.communicate()
 
 
+@pytest.mark.slow
 def test_the_parties_do_not_outlive_their_coordinator(on_ray: str) -> None:
     with Coordinator.start(Scenario(ProtectedMemoryPaxos, ("a", "b", "c"), 3)) as coordinator:
         assert len(coordinator.run_round(1).decisions) == 3
@@ -91,6 +95,7 @@ def test_the_parties_do_not_outlive_their_coordinator(on_ray: str) -> None:
             coordinator.run_round(2)
 
 
+@pytest.mark.slow
 def test_an_actor_that_dies_before_the_run_is_no_fault_of_the_protocol(on_ray: str) -> None:
     def kill() -> None:
         os.kill(wait_for(lambda: [pid for pid, name in actors(on_ray).items() if "ProcessHost" in name], "one")[0], 9)

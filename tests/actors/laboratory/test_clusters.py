@@ -129,6 +129,7 @@ for address in sys.argv[2:]:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_an_address_where_no_ray_is_is_one_line_within_seconds(tmp_path: Path) -> None:
     addresses = ["127.0.0.1:9", "nonsense", "127.0.0.1:port", "nohost.invalid:6379"]
@@ -139,6 +140,7 @@ def test_an_address_where_no_ray_is_is_one_line_within_seconds(tmp_path: Path) -
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_a_ray_that_takes_another_token_is_named(on_ray: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in authenticate(tmp_path).items():
@@ -151,6 +153,7 @@ def test_a_ray_that_takes_another_token_is_named(on_ray: str, tmp_path: Path, mo
     )
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_status_takes_only_the_ray_that_the_users_folder_names(on_ray: str, tmp_path: Path) -> None:
     """Another Ray is in the list of processes all the while."""

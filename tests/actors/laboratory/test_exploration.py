@@ -33,6 +33,7 @@ def test_a_search_on_ray_finds_what_one_on_this_machine_finds(on_ray: str, tmp_p
     assert list(tmp_path.glob("**/replay.json"))
 
 
+@pytest.mark.slow
 def test_a_search_that_is_interrupted_leaves_no_task(on_ray: str) -> None:
     def interrupt(tally: Tally, seconds: float) -> None:
         raise KeyboardInterrupt
@@ -55,6 +56,7 @@ class Spins(Paxos):
 """
 
 
+@pytest.mark.slow
 def test_what_is_wrong_with_a_protocol_on_ray_is_said_as_here(on_ray: str, tmp_path: Path) -> None:
     (tmp_path / "spins.py").write_text(SPINS_ELSEWHERE.format(here=os.getpid()))
     with pytest.raises(NotGivingWay) as told:

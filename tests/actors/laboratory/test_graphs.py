@@ -29,6 +29,7 @@ def on(
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("protocol", "transport"),
     [
@@ -47,6 +48,7 @@ def test_rounds_on_a_ring(on_ray: str, protocol: type[Protocol], transport: str)
             assert len(observation.decisions) == 6
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("protocol", "delays", "rounds"), [("hybrid-ben-or", 6, 1), ("mm-paxos", 2, 0)])
 def test_a_common_case_takes_the_delays_of_the_simulator(on_ray: str, protocol: str, delays: int, rounds: int) -> None:
     """A leader of m&m Paxos does not wait for an actor that is late. On a busy machine it is in every second round."""
@@ -58,6 +60,7 @@ def test_a_common_case_takes_the_delays_of_the_simulator(on_ray: str, protocol: 
     assert {round.rounds_taken for round in result.round_log} == {rounds}
 
 
+@pytest.mark.slow
 def test_two_survivors_of_ten_decide_on_the_petersen_graph(on_ray: str) -> None:
     crashes = tuple(Crash(process=process, at=0.0 if process % 2 else After("swap", 3)) for process in range(2, 10))
     with Coordinator.start(on(PETERSEN, HybridBenOr, "ray-channel", crashes)) as coordinator:
@@ -67,6 +70,7 @@ def test_two_survivors_of_ten_decide_on_the_petersen_graph(on_ray: str) -> None:
     assert {0, 1} <= {decided.process for decided in observation.decisions}
 
 
+@pytest.mark.slow
 def test_one_survivor_of_ten_blocks_and_says_why(on_ray: str) -> None:
     crashes = tuple(Crash(process=process) for process in range(1, 10))
     scaling = ScalingConfig(topology=PETERSEN, processes_per_actor=5)
@@ -75,6 +79,7 @@ def test_one_survivor_of_ten_blocks_and_says_why(on_ray: str) -> None:
     assert (result.verdict, result.reason) == ("blocked", "p0 represented 4 of 10, needs > 5")
 
 
+@pytest.mark.slow
 def test_the_owner_of_a_memory_is_killed_and_its_neighbours_go_on_with_it(on_ray: str) -> None:
     """The centre of a star dies by kill -9 after its first operation; each leaf still speaks for it."""
     star = make_topology("star", processes=4)
@@ -88,6 +93,7 @@ def test_the_owner_of_a_memory_is_killed_and_its_neighbours_go_on_with_it(on_ray
     assert {decided.process for decided in observation.decisions} == {1, 2, 3}
 
 
+@pytest.mark.slow
 def test_a_memory_refuses_whoever_is_no_neighbour(on_ray: str) -> None:
     """It is the memory's side that refuses: whoever is no neighbour does try, and finds a nak."""
     ring = make_topology("ring", processes=6)
@@ -96,6 +102,7 @@ def test_a_memory_refuses_whoever_is_no_neighbour(on_ray: str) -> None:
     assert (result.verdict, len(result.decisions)) == ("decided", 6), result.reason
 
 
+@pytest.mark.slow
 def test_sixty_four_processes(on_ray: str) -> None:
     topology = make_topology("random-regular", processes=64, degree=4)
     with Coordinator.start(on(topology, HybridBenOrCommonCoin, "shm", rounds=2)) as coordinator:

@@ -22,6 +22,7 @@ class Hanging(ProtectedMemoryPaxos):
         await super().propose(value)
 
 
+@pytest.mark.slow
 def test_a_process_whose_code_never_returns_is_named_with_the_line(on_ray: str) -> None:
     scenario = Scenario(Hanging, ("a", "b", "c"), 3, transport="shm", timeout=1.0)
     with Coordinator.start(scenario) as coordinator:

@@ -35,6 +35,7 @@ def all_decide(observation: Observation) -> bool:
     return check(observation) == [] and {decided.process for decided in observation.decisions} == {0, 1, 2}
 
 
+@pytest.mark.sampled
 @TRANSPORTS
 def test_one_killed_memory_of_three_changes_nothing_and_two_block(on_ray: str, transport: str) -> None:
     with Coordinator.start(scenario(transport, timeout=1.0)) as coordinator:
@@ -51,6 +52,7 @@ def test_one_killed_memory_of_three_changes_nothing_and_two_block(on_ray: str, t
     assert set(blocked.undecided) == {0, 1, 2}
 
 
+@pytest.mark.slow
 def test_planned_crashes_of_memories(on_ray: str) -> None:
     faults = [Crash(memory=2, at=0.0), Crash(memory=1, at=0.5)]
     result = Experiment(
@@ -64,6 +66,7 @@ def test_planned_crashes_of_memories(on_ray: str) -> None:
     assert all(round.decided == 3 for round in result.round_log[:-1])
 
 
+@pytest.mark.slow
 def test_a_memory_that_answers_by_itself_can_crash_right_after_an_operation(on_ray: str) -> None:
     never = [Crash(process=1, at=After("write", 10_000)), Crash(memory=1, at=After("swap", 1)), Pause(2, 900, 901)]
     faults = [Crash(memory=0, at=After("write", 7)), *never]
@@ -74,12 +77,14 @@ def test_a_memory_that_answers_by_itself_can_crash_right_after_an_operation(on_r
     assert result.never_struck == list(map(str, never))
 
 
+@pytest.mark.slow
 def test_a_memory_that_nobody_asks_can_not_crash_at_an_operation(on_ray: str) -> None:
     faults = [Crash(memory=0, at=After("write", 1))]
     with pytest.raises(UsageError, match=r"use --transport ray-channel$"):
         Experiment(ProtectedMemoryPaxos, faults=faults, run=RunConfig("ray", "shm")).run()
 
 
+@pytest.mark.slow
 @TRANSPORTS
 def test_a_stopped_leader_is_replaced_and_its_write_is_refused_when_it_goes_on(on_ray: str, transport: str) -> None:
     with Coordinator.start(scenario(transport, trace=True)) as coordinator:
@@ -98,6 +103,7 @@ def test_a_stopped_leader_is_replaced_and_its_write_is_refused_when_it_goes_on(o
             assert all_decide(coordinator.run_round(instance))
 
 
+@pytest.mark.slow
 def test_a_stopped_process_that_stays_stopped_is_reported_after_the_time_out(on_ray: str) -> None:
     with Coordinator.start(scenario("ray-channel", timeout=1.0)) as coordinator:
         stopped = coordinator.pids()["p2"]
@@ -109,6 +115,7 @@ def test_a_stopped_process_that_stays_stopped_is_reported_after_the_time_out(on_
         assert all_decide(coordinator.run_round(2))
 
 
+@pytest.mark.slow
 def test_a_planned_pause(on_ray: str) -> None:
     # From the start, for a leader that is stopped between its decision and its report has led that round all the same;
     # and for longer than anybody's patience, which false suspicions on a busy machine have doubled again and again.

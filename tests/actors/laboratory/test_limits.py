@@ -20,6 +20,7 @@ pytestmark = pytest.mark.live
 LONG = "x" * 300
 
 
+@pytest.mark.slow
 def test_a_value_too_large_for_its_register_is_wrong_usage(
     on_ray: str, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
@@ -33,6 +34,7 @@ def test_a_value_too_large_for_its_register_is_wrong_usage(
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["shm", "ray-channel"])
 def test_the_limit_can_be_raised(on_ray: str, transport: str) -> None:
     inputs = ["x" * 20_000, "b", "c"]
@@ -42,6 +44,7 @@ def test_the_limit_can_be_raised(on_ray: str, transport: str) -> None:
     assert result.decisions == dict.fromkeys(["p0", "p1", "p2"], inputs[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("transport", "message"),
     [
@@ -132,11 +135,13 @@ def on_small_machine(program: str) -> list[str]:
     return done.stdout.splitlines()
 
 
+@pytest.mark.slow
 def test_two_snapshots_do_not_lower_the_limit_that_has_set_memory_aside_for_them(private: tuple[str, Path]) -> None:
     without, *with_snapshots = map(float, on_small_machine(SNAPSHOTS))
     assert with_snapshots == pytest.approx([without, without, without - 3], abs=0.1)
 
 
+@pytest.mark.slow
 def test_a_state_that_outgrows_its_machine_is_refused_and_can_be_emptied(private: tuple[str, Path]) -> None:
     refused, after = on_small_machine(OUTGROWS)
     assert re.match(r"the state would take 1\d{7} bytes, but the limit is 1\d{7}: remove data from it, or ", refused)

@@ -120,6 +120,7 @@ def script(tmp_path: Path) -> Path:
     return file
 
 
+@pytest.mark.slow
 def test_from_a_file(on_ray: str, script: Path) -> None:
     result = Experiment(
         f"{script}:Dictator",
@@ -132,6 +133,7 @@ def test_from_a_file(on_ray: str, script: Path) -> None:
     assert result.first_decision_delays == 5  # a write, a read and a message
 
 
+@pytest.mark.slow
 def test_from_the_script_that_is_run(on_ray: str, script: Path) -> None:
     done = subprocess.run(
         [sys.executable, str(script)],

@@ -13,6 +13,7 @@ from rayrdma.model.errors import UsageError
 pytestmark = pytest.mark.live
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["shm", "ray-channel"])
 def test_who_is_cut_off_is_not_waited_for_and_comes_back(transport: str, on_ray: str) -> None:
     cut = Partition((("p0", "m0"), ("p1", "p2", "m1", "m2")), 0, 3)
@@ -28,6 +29,7 @@ def test_who_is_cut_off_is_not_waited_for_and_comes_back(transport: str, on_ray:
         assert {decided.process for decided in seen.decisions} == {0, 1, 2}
 
 
+@pytest.mark.slow
 def test_ray_tells_how_many_machines_there_are_and_what_came_too_late_is_named(on_ray: str) -> None:
     run = RunConfig("ray", timeout=120)
     with pytest.raises(UsageError, match="names node1, but the run has only node0"):

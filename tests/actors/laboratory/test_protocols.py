@@ -26,6 +26,7 @@ ROUNDS = 10
 IN_THE_TABLE = {Paxos, DiskPaxos, ProtectedMemoryPaxos, FastAndRobust}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "protocol", [each for each in DELAYS if each not in IN_THE_TABLE], ids=lambda protocol: protocol.name
 )

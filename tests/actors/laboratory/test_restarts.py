@@ -45,6 +45,7 @@ class CountsItsLives(Protocol):
         process.decide(began.times)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["sim", "ray"])
 def test_who_starts_anew_has_its_stable_storage_and_gets_what_is_sent_to_it(engine: str, on_ray: str) -> None:
     faults = [Restart(1, 0.3, writes=0), Restart(1, 0.6), Restart(2, 0.5), Restart(0, 1_000)]

@@ -33,6 +33,7 @@ ENDLESS = (
 """With local coins and mixed inputs: nobody will ever decide."""
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("arrival", ["asynchronous", "synchronous"])
 def test_2000_processes_on_ray_take_the_course_that_they_take_in_one_process(on_ray: str, arrival: str) -> None:
     def course(**more: Any) -> dict[str, Any]:
@@ -46,6 +47,7 @@ def test_2000_processes_on_ray_take_the_course_that_they_take_in_one_process(on_
     assert course(shards=3) == course(engine="sim")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["agree", "hear"])
 def test_a_run_goes_on_without_a_shard_that_dies_in_a_phase(on_ray: str, step: str) -> None:
     """As if it had crashed before the phase, also when all its messages of the phase are there to be read."""
@@ -85,6 +87,7 @@ def shard_pids(mark: str) -> list[int]:
     return [pid for pid, command in actors(mark).items() if command.startswith("ray::ShardHost")]
 
 
+@pytest.mark.slow
 def test_the_command_says_that_too_many_were_lost(private: tuple[str, Path], tmp_path: Path) -> None:
     mark, _ = private
     run = start(*ENDLESS, "--json", "--out", str(tmp_path))
@@ -99,6 +102,7 @@ def test_the_command_says_that_too_many_were_lost(private: tuple[str, Path], tmp
     wait_until_gone(lambda: processes(mark))
 
 
+@pytest.mark.slow
 def test_ctrl_c_is_one_line_and_leaves_nothing(private: tuple[str, Path], tmp_path: Path) -> None:
     mark, _ = private
     run = start(*ENDLESS, "--json", "--out", str(tmp_path))

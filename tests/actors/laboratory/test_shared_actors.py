@@ -16,6 +16,7 @@ pytestmark = pytest.mark.live
 FOUR = ("a", "b", "c", "d")
 
 
+@pytest.mark.slow
 def test_the_crash_of_a_packed_process_stops_it_alone(on_ray: str) -> None:
     scenario = Scenario(
         ProtectedMemoryPaxos,
@@ -40,12 +41,14 @@ def test_the_crash_of_a_packed_process_stops_it_alone(on_ray: str) -> None:
         assert sorted(coordinator.pids()) == ["m0", "m1", "m2", "p1", "p3"]
 
 
+@pytest.mark.slow
 def test_a_packed_process_can_not_be_stopped_alone(on_ray: str) -> None:
     scenario = Scenario(ProtectedMemoryPaxos, FOUR, 3, (Pause(process=1, at=1, until=2),), processes_per_actor=2)
     with pytest.raises(UsageError, match=r"^fault p1@1-2: .*--processes-per-actor 1$"), Coordinator.start(scenario):
         pass
 
 
+@pytest.mark.slow
 def test_twenty_processes_are_packed_by_default(on_ray: str) -> None:
     values = tuple(f"v{process}" for process in range(20))
     with Coordinator.start(Scenario(ProtectedMemoryPaxos, values, 3, transport="shm")) as coordinator:
@@ -58,6 +61,7 @@ def test_twenty_processes_are_packed_by_default(on_ray: str) -> None:
             assert len(observation.decisions) == 20
 
 
+@pytest.mark.slow
 def test_packed_processes_exchange_messages(on_ray: str) -> None:
     with Coordinator.start(Scenario(Paxos, FOUR, 0, processes_per_actor=4)) as coordinator:
         assert len(set(coordinator.pids().values())) == 1

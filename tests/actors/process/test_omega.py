@@ -120,6 +120,7 @@ def test_a_count_that_goes_back_is_no_heartbeat() -> None:
     assert observed.omega.leader == 1
 
 
+@pytest.mark.slow
 @given(
     pauses=st.lists(st.integers(min_value=1, max_value=40 * SUSPICION_TIMEOUT_STEPS), max_size=12),
     last=st.integers(min_value=1, max_value=1000),

@@ -33,6 +33,7 @@ def test_forks_of_one_server_make_up_their_own_identifiers(on_ray: str) -> None:
     assert len(set(identifiers)) == 3
 
 
+@pytest.mark.slow
 def test_without_a_server_ray_s_own_program_is_run(tmp_path: Path) -> None:
     command = [sys.executable, "-S", fork_server.__file__, f"--temp-dir={tmp_path}", "--gcs-address=somewhere"]
     done = subprocess.run(command, capture_output=True, text=True)

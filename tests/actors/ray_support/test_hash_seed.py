@@ -35,6 +35,7 @@ def create(world, name="tally", **options):
     return tally
 
 
+@pytest.mark.slow
 @pytest.mark.world(nodes=3)
 @POOLED_OR_NOT
 def test_the_seed_survives_restarts_and_a_restore(world, pool):
@@ -117,6 +118,7 @@ with open(sys.argv[2], "wb") as file:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_real_processes_agree_on_hashes_and_inherit_the_runtime_env(tmp_path):
     environment = {name: value for name, value in os.environ.items() if name not in (VARIABLE, "RAY_ADDRESS")}

@@ -42,6 +42,7 @@ with cluster.ray_session():
 """
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_a_ray_that_lacks_all_of_them_is_started_and_has_objects(private: tuple[str, Path]) -> None:
     done = subprocess.run([sys.executable, "-c", WITHOUT], env=environment(), capture_output=True, text=True)
@@ -72,6 +73,7 @@ def test_the_line_has_the_reason(said: str, line: str) -> None:
     assert cluster._one_line_reason(RuntimeError(said)) == line
 
 
+@pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.versions
 @pytest.mark.parametrize("transport", ["shm", "ray-channel"])
@@ -127,6 +129,7 @@ except EnvironmentProblem as error:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.parametrize(("failures", "expected"), [("1", "42"), ("2", "if the host is busy, try again later")])
 def test_a_start_that_times_out_is_repeated_once(private, failures, expected):

@@ -5,6 +5,8 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Any
 
+import pytest
+
 from rayrdma.actors.objects.client.connections import decode_reply
 from rayrdma.benchmarks.log import ADD, GET, SteppedReplica, temporary_log_directory
 from rayrdma.replication.consensus.entries import Command, Open
@@ -16,6 +18,7 @@ COMMANDS = 3_000
 """More than the stack has levels."""
 
 
+@pytest.mark.slow
 def test_who_is_answered_may_ask_at_once() -> None:
     with temporary_log_directory() as folder, closing(SteppedReplica(folder, 0)) as leader:
         leader.open()

@@ -39,6 +39,7 @@ def play(cls, seed, restores):
     return results, tails
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("cls", patterns.PATTERNS)
 def test_a_restored_replica_gives_the_same_results(cls):
     tails = []

@@ -178,6 +178,7 @@ def outcome(method, answer):
     )
 
 
+@pytest.mark.slow
 def test_members_answer_as_they_would_alone():
     for seed in schedules(300):
         World(seed).run()
@@ -195,6 +196,7 @@ def test_a_transaction_that_fails_early_adds_no_outcome_to_deferred_calls():
     assert (follower.machine.load_member(purse).value.coins, follower.has_diverged) == (4, False)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("mistake", read_patches(Path(__file__).with_name("pool.diff")), ids=lambda each: each.name)
 def test_a_mistake_is_caught(mistake):
     names = mutate(

@@ -182,6 +182,7 @@ def chain(kind, length):
     return newest
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", [Link, SlotLink, ListLink, CountingLink])
 def test_a_long_chain_is_kept(copy, kind):
     newest, flat = chain(kind, 2000), np.zeros(2)
@@ -240,6 +241,7 @@ class Bookmark:
         return Bookmark, (self.link,)
 
 
+@pytest.mark.sampled
 def test_no_load_code_sees_an_empty_link(copy):
     newest = chain(Link, 1000)
     assert copy(bookmark=Bookmark(newest)).bookmark.key == 999
@@ -259,6 +261,7 @@ def test_the_digest_of_a_chain_of_equal_links_notices_a_change_at_its_far_end():
     assert digest(links[-1]) != before
 
 
+@pytest.mark.slow
 def test_deeply_nested_containers_are_refused():
     assert refusal(count=1, cells=chain(lambda key, older: (key, older), TOO_DEEP)) == (
         "State.cells cannot be copied to other replicas: it is nested too deeply; "

@@ -86,6 +86,7 @@ def run(script, hash_seed, stdin=b""):
     return subprocess.run(command, input=stdin, env=env, cwd=root, capture_output=True, check=True).stdout
 
 
+@pytest.mark.slow
 def test_a_method_that_differs_between_processes_is_named():
     log = run(LEAD, "1")
     assert pickle.loads(run(FOLLOW, "1", log)) == []

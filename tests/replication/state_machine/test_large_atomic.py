@@ -65,6 +65,7 @@ class Replica:
         return DeferredDigest(self.executor.digest_in_background(""), "", None)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("failure", [None, "no fork", "failed child"])
 @pytest.mark.parametrize("calls", [3, 50])
 def test_rollbacks_are_exact_before_during_and_after_a_checkpoint(failure, calls):
@@ -76,6 +77,7 @@ def test_rollbacks_are_exact_before_during_and_after_a_checkpoint(failure, calls
     assert Ballast.pickles == (4 if failure else 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("call_ns", "checkpoints"), [(0, 0), (10**6, 3)])
 def test_only_slow_calls_get_frequent_checkpoints(call_ns, checkpoints):
     Replica(forks := Forks(), count(0, call_ns).__next__).call("add", times=200)
@@ -100,12 +102,14 @@ def test_a_rollback_repeats_few_calls_if_a_method_is_unfit_for_replay():
     assert len(replica.machine._history.commands) <= COMMANDS_PER_CHECKPOINT
 
 
+@pytest.mark.slow
 def test_calls_wait_for_a_checkpoint_that_they_have_outrun(monkeypatch):
     monkeypatch.setattr(atomic, "MAX_BACKLOG_BYTES", 10 * len(ARGUMENT))
     (replica := Replica(Forks(math.inf))).call("add", ARGUMENT, times=300)
     assert len(replica.machine._history.commands) <= COMMANDS_PER_CHECKPOINT + 10
 
 
+@pytest.mark.slow
 def test_no_rollback_replays_a_call_that_a_background_digest_covers():
     for calls in 0, 2, 10:
         (replica := Replica(Forks())).call("draw")
@@ -141,6 +145,7 @@ def check_all_rollbacks():
     test_a_digest_in_the_foreground_supersedes_a_pending_checkpoint()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "patch", read_patches(Path(__file__).with_name("checkpoints.diff")), ids=lambda each: each.name
 )

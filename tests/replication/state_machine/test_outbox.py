@@ -251,6 +251,7 @@ def attack(world=World, **options):
         world(seed, **options).run()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("mistake", read_patches(Path(__file__).with_name("outbox.diff")), ids=lambda each: each.name)
 def test_a_mistake_is_caught(mistake):
     module = merged_mutant(MODULES, mistake.name, mistake.edits)

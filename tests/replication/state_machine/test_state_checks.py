@@ -59,6 +59,7 @@ def chain(length: int) -> Any:
 HOW = "; create it in the method that uses it, or exclude it from the state with __getstate__"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("make", "message"),
     [

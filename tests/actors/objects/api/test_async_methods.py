@@ -117,6 +117,7 @@ def box(cluster):
     return rayrdma.replicated(Mailbox).options(name="box").remote()
 
 
+@pytest.mark.slow
 def test_suspended_calls_survive_failovers_in_order(cluster, box):
     references = [box.get.remote() for _ in range(3)]
     box.bump()
@@ -179,6 +180,7 @@ def cancel_the_reference_at_once(box):
     time.sleep(3)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("give_up", [time_out, cancel_the_task, cancel_the_reference, cancel_the_reference_at_once])
 def test_a_call_whose_caller_gives_up_takes_no_item(box, give_up):
     give_up(box)
@@ -209,6 +211,7 @@ def test_a_call_is_cancelled_if_its_caller_dies_but_not_if_it_is_busy(cluster, b
     assert results == ["item"]
 
 
+@pytest.mark.slow
 def test_a_restore_cancels_calls_and_continues_background_tasks(cluster, box):
     box.start("_count")
     box.get.remote()
@@ -230,6 +233,7 @@ def test_a_message_with_a_callback_cannot_wait(cluster, box):
     assert not box.status().tasks.calls
 
 
+@pytest.mark.slow
 def test_a_full_tail_lets_short_calls_finish_and_evicts_the_rest(cluster, box, monkeypatch, caplog):
     monkeypatch.setattr(tail, "MAX_TAIL_COMMANDS", 30)
     box.start("_count")
@@ -280,6 +284,7 @@ def test_only_the_leader_runs_the_effects_of_a_background_task(cluster, box):
     assert box.entries()[-1] != entries[0], "the new leader has another pid"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seconds", [1.5, None])
 def test_a_timer_with_an_effect_waits_for_a_blocker_but_not_for_ever(cluster, box, seconds):
     box.start("_wait_then_read")
@@ -348,6 +353,7 @@ def test_an_upgrade_adds_async_methods(cluster):
         pooled.upgrade(version(nap=nap))
 
 
+@pytest.mark.slow
 def test_results_that_callers_have_fetched_are_dropped(cluster, box):
     for _ in range(20):
         reference = box.get.remote()
@@ -380,6 +386,7 @@ class Store:
             raise
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("caller", ["cancels", "times out"])
 def test_a_cancelled_call_cleans_up_at_the_size_limit(cluster, caller):
     store = rayrdma.replicated(state_bytes=4000)(Store).remote()
@@ -439,6 +446,7 @@ def test_private_async_methods_have_their_limit_of_concurrent_calls(cluster):
         ray.get(box._put.remote("item"), timeout=3)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("options", [{}, {"atomic": True}, {"pool": "pool"}], ids=["alone", "atomic", "pooled"])
 def test_private_async_methods_leave_the_ordinary_ones_outside_the_loop(cluster, options):
     box = rayrdma.replicated(**options)(PrivateMailbox).remote()

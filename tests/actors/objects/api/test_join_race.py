@@ -44,6 +44,7 @@ def test_an_upgrade_through_ray_follows_the_move(world, monkeypatch):
     assert ray.get(old_calls.call("append", (2,), {}))[0] == 2  # the upgrade has left no gap in the session
 
 
+@pytest.mark.slow
 @pytest.mark.world(nodes=3)
 def test_a_join_survives_the_loss_of_the_selected_gateways_node(world, monkeypatch):
     def lose_its_node(selector):

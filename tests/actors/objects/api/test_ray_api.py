@@ -266,6 +266,7 @@ DIFFERENCES = {
 """Each intended difference, as the guide names it: a probe, and its outcomes under Ray and under rayrdma."""
 
 
+@pytest.mark.sampled
 def test_one_actor(api, subtests):
     """The checks share an actor, because creating one takes seconds."""
     store = api.create(ray.put([1, 2]))
@@ -286,6 +287,7 @@ def wait_for(condition):
     return found
 
 
+@pytest.mark.slow
 def test_options_and_names(unpooled):
     cpus, node = ray.cluster_resources()["CPU"], ray.get_runtime_context().get_node_id()
     cls = unpooled.cls(num_cpus=0.5, max_restarts=-1, max_concurrency=1, namespace="api", lifetime="detached")
@@ -348,6 +350,7 @@ class AsyncQueue(_QueueActor):
         return await self.cancelled.wait()
 
 
+@pytest.mark.sampled
 def test_async_methods(unpooled):
     cls = unpooled.decorator(num_cpus=0, name="queue", namespace="api", lifetime="detached")(AsyncQueue)
     queue = unpooled.create(1, cls=cls)

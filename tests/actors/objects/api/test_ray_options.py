@@ -71,6 +71,7 @@ class Doubled(Hits):
         return n // 2
 
 
+@pytest.mark.sampled
 @POOLS
 def test_a_module_can_use_its_decorated_class_by_name(simulated_cluster, pool):
     doubled = Doubled.options(name="doubled", pool=pool).remote()
@@ -81,6 +82,7 @@ def test_a_module_can_use_its_decorated_class_by_name(simulated_cluster, pool):
         doubled.fail()
 
 
+@pytest.mark.sampled
 @POOLS
 def test_special_members_survive_a_failover_and_a_restore(simulated_cluster, pool):
     hits = rayrdma.replicated(pool=pool, lifetime="detached", max_restarts=-1)(Hits).options(name="hits").remote()
@@ -104,6 +106,7 @@ def test_special_members_survive_a_failover_and_a_restore(simulated_cluster, poo
     assert (rayrdma.get_actor("hits"), rayrdma.get_actor("hits").total) == (hits, 5)
 
 
+@pytest.mark.sampled
 @POOLS
 def test_a_state_holds_one_handle_of_each_actor(simulated_cluster, pool):
     hits, other = (rayrdma.replicated(pool=pool)(Hits).options(name=name).remote() for name in ("hits", "other"))
@@ -251,6 +254,7 @@ def test_ray_finds_a_detached_actor_until_it_stops(on_ray):
         ray.get(found.add.remote())
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_what_the_cluster_cannot_provide_is_refused_in_one_line(on_ray):
     cpus = ray.cluster_resources()["CPU"]

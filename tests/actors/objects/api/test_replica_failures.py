@@ -62,6 +62,7 @@ def store(clean_world: Any) -> Iterator[Handle]:
     store.stop()
 
 
+@pytest.mark.slow
 def test_a_large_state_is_brought_back(store: Handle) -> None:
     with pytest.raises(UsageError, match=r"the state would take 9\d+ bytes, but the limit is 8388608: .* state_bytes"):
         Store.options(name="larger").remote(9_000_000)

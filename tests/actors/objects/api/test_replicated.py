@@ -133,6 +133,7 @@ async def calls_once(tally: Handle) -> None:
     assert await tally.add.call_async("b") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_it_is_called_from_where_it_has_no_part(on_ray: str, tally: Handle, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tally._info, "_home", "nowhere")  # as it is on another machine, or in another container
@@ -196,6 +197,7 @@ def never() -> None:
     threading.Event().wait()
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_what_can_not_be_asked_holds_up_nothing(on_ray: str, tally: Handle) -> None:
     with tally.join() as joined:

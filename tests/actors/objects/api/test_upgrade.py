@@ -228,6 +228,7 @@ else:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_an_object_lives_on_when_rayrdma_itself_is_upgraded(
     authenticated: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

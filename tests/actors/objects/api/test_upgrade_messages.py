@@ -129,6 +129,7 @@ for name, code in codes.items():
 """
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("source", ["modules", "script"])
 def test_an_upgrade_is_refused_or_the_message_works(tmp_path, source):
     (tmp_path / "program.py").write_text(PROGRAM)

@@ -14,6 +14,7 @@ from rayrdma.actors.objects.replica.runner import LocalReplica
 from tests.simulation.actors import ledger_class
 
 
+@pytest.mark.slow
 @pytest.mark.world(nodes=3)
 def test_an_upgrade_can_be_repeated_after_a_node_was_lost(world):
     ledger = rayrdma.replicated(ledger_class(0)).remote()

@@ -37,6 +37,7 @@ class RemoteDialer:
         return TcpCaller(self._address, process)
 
 
+@pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.parametrize("in_loop", [False, True])
 def test_a_slow_replica_costs_no_further_key_exchange(log: LogDouble, in_loop: bool) -> None:  # noqa: F811

@@ -77,6 +77,7 @@ def run(folder, *arguments, **environment):
     return subprocess.check_output(command, cwd=folder, env=os.environ | environment, text=True).splitlines()
 
 
+@pytest.mark.slow
 def test_every_captured_value_counts_and_none_changes_the_version(tmp_path):
     (tmp_path / "script.py").write_text(SCRIPT)
     run(tmp_path, PYTHONHASHSEED="1")
@@ -217,6 +218,7 @@ print(upgrade and upgrade.modules["prices"].text)
 """
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("text", "differs"), [("class Price: cents = 2", True), ("class Price: cents = 1  # !", False)]
 )

@@ -86,6 +86,7 @@ def told(folder: Path, program: str) -> str:
     return ended.stdout
 
 
+@pytest.mark.slow
 def test_another_version_is_told_from_the_same_one_written_otherwise(tmp_path: Path) -> None:
     (tmp_path / "helpers.py").write_text(HELPERS)
     (tmp_path / "payments.py").write_text(CLASS)
@@ -104,6 +105,7 @@ def test_another_version_is_told_from_the_same_one_written_otherwise(tmp_path: P
     assert told(tmp_path, CHECK) != version
 
 
+@pytest.mark.slow
 def test_a_class_of_a_script_is_told_from_another_version(tmp_path: Path) -> None:
     """It is compared with what it uses of the script, and not with the rest."""
     (tmp_path / "helpers.py").write_text(HELPERS)
@@ -140,6 +142,7 @@ print(bundle_class(Payments, {}).version, bundle_class(priced(1), {}).version, b
 """
 
 
+@pytest.mark.slow
 def test_a_class_that_was_typed_in_is_told_from_another_version(tmp_path: Path) -> None:
     """Nobody has the text of that, nor of the values that a class got where it was made."""
     versions = {(run(tmp_path, "-c", TYPED).stdout, run(tmp_path, "-c", TYPED).stdout)}
@@ -197,6 +200,7 @@ else:
 """
 
 
+@pytest.mark.slow
 def test_the_modules_of_a_class_travel_with_it(tmp_path: Path) -> None:
     """Those that it needs, also in a package without __init__.py, or not yet imported; nothing that is installed."""
     for file, text in PACKAGE.items():
@@ -241,6 +245,7 @@ class Shop:
 """
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("old", "new"),
     [
@@ -359,6 +364,7 @@ with ray_session(), open("told", "w") as told:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_a_deployment_changes_nothing_that_an_object_does(private: tuple[str, Path], tmp_path: Path) -> None:
     (tmp_path / "helpers.py").write_text(HELPERS)

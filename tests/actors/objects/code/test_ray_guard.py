@@ -81,11 +81,13 @@ def shelf(on_ray: str) -> Iterator[Handle]:
     shelf.stop()
 
 
+@pytest.mark.slow
 def test_a_handle_has_no_attributes_of_the_object(shelf: Handle) -> None:
     with pytest.raises(AttributeError, match=r"cannot set kept through a handle\. Call a method of the actor"):
         shelf.kept = 1
 
 
+@pytest.mark.slow
 def test_a_method_that_writes_is_no_read(shelf: Handle) -> None:
     shelf.keep(1)
     with shelf.join() as local:
@@ -124,6 +126,7 @@ def test_a_method_has_no_effects(shelf: Handle) -> None:
     ray.kill(actor)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("atomic", [False, True])
 def test_half_a_method_stays_unless_it_is_atomic(on_ray: str, atomic: bool) -> None:
     shelf = rayrdma.replicated(atomic=atomic)(Transfers).remote()
@@ -134,6 +137,7 @@ def test_half_a_method_stays_unless_it_is_atomic(on_ray: str, atomic: bool) -> N
     shelf.stop()
 
 
+@pytest.mark.slow
 def test_what_ray_forgets_is_not_kept(shelf: Handle) -> None:
     reference = ray.put(1)
     for keep in shelf.keep, lambda thing: Shelf.remote([thing]):
@@ -143,6 +147,7 @@ def test_what_ray_forgets_is_not_kept(shelf: Handle) -> None:
     assert shelf.get() == ["ObjectRef", "ActorHandle", ray.ObjectRef]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", [None, "handles"])
 def test_the_handle_of_a_plain_actor_survives_a_failover(on_ray, pool):
     actor = ray.remote(num_cpus=0)(Plain).remote()
@@ -157,6 +162,7 @@ def test_the_handle_of_a_plain_actor_survives_a_failover(on_ray, pool):
     shelf.stop()
 
 
+@pytest.mark.slow
 def test_an_array_is_the_objects_own(shelf: Handle) -> None:
     numbers = ray.put(np.zeros(10_000))
     for given in numbers, ray.get(numbers):
@@ -165,6 +171,7 @@ def test_an_array_is_the_objects_own(shelf: Handle) -> None:
     assert not ray.get(numbers).any()
 
 
+@pytest.mark.slow
 def test_a_read_does_not_overtake_calls_with_long_arguments(shelf: Handle) -> None:
     for turn in range(10):
         kept = [shelf.keep.remote([turn, place, bytes(300_000)]) for place in range(2)]

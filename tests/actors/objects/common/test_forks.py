@@ -81,6 +81,7 @@ def test_parent_and_child_go_on_each_by_itself(tally: Handle) -> None:
     assert tally.add("parent") == 2 * TIMES + 1
 
 
+@pytest.mark.slow
 def test_the_child_of_who_holds_a_replica_asks_the_leader(tally: Handle) -> None:
     with tally.join(leads=True) as joined:
         assert joined.add("before") == 1
@@ -90,6 +91,7 @@ def test_the_child_of_who_holds_a_replica_asks_the_leader(tally: Handle) -> None
         assert joined.count("child") == TIMES
 
 
+@pytest.mark.slow
 def test_ray_itself_does_not_work_in_a_fork(tally: Handle) -> None:
     """Whatever needs it says so, and does not wait for ever."""
 
@@ -107,6 +109,7 @@ def test_ray_itself_does_not_work_in_a_fork(tally: Handle) -> None:
     }
 
 
+@pytest.mark.slow
 def test_who_has_no_ray_calls_too(tally: Handle) -> None:
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as processes:
         assert processes.submit(count_without_ray, tally).result() == COUNTS
@@ -117,6 +120,7 @@ def test_who_has_no_ray_calls_too(tally: Handle) -> None:
     assert int(told.stdout) == TIMES + 1
 
 
+@pytest.mark.slow
 def test_a_handle_works_after_its_process_has_left_ray_and_joined_it_again(tally: Handle) -> None:
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as processes:
         assert processes.submit(count_between_connections, tally).result() == [1, 2, 3, 4]

@@ -106,6 +106,7 @@ def test_a_periodic_run_costs_one_wake_up(kernel, intervals):
     assert workers(kernel) <= min(len(jobs), MAX_IDLE_WORKERS)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(30))
 @pytest.mark.world
 def test_under_any_schedule_a_job_runs_on_time_and_never_overlaps_itself(seed):

@@ -157,6 +157,7 @@ def test_a_forwarded_result_survives_the_relay(store, run):
     assert get(result) == "item"
 
 
+@pytest.mark.slow
 def test_a_forwarded_result_survives_its_actor(run):
     store = rayrdma.replicated(store_class()).remote()
     refs = [store.take.remote() for _ in range(2)]
@@ -228,6 +229,7 @@ def test_only_an_unread_exception_is_logged(store, caplog):
     assert [record.message.count("KeyError: 'missing'") for record in caplog.records] == [1]
 
 
+@pytest.mark.slow
 def test_calls_that_nobody_waits_for_leave_nothing_behind(store):
     for _ in range(20_000):
         store.echo.remote(1)
@@ -288,6 +290,7 @@ def test_calls_survive_the_leader_and_fail_after_a_stop(shared_ray):
         get(store.add.remote())
 
 
+@pytest.mark.slow
 def test_calls_keep_their_order_while_their_actor_leaves_its_pool(shared_ray):
     class Sequence:
         last = 0
@@ -340,6 +343,7 @@ else:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("switch", ["0", "1"])
 def test_a_program_sends_its_calls_before_it_disconnects(store, switch):
     count, address = len(store.all()), ray.get_runtime_context().gcs_address

@@ -69,6 +69,7 @@ def test_a_stored_actor_is_restored_although_an_open_connection_still_works(worl
     assert asyncio.run(tally.value.call_async()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.world(nodes=3)
 @pytest.mark.parametrize("stored", [False, True])
 @pytest.mark.parametrize("pool", [None, "pool"])
@@ -124,6 +125,7 @@ def use_in_every_way(name):
     return [use() for use in uses]
 
 
+@pytest.mark.slow
 @pytest.mark.world(nodes=3)
 @pytest.mark.parametrize("node", [0, 1], ids=["manager's node", "replica's node"])
 @pytest.mark.parametrize("spare", [False, True])
@@ -152,6 +154,7 @@ def test_the_gateway_of_an_emptied_node_keeps_serving(world, node, spare):
     assert not world.ray.actor_processes()
 
 
+@pytest.mark.slow
 @pytest.mark.world(nodes=3)
 @pytest.mark.parametrize("stored", [False, True])
 def test_a_joined_process_calls_the_other_nodes(world, stored):
@@ -163,6 +166,7 @@ def test_a_joined_process_calls_the_other_nodes(world, stored):
             time.sleep(1)
 
 
+@pytest.mark.sampled
 @pytest.mark.world(nodes=3)
 @pytest.mark.parametrize("emptied_again", [False, True])
 def test_a_joined_process_restores_an_actor_that_every_node_has_lost(world, emptied_again):
@@ -185,6 +189,7 @@ def test_a_join_does_not_report_a_surviving_actor_as_stopped(world):
         tally.join()
 
 
+@pytest.mark.slow
 @pytest.mark.world(nodes=3)
 @pytest.mark.parametrize("node", [0, 1])
 @pytest.mark.parametrize(
@@ -199,6 +204,7 @@ def test_a_creation_survives_an_emptied_node(world, step, node):
     assert becomes_healthy(tally)
 
 
+@pytest.mark.slow
 @pytest.mark.world(nodes=3)
 @pytest.mark.parametrize("step", ["covers", "settle"])
 def test_a_move_ends_although_its_new_node_is_emptied(world, step):
@@ -210,6 +216,7 @@ def test_a_move_ends_although_its_new_node_is_emptied(world, step):
     assert tally.value() == 1
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("pool", [None, "pool"])
 def test_a_watch_outlasts_a_restore_that_waits_for_the_disk(world, pool):
     rayrdma.init(world.disk.path)

@@ -36,6 +36,7 @@ def lose(name: str) -> None:
     ray.kill(info.gateways.manager)
 
 
+@pytest.mark.slow
 @pytest.mark.world(modules=[handle_features])
 @pytest.mark.usefixtures("stored")
 @pytest.mark.parametrize(
@@ -52,6 +53,7 @@ def test_every_feature_survives_in_the_same_ray(placement: str, lost: bool) -> N
     assert not failed, "\n".join(f"{name}\n{error}" for name, error in failed.items())
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_every_feature_survives_in_the_next_ray(private: tuple[str, Path], tmp_path: Path) -> None:
     command = [sys.executable, "-m", "tests.actors.handle_features", str(tmp_path)]
@@ -102,6 +104,7 @@ def test_a_watch_warns_when_its_actor_is_stopped(shares: str | None, caplog: pyt
         rayrdma.get_actor("watched")
 
 
+@pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.usefixtures("on_ray")
 def test_a_stopped_actor_leaves_no_connection_in_its_caller() -> None:

@@ -68,6 +68,7 @@ def lose_everything(world):
     wait_for(lambda: not actor_names())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("first", [None, "pool"])
 @pytest.mark.parametrize("second", [None, "pool"])
 @pytest.mark.parametrize("lose", [lose_everything, restart_cluster])
@@ -117,6 +118,7 @@ def test_a_pool_that_another_thread_restores_during_a_creation_is_searched(world
         stored(pool="another")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("creates", [False, True], ids=["lookup", "creation"])
 def test_an_actor_that_leaves_its_pool_during_a_search_of_the_storage_is_found(world, stored, creates):
     start_move(stored(pool="pool"))
@@ -155,6 +157,7 @@ def test_a_transaction_follows_two_restores_of_its_pool(world, stored):
     assert rayrdma.transaction((left.add,), (right.add,)) == [2, 2]
 
 
+@pytest.mark.slow
 @pytest.mark.world(nodes=3)
 def test_a_slow_caller_replaces_a_lost_pool_but_not_its_successor(world):
     def replace_the_pool():
@@ -170,6 +173,7 @@ def test_a_slow_caller_replaces_a_lost_pool_but_not_its_successor(world):
     assert newer[0].add() == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pool_is_taken", [True, False], ids=["with its pool", "by itself"])
 def test_a_takeover_includes_an_actor_that_is_leaving_its_pool(world, stored, pool_is_taken):
     def take_over(path):
@@ -206,6 +210,7 @@ def test_a_slow_move_does_not_delete_an_actor_that_was_lost_after_moving(world, 
     assert get(world.disk.path).add() == 3
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("step", ["convert_to_stand_alone", "create_actor"])
 def test_a_slow_move_does_not_revive_an_actor_that_was_stopped_after_moving(world, stored, step):
     def is_joiner(*args):
@@ -256,6 +261,7 @@ def test_a_move_after_a_takeover_outlasts_a_claim_by_the_previous_owner(world, s
     assert in_client(world, take_over, world.disk.path, node=node).result() == 2
 
 
+@pytest.mark.slow
 @pytest.mark.world(nodes=3)
 def test_an_actor_does_not_expire_while_its_creator_waits_for_a_silent_node(world):
     before(world, actor_ref, "_check_no_firewall", lambda: world.network.partition(world.kernel.nodes[2:]))

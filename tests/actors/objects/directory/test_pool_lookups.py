@@ -110,6 +110,7 @@ def test_a_busy_pool_is_awaited_with_one_warning(fake: FakeCluster, caplog: pyte
     ]
 
 
+@pytest.mark.slow
 def test_a_full_disk_fails_only_the_lookups_that_depend_on_it(
     clean_world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -38,6 +38,7 @@ from tests.cli.command import environment
 live = pytest.mark.live
 
 
+@pytest.mark.slow
 @live
 @pytest.mark.versions
 def test_they_are_found_shown_and_stopped_by_their_names(on_ray, capfd):
@@ -198,6 +199,7 @@ class Meter:
 """
 
 
+@pytest.mark.slow
 @live
 def test_each_keeps_its_own_version_and_one_leaves_for_a_module_that_the_pool_lacks(on_ray, tmp_path):
     things = rayrdma.Dict("things", shares="meters")
@@ -215,6 +217,7 @@ def test_each_keeps_its_own_version_and_one_leaves_for_a_module_that_the_pool_la
         rayrdma.get_actor(name).stop()
 
 
+@pytest.mark.slow
 @live
 def test_the_next_cluster_has_each_of_them_and_each_has_a_backup(on_ray, tmp_path, monkeypatch, capfd):
     monkeypatch.setenv("RAYRDMA_STORAGE_PATH", str(tmp_path))
@@ -243,6 +246,7 @@ def test_the_next_cluster_has_each_of_them_and_each_has_a_backup(on_ray, tmp_pat
     assert gone("a")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_module", [True, False])
 def test_another_python_takes_the_classes_of_members_from_their_modules(has_module):
     class Local:

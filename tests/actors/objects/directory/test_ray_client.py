@@ -24,6 +24,7 @@ print(rayrdma.Counter("outside").add())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.versions
 def test_who_uses_ray_client_makes_objects_and_finds_those_of_others(on_ray: str) -> None:

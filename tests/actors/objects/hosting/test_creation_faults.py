@@ -44,6 +44,7 @@ def becomes_healthy(actor):
     return False
 
 
+@pytest.mark.sampled
 @at_each_step
 @stored_or_not
 @pytest.mark.parametrize("lost", [[1], [1, 2]], ids=["manager", "manager and another"])
@@ -61,6 +62,7 @@ def test_a_pool_whose_creator_is_lost_with_its_node_blocks_no_name(world, step, 
     assert pooled.options(name="second").remote().add() == 1
 
 
+@pytest.mark.sampled
 @at_each_step
 @stored_or_not
 def test_a_creation_survives_the_death_of_its_manager(world, step, stored):
@@ -136,6 +138,7 @@ def test_a_log_time_that_changes_while_it_cannot_be_saved_is_retried_with_its_la
     assert max(written) - min(written) <= 2 * SAVED_OFFSET_TOLERANCE_NS
 
 
+@pytest.mark.slow
 def test_a_full_node_is_skipped_as_a_replacement(world):
     tally = Tally.remote()
     world.host.fill_shared_memory(world.add_node())
@@ -149,6 +152,7 @@ def test_a_single_node_creation_survives_the_death_of_its_manager(world):
     assert rayrdma.replicated(machines=1)(Tally.__wrapped__).options(name="tally").remote().add() == 1
 
 
+@pytest.mark.slow
 @stored_or_not
 @pytest.mark.parametrize("victim", ["manager", "node"])
 def test_callers_do_not_notice_a_crash_during_a_move_out_of_a_pool(world, stored, victim):
@@ -199,6 +203,7 @@ def test_a_refused_creation_leaves_nothing_behind_if_its_creator_is_gone(clean_w
     assert not clean_world.ray.actor_processes()
 
 
+@pytest.mark.sampled
 @stored_or_not
 @pytest.mark.parametrize("machines", [1, 3])
 def test_a_new_actor_does_not_adopt_the_ray_actors_of_its_predecessor(world, stored, machines):

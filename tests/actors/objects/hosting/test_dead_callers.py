@@ -2,6 +2,7 @@
 
 import time
 
+import pytest
 import ray
 
 from rayrdma.model.regions import ENCODE
@@ -32,6 +33,7 @@ def test_the_commands_of_a_dead_caller_do_not_block_its_gateway(world):
     assert ray.get(tally.add.remote(), timeout=5) == 1
 
 
+@pytest.mark.slow
 def test_the_commands_of_a_slow_caller_execute_once_their_predecessor_arrives(world):
     tally = Tally.remote()
     commands, results = send_early(tally, 3)

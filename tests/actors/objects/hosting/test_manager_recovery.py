@@ -129,6 +129,7 @@ def test_the_name_of_an_actor_that_is_not_stored_is_released_with_its_shared_mem
     shop.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_full_file_systems_during_restarts_and_restores(private: tuple[str, Path], tmp_path: Path) -> None:
     require_user_namespaces()

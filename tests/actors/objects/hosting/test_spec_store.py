@@ -30,6 +30,7 @@ rayrdma.replicated(replicas=1)(Blob).options(name="blob").remote()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_a_manager_restarts_with_a_large_first_state_after_its_job_has_ended(on_ray: str) -> None:
     subprocess.run([sys.executable, "-c", CREATES], check=True, capture_output=True)

@@ -50,6 +50,7 @@ def add_two_nodes(world):
     return world.add_node(), world.add_node()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("stored", [False, True])
 @pytest.mark.parametrize("pool", [None, "pool"])
 def test_an_actor_spreads_under_load_and_then_survives_without_its_first_node(world, caplog, pool, stored):
@@ -64,6 +65,7 @@ def test_an_actor_spreads_under_load_and_then_survives_without_its_first_node(wo
     assert results == [*range(2, 2 + len(results))]
 
 
+@pytest.mark.slow
 @pytest.mark.world(nodes=2)
 def test_an_actor_outlives_the_node_on_which_it_was_created(world):
     tally = create_on_second_node(world)
@@ -84,6 +86,7 @@ def test_an_actor_that_has_not_spread_is_lost_with_its_node(world):
     assert create().add() == 2
 
 
+@pytest.mark.slow
 def test_an_actor_that_was_restored_on_one_node_spreads(world):
     create(storage_path=world.disk.path)
     restart_cluster(world)
@@ -93,6 +96,7 @@ def test_an_actor_that_was_restored_on_one_node_spreads(world):
     assert results == [*range(2, 2 + len(results))]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("step", ["record_spread", "open_to_other_nodes", "_reserve_new_nodes"])
 def test_spreading_continues_after_the_manager_is_killed(world, step):
     owner = {"record_spread": manager_actor, "open_to_other_nodes": LogDirectory}.get(step, placement.MemoryPlacement)
@@ -112,6 +116,7 @@ def test_spreading_continues_after_the_manager_is_killed(world, step):
     assert (len(victims), results) == (1, [*range(2, 2 + len(results))])
 
 
+@pytest.mark.slow
 def test_an_actor_keeps_its_log_if_both_new_nodes_are_lost_while_it_spreads(world):
     reserve, tally, nodes = placement.MemoryPlacement._reserve_new_nodes, create(), []
 
@@ -142,6 +147,7 @@ class Sleeper(Tally):
         return "awake"
 
 
+@pytest.mark.slow
 def test_a_handle_from_before_the_spread_outlives_the_directory_on_its_node(world):
     sleeper = rayrdma.replicated(Sleeper).remote()
     assert ray.get(sleeper.nap.remote(0.1)) == "awake"
@@ -153,6 +159,7 @@ def test_a_handle_from_before_the_spread_outlives_the_directory_on_its_node(worl
     assert ray.get(nap, timeout=100) == "awake"
 
 
+@pytest.mark.slow
 def test_a_waiting_caller_and_a_watch_continue(world):
     queue, tally, seen = rayrdma.Queue(), create(), []
     tally.get.on_change(seen.append)
@@ -246,6 +253,7 @@ class Unrepeatable(Tally):
         return self.count
 
 
+@pytest.mark.slow
 def test_an_actor_does_not_spread_while_only_its_leader_has_the_right_state(world):
     world.linker.patch(manager_actor, "SPREAD_CHECK_INTERVAL_S", 0.5)
     tally = rayrdma.replicated(Unrepeatable).remote()

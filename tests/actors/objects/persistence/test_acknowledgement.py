@@ -24,6 +24,7 @@ from tests.actors.leftovers import wait_for
 from tests.actors.objects.persistence.test_storing import begin, leading, log_of, spec_of, stored_slots
 
 
+@pytest.mark.slow
 def test_a_process_that_leads_as_soon_as_it_is_back_stores_what_the_log_holds(tmp_path: Path) -> None:
     first, _ = begin(spec_of(tmp_path))
     with log_of(first) as folder:
@@ -36,6 +37,7 @@ def test_a_process_that_leads_as_soon_as_it_is_back_stores_what_the_log_holds(tm
     assert begin(spec_of(tmp_path))[1] == 6
 
 
+@pytest.mark.slow
 def test_who_asks_in_the_leaders_process_hears_only_what_is_stored(tmp_path: Path, monkeypatch: Any) -> None:
     """With remote memories, a slot is decided while its caller waits, and not when it is submitted."""
     first, _ = begin(spec_of(tmp_path))
@@ -76,6 +78,7 @@ def test_what_a_predecessor_has_stored_is_not_stored_as_what_follows(tmp_path: P
     assert stored_slots(first) in [(0, [1, 2]), (0, [1, 2, 3])]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("flush_seconds", "stored"), [(0.1, 3), (1_000.0, 0)])
 def test_who_would_rather_lose_something_does_not_wait(tmp_path: Path, flush_seconds: float, stored: int) -> None:
     first = spec_of(tmp_path)

@@ -127,11 +127,13 @@ SCENARIOS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_an_actor_exists_until_it_is_stopped(world, name):
     SCENARIOS[name](world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("patch", PATCHES, ids=lambda patch: patch.name)
 def test_a_mutant_is_caught(world, patch, monkeypatch):
     install(Mutant(patch.name, "", patch.edits), monkeypatch)
@@ -139,6 +141,7 @@ def test_a_mutant_is_caught(world, patch, monkeypatch):
         SCENARIOS[patch.told_by](world)
 
 
+@pytest.mark.slow
 def test_a_pool_is_not_restored_until_an_obsolete_stop_marker_is_gone(world):
     def fail():
         raise EnvironmentProblem("the disk is full")
@@ -150,6 +153,7 @@ def test_a_pool_is_not_restored_until_an_obsolete_stop_marker_is_gone(world):
     assert items(world) == [1]
 
 
+@pytest.mark.slow
 def test_a_damaged_stop_marker_neither_revives_nor_deletes_the_actor(world):
     interrupt_after_publication(world).stop()
     (marker,) = own_files(world)
@@ -160,6 +164,7 @@ def test_a_damaged_stop_marker_neither_revives_nor_deletes_the_actor(world):
         get(world).get()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("step", [(PoolHandover, "catch_up"), (manager_actor, "publish_epoch")], ids=["live", "frozen"])
 def test_a_restored_pool_deletes_an_abandoned_provisional_epoch(world, step):
     Move(world, step)
@@ -171,6 +176,7 @@ def test_a_restored_pool_deletes_an_abandoned_provisional_epoch(world, step):
     assert items(world) == []
 
 
+@pytest.mark.slow
 def test_a_restored_pool_keeps_a_published_epoch(world):
     interrupt_after_publication(world)
     restart_cluster(world)
@@ -185,12 +191,14 @@ def listed(world):
     return sorted(names)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("step", [(manager_actor, "publish_epoch"), (PoolHandover, "announce")], ids=lambda s: s[1])
 def test_a_moving_actor_is_listed_once(world, step):
     Move(world, step)
     assert listed(world) == ["neighbour", "notes", POOL]
 
 
+@pytest.mark.slow
 def test_a_stopped_actor_is_neither_listed_nor_backed_up_from_its_frozen_record(world, tmp_path):
     interrupt_after_publication(world).stop()
     assert listed(world) == ["neighbour", POOL]
@@ -213,6 +221,7 @@ def test_stopping_an_actor_whose_move_fails_deletes_what_the_move_has_stored(wor
     assert items(world) is None
 
 
+@pytest.mark.slow
 def test_stopping_a_frozen_record_reports_that_another_cluster_runs_the_actor(world):
     def stop():
         get(world, "neighbour")

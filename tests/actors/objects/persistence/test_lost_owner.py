@@ -13,6 +13,7 @@ def lead(tally):
     time.sleep(60)
 
 
+@pytest.mark.sampled
 @pytest.mark.world
 @pytest.mark.parametrize("tenths", range(10))
 def test_a_joined_leader_does_not_block_the_restore_after_shared_memory_was_emptied(world, tenths):

@@ -11,6 +11,7 @@ from rayrdma.replication.pools.member_table import MAX_MEMBER_BYTES
 from tests.simulated import restart_cluster
 
 
+@pytest.mark.slow
 def test_the_reason_for_a_move_survives_restores_and_snapshots(world):
     rayrdma.init(world.disk.path)
     things = rayrdma.Dict(name="things")

@@ -143,6 +143,7 @@ def cluster(request, tmp_path, monkeypatch):
 pooled_only = pytest.mark.parametrize("cluster", ["pooled"], indirect=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("library", "difference", "accepted"),
     [
@@ -165,6 +166,7 @@ def test_a_replay_that_differs_is_refused_until_accepted(cluster, monkeypatch, c
     assert cluster.rows() == accepted
 
 
+@pytest.mark.slow
 def test_a_replay_cannot_be_accepted_where_the_actor_cannot_be_loaded(cluster, monkeypatch):
     with cluster.run():
         cluster.call("scale", 3)
@@ -174,6 +176,7 @@ def test_a_replay_cannot_be_accepted_where_the_actor_cannot_be_loaded(cluster, m
     assert "produces a different state" in cluster.troubles()["ledger"]
 
 
+@pytest.mark.slow
 def test_a_refused_restore_loses_nothing(cluster, monkeypatch):
     with cluster.run():
         cluster.call("scale", 3)
@@ -185,6 +188,7 @@ def test_a_refused_restore_loses_nothing(cluster, monkeypatch):
     assert cluster.rows() == [3]
 
 
+@pytest.mark.sampled
 def test_a_backup_keeps_the_outcomes(cluster, monkeypatch, tmp_path):
     with cluster.run():
         cluster.call("scale", 3)
@@ -196,6 +200,7 @@ def test_a_backup_keeps_the_outcomes(cluster, monkeypatch, tmp_path):
         copy.rows()
 
 
+@pytest.mark.sampled
 def test_results_that_vary_do_not_prevent_a_restore(cluster):
     with cluster.run():
         cluster.call("process_id")
@@ -206,6 +211,7 @@ def test_results_that_vary_do_not_prevent_a_restore(cluster):
     assert cluster.rows() == [3]
 
 
+@pytest.mark.slow
 def test_a_replayed_state_is_not_replayed_again(cluster, monkeypatch):
     with cluster.run():
         cluster.call("scale", 3)
@@ -241,6 +247,7 @@ def test_the_ttl_of_an_actor_that_is_withheld_does_not_run(cluster, monkeypatch)
         assert [record.name for record in pool.records.values() if pool.is_expired(record, later)] == ["neighbour"]
 
 
+@pytest.mark.slow
 @pooled_only
 def test_a_downtime_does_not_count_against_a_ttl_after_a_second_restore(cluster, monkeypatch):
     cluster.ttl, wall = 3_600, time.time_ns
@@ -254,6 +261,7 @@ def test_a_downtime_does_not_count_against_a_ttl_after_a_second_restore(cluster,
             assert [pool.is_expired(record, now) for record in pool.records.values()] == [False, False]
 
 
+@pytest.mark.slow
 @pooled_only
 def test_a_transaction_that_differs_refuses_the_pool(cluster, monkeypatch):
     with cluster.run():
@@ -266,6 +274,7 @@ def test_a_transaction_that_differs_refuses_the_pool(cluster, monkeypatch):
     assert cluster.rows() == [6]
 
 
+@pytest.mark.sampled
 def test_a_call_that_ends_the_replay_is_named(cluster, monkeypatch):
     with cluster.run():
         cluster.call("scale", 3)
@@ -274,6 +283,7 @@ def test_a_call_that_ends_the_replay_is_named(cluster, monkeypatch):
         cluster.rows()
 
 
+@pytest.mark.sampled
 def test_an_idle_actor_is_restored_without_a_replay(cluster, monkeypatch):
     with cluster.run():
         cluster.call("scale", 3)
@@ -283,6 +293,7 @@ def test_an_idle_actor_is_restored_without_a_replay(cluster, monkeypatch):
     assert cluster.rows() == [3]
 
 
+@pytest.mark.sampled
 def test_calls_continue_while_a_snapshot_does_not_fit_on_the_disk(cluster, monkeypatch, caplog):
     is_full, execute = True, storage_files.Folder.execute
 
@@ -307,6 +318,7 @@ def test_calls_continue_while_a_snapshot_does_not_fit_on_the_disk(cluster, monke
     assert cluster.rows() == [3, 4]
 
 
+@pytest.mark.sampled
 def test_an_exception_with_its_own_constructor_is_kept(cluster, monkeypatch):
     with cluster.run():
         cluster.call("decline")
@@ -316,6 +328,7 @@ def test_an_exception_with_its_own_constructor_is_kept(cluster, monkeypatch):
     assert (str(kept), kept.card, str(wrapped)) == ("visa: no money", "visa", "amex: stolen")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("how", ["unpicklable", "unloadable"])
 def test_a_call_that_leaves_a_state_that_cannot_be_copied_is_refused(cluster, how):
     with cluster.run():
@@ -325,6 +338,7 @@ def test_a_call_that_leaves_a_state_that_cannot_be_copied_is_refused(cluster, ho
     assert cluster.rows() == [3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster", ["stand-alone"], indirect=True)
 def test_a_state_that_was_spoiled_unnoticed_has_a_way_back(cluster, monkeypatch, tmp_path):
     """Calls are only sampled for this, so one may get through."""
@@ -350,6 +364,7 @@ def test_a_step_that_hangs_is_named():
     assert call_in_subprocess(hang) == "replaying Ledger.add does not end"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster", ["stand-alone"], indirect=True)
 def test_ls_imports_nothing_from_the_working_directory(cluster, tmp_path):
     with cluster.run():
@@ -361,6 +376,7 @@ def test_ls_imports_nothing_from_the_working_directory(cluster, tmp_path):
     assert [(each["name"], each["trouble"]) for each in json.loads(listed)] == [("ledger", "")]
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_a_program_that_owns_its_ray_leaves_nothing_to_replay(authenticated, tmp_path):
     program = """if True:
@@ -377,6 +393,7 @@ def test_a_program_that_owns_its_ray_leaves_nothing_to_replay(authenticated, tmp
     ] == [(), ()]
 
 
+@pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.parametrize("pool", [None, "test"])
 def test_an_exception_with_its_own_constructor_arrives_through_ray(on_ray, pool):

@@ -55,6 +55,7 @@ def test_a_restore_that_finds_a_port_closed_keeps_what_is_stored(
         shop.stop()
 
 
+@pytest.mark.slow
 def test_a_failed_read_does_not_end_the_retention_of_earlier_clusters(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -97,6 +97,7 @@ def sell(spec: ActorSpec, *numbers: int) -> None:
     run_storage_steps(files, journal.store([*map(ENCODE, batches)]))
 
 
+@pytest.mark.slow
 def test_the_next_cluster_has_what_was_answered_until_the_object_is_stopped(tmp_path: Path) -> None:
     first, sold = begin(spec_of(tmp_path))
     assert sold == 0
@@ -113,6 +114,7 @@ def test_the_next_cluster_has_what_was_answered_until_the_object_is_stopped(tmp_
     assert begin(spec_of(tmp_path))[1] == 0
 
 
+@pytest.mark.slow
 def test_states_are_kept_until_somebody_says_another_time(tmp_path: Path) -> None:
     settings = Settings(3, 3, None, NO_LIMIT, {}, {}, False)
     spec = spec_of(tmp_path)
@@ -162,6 +164,7 @@ def stored_slots(spec: ActorSpec) -> tuple[int, list[int]]:
     return there.slot, [read_stored_batch(batch)[0].time for batch in there.batches]
 
 
+@pytest.mark.slow
 def test_the_next_cluster_has_the_class_that_the_object_was_upgraded_to(tmp_path: Path) -> None:
     first, _ = begin(spec_of(tmp_path))
     sell(first, 3)
@@ -263,6 +266,7 @@ def as_another_python(spec: ActorSpec) -> None:
     files.execute(Put(name, ENCODE(msgspec.structs.replace(read_snapshot(state), python="3.0"))))
 
 
+@pytest.mark.slow
 def test_another_python_takes_classes_from_their_modules(tmp_path: Path) -> None:
     spec = replace(spec_of(tmp_path, decorated_shop.Shop._kind), kind=decorated_shop.Shop.label)
     for sold in (3, 6):
@@ -432,6 +436,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", "--lazy", tmp_path], check=True)
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_calls_wait_while_the_disk_is_full(on_ray: str, small_disk: Path) -> None:
     shop = rayrdma.replicated(storage_path=small_disk)(Shop).options(name="shop").remote()
@@ -452,6 +457,7 @@ def test_calls_wait_while_the_disk_is_full(on_ray: str, small_disk: Path) -> Non
     shop.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_nothing_is_lost_when_all_of_ray_stands_still_or_is_killed() -> None:
     kills = StorageKills(counters=20)

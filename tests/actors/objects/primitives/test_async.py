@@ -79,6 +79,7 @@ def holds_nothing(lock: Any) -> bool:
     return not (lock._held or lock._lease_renewer()._held or lock._call("holders"))
 
 
+@pytest.mark.sampled
 @pytest.mark.simulated_cluster(seeds=2, faults=True)
 @pytest.mark.parametrize("permits", [1, 2])
 def test_tasks_and_threads_that_share_an_object_exclude_each_other(cluster: SimulatedCluster, permits: int) -> None:
@@ -109,6 +110,7 @@ def test_tasks_and_threads_that_share_an_object_exclude_each_other(cluster: Simu
     assert holds_nothing(lock)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("wrap", [lambda call: call, asyncio.shield, lambda call: asyncio.wait_for(call, 60)])
 def test_a_task_releases_its_own_permit(cluster: SimulatedCluster, wrap: Callable[[Any], Any]) -> None:
     permits, tokens = rayrdma.Semaphore(3), set()
@@ -189,6 +191,7 @@ def test_a_wait_times_out_while_the_loop_runs_and_the_lease_is_renewed(
     assert max(later - earlier for earlier, later in pairwise(ticks)) < 0.1
 
 
+@pytest.mark.sampled
 @ROUTES
 @pytest.mark.parametrize("contended", [False, True])
 def test_a_cancelled_acquire_keeps_no_permit(cluster: SimulatedCluster, route: str, contended: bool) -> None:
@@ -214,6 +217,7 @@ def test_a_cancelled_acquire_keeps_no_permit(cluster: SimulatedCluster, route: s
     cluster.run(main())
 
 
+@pytest.mark.sampled
 @ROUTES
 def test_a_cancelled_release_completes(cluster: SimulatedCluster, route: str) -> None:
     permits = routed(rayrdma.Semaphore(2), route)
@@ -324,6 +328,7 @@ def test_a_cancelled_party_does_not_count(cluster: SimulatedCluster, monkeypatch
     cluster.run(main())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["plain", "async", "failing"])
 def test_the_last_party_runs_the_action(cluster: SimulatedCluster, kind: str) -> None:
     events = []
@@ -388,6 +393,7 @@ def test_take_lends_an_item_to_an_async_block(cluster: SimulatedCluster) -> None
     assert jobs.empty()
 
 
+@pytest.mark.sampled
 @ROUTES
 def test_a_cancelled_take_returns_its_item_unless_the_block_completed(cluster: SimulatedCluster, route: str) -> None:
     jobs, completed = routed(rayrdma.Queue(), route), []
@@ -445,6 +451,7 @@ def test_dict_counter_and_agreement(cluster: SimulatedCluster, route: str) -> No
     cluster.run(main())
 
 
+@pytest.mark.slow
 def test_a_deadlock_of_tasks_is_reported(cluster: SimulatedCluster) -> None:
     lock = rayrdma.Lock()
 

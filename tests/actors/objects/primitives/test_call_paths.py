@@ -84,6 +84,7 @@ def ways(on_ray: str) -> Iterator[dict[str, Callable[..., Any]]]:
         thing.stop()
 
 
+@pytest.mark.slow
 def test_it_answers_as_the_plain_object(ways: dict[str, Callable[..., Any]]) -> None:
     @settings(max_examples=10)
     @given(st.lists(st.tuples(st.sampled_from(WAYS), CALLS), max_size=20))

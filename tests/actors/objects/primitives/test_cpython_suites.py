@@ -63,6 +63,7 @@ CASES = [
 del Dicts, Locks, Semaphores, Barriers  # else pytest finds them by itself
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("kind", "name"), CASES)
 def test_as_in_python(near: None, monkeypatch: pytest.MonkeyPatch, kind: Any, name: str) -> None:
     # These wait for threads that renew leases.

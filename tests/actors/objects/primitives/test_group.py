@@ -84,6 +84,7 @@ def test_they_agree_whoever_is_killed(trainers: list[Any]) -> None:
     assert ray.get(trainers[leader].agree.remote("best/2", "back")) == "next"  # Ray started it again
 
 
+@pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.parametrize("protocol", [ProtectedMemoryPaxos, PaxosTwoPhase, FastAndRobust], ids=lambda each: each.name)
 def test_they_run_any_protocol(trainers: list[Any], protocol: Any) -> None:
@@ -96,6 +97,7 @@ def test_they_run_any_protocol(trainers: list[Any], protocol: Any) -> None:
         assert decided == [decided[0]] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_who_comes_late_to_a_run_is_told_its_decision(trainers: list[Any]) -> None:
     decided = ray.get(

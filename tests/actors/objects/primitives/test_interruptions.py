@@ -285,6 +285,7 @@ async def check_cancellations(jobs: rayrdma.Queue) -> None:
             assert jobs.empty()
 
 
+@pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.parametrize(("shares", "through_ray"), [("default", False), (None, False), ("default", True)])
 def test_real_primitives_lose_nothing(

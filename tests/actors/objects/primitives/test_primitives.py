@@ -232,6 +232,7 @@ def party(barrier: rayrdma.Barrier, killed: Path, again: Path) -> int:
     return barrier.wait()
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_a_party_that_was_killed_counts_once(on_ray: str, tmp_path: Path) -> None:
     barrier = rayrdma.Barrier(3, "epoch", timeout=60)

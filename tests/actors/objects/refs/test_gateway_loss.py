@@ -9,6 +9,7 @@ import rayrdma
 from tests.simulation.actors import ledger_class
 
 
+@pytest.mark.sampled
 @pytest.mark.world(nodes=3)
 @pytest.mark.parametrize("lost", [1, 2])
 def test_calls_through_ray_avoid_a_replica_whose_node_was_lost(world, lost):

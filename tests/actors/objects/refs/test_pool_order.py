@@ -45,6 +45,7 @@ NESTED_CALLS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("only_ray", [False, True])
 @pytest.mark.parametrize("nested", NESTED_CALLS)
 def test_a_nested_call_does_not_overtake_remote_calls(actors, monkeypatch, nested, only_ray):
@@ -68,6 +69,7 @@ def test_the_order_survives_a_failover(simulated_cluster, actors):
     assert outer.add_to_other() == 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nested", NESTED_CALLS)
 def test_a_call_does_not_wait_for_the_argument_of_a_call_to_another_actor(actors, nested):
     inner, outer = actors

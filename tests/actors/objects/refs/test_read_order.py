@@ -51,6 +51,7 @@ WRITES = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("write", WRITES)
 def test_a_write_does_not_overtake_a_read(tally, write):
     for total in range(10):

@@ -55,6 +55,7 @@ def open_sessions(tally: Any, count: int) -> None:
             caller.open(uuid.uuid4().hex)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("tally", [None, "pool"], indirect=True)
 def test_sessions_are_reused_and_kept_alive(tally: Any, world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rayrdma.actors.objects.refs.ray_calls.SESSION_CHECK_AFTER_S", 0)
@@ -78,6 +79,7 @@ def test_sessions_are_reused_and_kept_alive(tally: Any, world: World, monkeypatc
     assert ray.get(slow, timeout=PATIENCE) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_no_handle_overtakes_a_call_that_timed_out_waiting_for_its_argument(tally: Any, tmp_path: Path) -> None:
     other = rayrdma.get_actor("tally")

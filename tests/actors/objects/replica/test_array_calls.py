@@ -51,6 +51,7 @@ class Buffer:
         return [int(each.sum()) for each in self.samples], float(self.weights[0])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("pool", [None, "pool"])
 def test_the_leader_loads_an_array_once(world, pool):
     buffer, sample = rayrdma.replicated(pool=pool)(Buffer).remote(), np.zeros(MB, np.uint8)
@@ -74,6 +75,7 @@ def test_an_argument_that_reads_the_clock_is_loaded_in_its_call(world, pool):
     assert buffer.has_stamp(Stamped())
 
 
+@pytest.mark.slow
 @on_any_nodes
 @pytest.mark.parametrize("size", [100_000, MB, 5 * MB])
 def test_the_ring_stays_small_and_a_restarted_replica_has_every_array(world, nodes, size):
@@ -96,6 +98,7 @@ def test_a_snapshot_does_not_change_with_an_array_of_the_state():
     assert not load(b"".join(snapshots._chunks[0].part.pieces)).weights.any()
 
 
+@pytest.mark.slow
 def test_large_calls_postpone_the_next_copy_of_a_large_state(world):
     drafts, begin_draft = [], Snapshots.begin_draft
     buffer, sample = rayrdma.replicated(Buffer).remote(capacity=10), np.ones(MB, np.uint8)

@@ -39,6 +39,7 @@ def findings(actor):
     return [*actor.status().nondeterministic]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("atomic", [False, True])
 def test_no_replica_digests_the_state_in_the_foreground(world, pool, atomic):
     jobs, forks, is_forked = rayrdma.replicated(pool=pool, atomic=atomic)(Jobs).remote(ROWS), [], []
@@ -50,6 +51,7 @@ def test_no_replica_digests_the_state_in_the_foreground(world, pool, atomic):
     assert set(is_forked) == {True}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("rows", [10, ROWS])
 def test_a_method_that_depends_on_the_order_of_a_set_is_found(world, pool, rows):
     jobs = rayrdma.replicated(pool=pool)(Jobs).remote(rows)
@@ -61,6 +63,7 @@ def test_a_method_that_depends_on_the_order_of_a_set_is_found(world, pool, rows)
     assert jobs.get_started() == started
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("rows", [10, ROWS])
 def test_a_method_whose_result_only_varies_is_not_replicated_by_state(world, pool, rows):
     jobs = rayrdma.replicated(pool=pool)(Jobs).remote(rows)
@@ -77,6 +80,7 @@ def test_the_trial_runs_in_the_foreground_if_the_leader_cannot_fork(world, pool)
     assert [*jobs.status().nondeterministic] == ["Jobs.start_any"]
 
 
+@pytest.mark.sampled
 def test_a_failed_fork_does_not_leave_a_call_untried(world, pool):
     def fail_in_fork(machine):
         if forks:
@@ -95,6 +99,7 @@ def test_a_failed_fork_does_not_leave_a_call_untried(world, pool):
     assert findings(jobs) == ["Jobs.start_any"]
 
 
+@pytest.mark.slow
 def test_a_finding_that_is_lost_with_its_actor_is_found_again(world, pool):
     stopped, jobs = (rayrdma.replicated(pool=pool)(Jobs).remote(ROWS) for _ in range(2))
     stopped.start_any()

@@ -24,6 +24,7 @@ class Table:
         self.count += 1
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("pool", [None, "pool"])
 @pytest.mark.parametrize("rows", [10, 30_000])
 def test_only_a_quick_state_is_checked_again(world, pool, rows):
@@ -50,6 +51,7 @@ def test_only_a_quick_state_is_checked_again(world, pool, rows):
     assert (infos[0].checks == checks) == is_slow
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", [1, 1_000])
 def test_a_number_that_is_a_size_is_still_checked(world, first):
     table = rayrdma.replicated(state_bytes=2 << 20)(Table).remote(30_000)

@@ -25,6 +25,7 @@ def accept_and_fail_over(cluster, actor):
     assert actor.get_secret() == secret
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_change_of_leader_does_not_undo_an_accept(seed):
     with SimulatedCluster(seed) as cluster:
@@ -44,6 +45,7 @@ def test_accepting_a_healthy_state_does_not_endanger_a_restore():
         assert actor.add() == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_accepted", [False, True], ids=["repaired", "accepted"])
 def test_restarted_replicas_start_from_the_published_state(is_accepted):
     with SimulatedCluster() as cluster:

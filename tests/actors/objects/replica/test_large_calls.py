@@ -48,6 +48,7 @@ def turns(world):
     return taken
 
 
+@pytest.mark.sampled
 @on_any_nodes
 def test_other_callers_do_not_wait_for_a_large_call(world, turns, pool, nodes):
     blobs = rayrdma.replicated(pool=pool)(Blobs).remote()
@@ -60,6 +61,7 @@ def test_other_callers_do_not_wait_for_a_large_call(world, turns, pool, nodes):
     assert blobs.sizes() == [0, 1, LARGE]
 
 
+@pytest.mark.sampled
 @on_any_nodes
 @pytest.mark.parametrize("size", [1_000, LARGE])
 @pytest.mark.parametrize("path", ["direct", "ray", "call_async"])

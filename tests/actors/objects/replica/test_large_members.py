@@ -123,6 +123,7 @@ class Scene:
         self.add(1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failure", [None, "no fork", "failed child"])
 def test_a_rollback_keeps_the_calls_that_ran_during_a_pickle(world, failure):
     scene = Scene(world, failure, atomic=True)
@@ -134,6 +135,7 @@ def test_a_rollback_keeps_the_calls_that_ran_during_a_pickle(world, failure):
     scene.check_recovery()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("atomic", [False, True])
 @pytest.mark.parametrize("size", [BALLAST_BYTES // 4, BALLAST_BYTES])
 def test_no_large_member_or_snapshot_is_pickled_in_the_foreground(world, size, atomic):
@@ -148,6 +150,7 @@ def test_no_large_member_or_snapshot_is_pickled_in_the_foreground(world, size, a
     scene.check_recovery()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("atomic", [False, True])
 def test_the_first_calls_of_a_method_pickle_nothing_in_the_foreground(world, atomic):
     scene = Scene(world, atomic=atomic)
@@ -159,6 +162,7 @@ def test_the_first_calls_of_a_method_pickle_nothing_in_the_foreground(world, ato
     scene.check_recovery()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failure", [None, "no fork", "failed child"])
 @pytest.mark.parametrize(("method", "cause"), [("keep_generator", "letters"), ("count_instance", "class attribute")])
 def test_a_first_call_that_fails_its_check_is_rolled_back(world, method, cause, failure):
@@ -170,6 +174,7 @@ def test_a_first_call_that_fails_its_check_is_rolled_back(world, method, cause, 
     scene.check_recovery()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("method", ["keep_in_slot", "keep_unloadable", "explode"])
 def test_the_check_covers_what_a_first_call_assigns(world, method):
     scene = Scene(world, state_bytes=70 << 20)
@@ -192,6 +197,7 @@ def note_a_setting_that_changes(actor, monkeypatch, calls):
     monkeypatch.setattr(math, "setting", "new")
 
 
+@pytest.mark.slow
 def test_a_members_first_transaction_replays_no_earlier_call(world, monkeypatch):
     first, second = Scene(world).actors
     note_a_setting_that_changes(first, monkeypatch, 7)
@@ -200,6 +206,7 @@ def test_a_members_first_transaction_replays_no_earlier_call(world, monkeypatch)
     assert first.get() == ["old"] * 7
 
 
+@pytest.mark.slow
 def test_a_call_is_kept_with_a_warning_if_its_savepoint_is_lost(world, monkeypatch):
     actor, warnings = Scene(world).actors[0], []
     note_a_setting_that_changes(actor, monkeypatch, 7)
@@ -212,6 +219,7 @@ def test_a_call_is_kept_with_a_warning_if_its_savepoint_is_lost(world, monkeypat
     assert actor.get() == ["old"] * 7
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("forks_fail", [False, True])
 def test_a_deterministic_member_survives_a_rollback_to_a_lost_checkpoint(world, forks_fail):
     scene = Scene(world, atomic=True)
@@ -227,6 +235,7 @@ def test_a_deterministic_member_survives_a_rollback_to_a_lost_checkpoint(world, 
     scene.check_recovery()
 
 
+@pytest.mark.slow
 def test_a_value_that_the_check_misses_stops_writes_until_it_is_removed(world):
     scene = Scene(world)
     scene.actors[0].hide_generator()

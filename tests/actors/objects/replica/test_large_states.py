@@ -74,6 +74,7 @@ class Scene:
         return {process: replica.incarnation for process, replica in self.cluster._replicas}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"replicas": 1}], ids=["followers", "alone"])
 def test_a_snapshot_is_renewed_without_a_pause(monkeypatch, options):
     with SimulatedCluster(storage=False) as cluster:
@@ -83,6 +84,7 @@ def test_a_snapshot_is_renewed_without_a_pause(monkeypatch, options):
         assert scene.events["_adopt_draft"] >= 2
 
 
+@pytest.mark.slow
 def test_a_leader_that_always_has_a_batch_in_flight_renews_its_snapshot_too(monkeypatch):
     with SimulatedCluster(storage=False, nodes=3) as cluster:
         scene = Scene(cluster, monkeypatch, replicas=1)
@@ -90,6 +92,7 @@ def test_a_leader_that_always_has_a_batch_in_flight_renews_its_snapshot_too(monk
         assert scene.events["take"] == 0 < scene.events["_adopt_draft"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("options", [{}, {"pool": "pool"}], ids=["stand-alone", "pooled"])
 @pytest.mark.parametrize("diverges", [False, True])
 def test_a_state_of_many_objects_is_digested_only_in_the_background(monkeypatch, options, diverges):
@@ -116,6 +119,7 @@ class Varying(Large):
         return self.hidden
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"pool": "pool"}], ids=["stand-alone", "pooled"])
 @pytest.mark.parametrize("diverges", [None, "before", "meanwhile"])
 def test_a_varying_result_is_cleared_in_the_background_unless_the_state_differs(monkeypatch, options, diverges):
@@ -148,6 +152,7 @@ class Loaded(list):
         return len(self)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kills_at", [None, 135, 399])
 def test_a_state_that_a_bulk_load_has_made_large_is_never_copied_in_the_foreground(monkeypatch, kills_at):
     take, copied = Snapshots.take, []
@@ -165,6 +170,7 @@ def test_a_state_that_a_bulk_load_has_made_large_is_never_copied_in_the_foregrou
         assert kills_at or max(copied, default=0) < 1 << 20
 
 
+@pytest.mark.slow
 def test_a_small_state_that_is_slow_to_copy_is_never_copied_in_the_foreground(monkeypatch):
     with SimulatedCluster(storage=False) as cluster:
         scene = Scene(cluster, monkeypatch, replicas=1)
@@ -175,6 +181,7 @@ def test_a_small_state_that_is_slow_to_copy_is_never_copied_in_the_foreground(mo
         assert scene.events["take"] == 0 < scene.events["_adopt_draft"]
 
 
+@pytest.mark.slow
 def test_a_bulk_load_does_not_wait_for_a_draft_that_it_outruns(monkeypatch):
     monkeypatch.setattr(host, "FORKED_CALL_NS", 400_000_000)
     monkeypatch.setattr("rayrdma.replication.consensus.snapshots.SLOW_COPY_BYTES", BALLAST_BYTES)
@@ -184,6 +191,7 @@ def test_a_bulk_load_does_not_wait_for_a_draft_that_it_outruns(monkeypatch):
         assert scene.events["take"] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("origin", "replicas"), [*product(["constructor", "one call", "restore"], [1, 3]), ("pool", 3)]
 )
@@ -207,6 +215,7 @@ def test_the_first_snapshot_of_a_large_state_needs_no_pause(monkeypatch, origin,
         assert longest < 0.03
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("storage", [False, True])
 def test_replicas_recover_from_a_snapshot_that_omits_the_initial_state(monkeypatch, storage):
     monkeypatch.setattr(host, "FORKED_CALL_NS", 10**12)  # no draft replaces that snapshot
@@ -223,6 +232,7 @@ def test_replicas_recover_from_a_snapshot_that_omits_the_initial_state(monkeypat
         assert actor.copy() == [bytes(BALLAST_BYTES), *range(2, 1000)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 @pytest.mark.parametrize(("replicas", "nodes"), [(2, 1), (3, 1), (3, 3)])
 def test_another_replica_takes_over_a_snapshot_without_serializing_the_state(monkeypatch, fault, replicas, nodes):
@@ -242,6 +252,7 @@ def snapshot_writer(scene):
     return max(scene.incarnations, key=lambda process: scene.incarnations[process].replica.snapshots.slot)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("idle_s", [0, 10])
 @pytest.mark.parametrize("replicas", [1, 2])
 def test_a_former_writer_of_snapshots_can_take_over_again(monkeypatch, replicas, idle_s):
@@ -256,6 +267,7 @@ def test_a_former_writer_of_snapshots_can_take_over_again(monkeypatch, replicas,
         assert scene.events["take"] == 0
 
 
+@pytest.mark.slow
 def test_a_successor_extends_a_snapshot_that_has_exceeded_its_budget(monkeypatch):
     with SimulatedCluster(storage=False) as cluster:
         scene = Scene(cluster, monkeypatch)
@@ -267,6 +279,7 @@ def test_a_successor_extends_a_snapshot_that_has_exceeded_its_budget(monkeypatch
         assert scene.events["take"] == 0
 
 
+@pytest.mark.slow
 def test_the_status_measures_a_large_state_in_the_background(monkeypatch):
     with SimulatedCluster(storage=False) as cluster:
         scene, forks, fork = Scene(cluster, monkeypatch), [], StandAloneExecutor.in_background
@@ -287,6 +300,7 @@ def test_a_late_measurement_keeps_the_growth_and_yields_to_a_newer_one(monkeypat
             assert sessions.size == 10 * BALLAST_BYTES + 7
 
 
+@pytest.mark.slow
 def test_a_replica_that_cannot_fork_copies_the_state_itself(monkeypatch):
     with SimulatedCluster(storage=False) as cluster:
         cluster._world.linker.patch(incarnation, "fork_call", lambda function, timeout_s: None)
@@ -295,6 +309,7 @@ def test_a_replica_that_cannot_fork_copies_the_state_itself(monkeypatch):
         assert scene.events["take"] > 0 == scene.events["_adopt_draft"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_all_replicas_may_be_killed_during_and_after_a_draft(monkeypatch, seed):
     with SimulatedCluster(seed, storage=False) as cluster:
@@ -310,6 +325,7 @@ def test_all_replicas_may_be_killed_during_and_after_a_draft(monkeypatch, seed):
         assert scene.events.keys() >= {"_adopt_draft", "install"}
 
 
+@pytest.mark.slow
 def test_a_follower_that_the_ring_has_overtaken_keeps_its_state(monkeypatch):
     with SimulatedCluster(storage=False) as cluster:
         scene = Scene(cluster, monkeypatch)
@@ -326,6 +342,7 @@ def test_a_follower_that_the_ring_has_overtaken_keeps_its_state(monkeypatch):
         assert (follower.machine.value.count, scene.events["install"]) == (scene.count, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failure", [None, "no fork", "failed child"])
 def test_a_digest_finds_a_divergence_that_no_result_shows(monkeypatch, failure):
     with SimulatedCluster(storage=False) as cluster:
@@ -339,6 +356,7 @@ def test_a_digest_finds_a_divergence_that_no_result_shows(monkeypatch, failure):
         assert "Large.add" in " ".join(scene.actor.status().nondeterministic)
 
 
+@pytest.mark.slow
 def test_a_restarted_replica_compares_its_digest_before_it_leads(monkeypatch):
     with SimulatedCluster(storage=False) as cluster:
         scene = Scene(cluster, monkeypatch, replicas=1)
@@ -352,6 +370,7 @@ def test_a_restarted_replica_compares_its_digest_before_it_leads(monkeypatch):
             cluster.advance(1)
 
 
+@pytest.mark.slow
 def test_long_entries_reach_the_followers_while_the_interpreter_exits(monkeypatch):
     monkeypatch.setattr(weakref.finalize, "_shutdown", True)  # as after weakref's exit handler
     with SimulatedCluster(storage=False) as cluster:
@@ -361,6 +380,7 @@ def test_long_entries_reach_the_followers_while_the_interpreter_exits(monkeypatc
         assert {each.machine.value.count for each in scene.incarnations.values()} == {scene.count}
 
 
+@pytest.mark.slow
 def test_a_hung_child_does_not_block_the_ring_for_long(monkeypatch):
     monkeypatch.setattr("rayrdma.replication.consensus.state.DRAFT_SPARE_BYTES", 1 << 18)
     with SimulatedCluster(storage=False) as cluster:
@@ -370,6 +390,7 @@ def test_a_hung_child_does_not_block_the_ring_for_long(monkeypatch):
         assert scene.events["take"] > 0
 
 
+@pytest.mark.slow
 def test_a_replica_that_ignores_background_digests_is_caught(monkeypatch):
     monkeypatch.setattr(
         Follower, "_take_deferred_digest", lambda follower: setattr(follower, "_deferred_digest", None) or 1
@@ -378,6 +399,7 @@ def test_a_replica_that_ignores_background_digests_is_caught(monkeypatch):
         test_a_digest_finds_a_divergence_that_no_result_shows(monkeypatch, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("diverges", [False, True])
 def test_a_restore_checks_a_background_digest(monkeypatch, diverges):
     with SimulatedCluster() as cluster:
@@ -395,6 +417,7 @@ def test_a_restore_checks_a_background_digest(monkeypatch, diverges):
             scene.add(1)
 
 
+@pytest.mark.slow
 def test_atomic_replicas_agree_through_rollbacks_audits_and_failovers():
     with SimulatedCluster() as cluster:
         actor = rayrdma.replicated(atomic=True)(Ledger).options(name="ledger").remote()

@@ -47,6 +47,7 @@ def by_call_async(total):
     return asyncio.run(gather())[1]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("add_and_get", [by_remote, by_call_async])
 @pytest.mark.parametrize(
     ("cls", "options"),

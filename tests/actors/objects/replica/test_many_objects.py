@@ -27,6 +27,7 @@ class Rows:
         return self.count
 
 
+@pytest.mark.slow
 def test_every_snapshot_is_checked_in_a_fork(world):
     forks, is_forked, fork, fingerprint = [], set(), host._ForkedCall.__init__, validation.fingerprint
     world.linker.patch(host._ForkedCall, "__init__", lambda *args: forks.append(1) or fork(*args) or forks.clear())

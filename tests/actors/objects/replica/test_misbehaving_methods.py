@@ -41,6 +41,7 @@ def held(spec):
             replica.leave()
 
 
+@pytest.mark.slow
 def test_a_restore_leaves_out_no_call_whose_arguments_lack_their_module(tmp_path, monkeypatch):
     (module := tmp_path / "amounts.py").write_text("class Amount(int): pass")
     monkeypatch.syspath_prepend(tmp_path)
@@ -66,6 +67,7 @@ def test_the_status_names_a_method_that_does_not_return(tmp_path):
     assert trouble.startswith(f"all calls wait for HardShop.enter, at {hard_shop.__file__}:")
 
 
+@pytest.mark.slow
 def test_a_message_that_a_whole_cluster_never_got_past_is_held_back(tmp_path):
     with held(restored(tmp_path)) as (_, call):  # which has no courier
         call("remind")

@@ -60,6 +60,7 @@ def has_stepped_down(caplog):
     return any("restarted to let another one repair it" in message for message in caplog.messages)
 
 
+@pytest.mark.sampled
 def test_a_leader_that_finds_its_divergence_in_a_nested_call_steps_down(cluster, caplog):
     outer, inner = create("pool", "outer"), create("pool", "inner")
     fail_over_to_a_diverged_replica(cluster, inner)
@@ -68,6 +69,7 @@ def test_a_leader_that_finds_its_divergence_in_a_nested_call_steps_down(cluster,
     assert (inner.get(), has_stepped_down(caplog)) == ([False, 1], True)
 
 
+@pytest.mark.sampled
 def test_a_leader_that_finds_its_divergence_in_a_nested_read_steps_down(cluster, caplog):
     outer, inner = create("pool", "outer"), create("pool", "inner")
     fail_over_to_a_diverged_replica(cluster, inner)
@@ -76,6 +78,7 @@ def test_a_leader_that_finds_its_divergence_in_a_nested_read_steps_down(cluster,
     assert (inner.get(), has_stepped_down(caplog)) == ([False], True)
 
 
+@pytest.mark.slow
 def test_accepting_the_state_lets_a_diverged_actor_leave_its_pool():
     with SimulatedCluster(seed=0) as cluster:
         notes, kernel = create("pool", "notes"), cluster._world.kernel

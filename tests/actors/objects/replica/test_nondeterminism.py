@@ -151,6 +151,7 @@ def assert_lasts(cluster, notes, expected):
     assert notes.get() == expected
 
 
+@pytest.mark.sampled
 @POOLS
 def test_an_expired_lease_stays_expired(cluster, pool):
     notes = create(pool)
@@ -161,6 +162,7 @@ def test_an_expired_lease_stays_expired(cluster, pool):
     assert (notes.alive(), notes.status().nondeterministic) == ([], {})
 
 
+@pytest.mark.sampled
 @POOLS
 def test_an_id_that_was_handed_out_stays_known(cluster, pool):
     notes = create(pool)
@@ -169,6 +171,7 @@ def test_an_id_that_was_handed_out_stays_known(cluster, pool):
     assert_lasts(cluster, notes, tickets)
 
 
+@pytest.mark.sampled
 @POOLS
 def test_each_job_of_a_set_is_handed_out_once(cluster, pool):
     jobs = [f"job {number}" for number in range(40)]
@@ -179,6 +182,7 @@ def test_each_job_of_a_set_is_handed_out_once(cluster, pool):
     assert sorted(given) == sorted(jobs)
 
 
+@pytest.mark.sampled
 @POOLS
 def test_a_call_appends_one_line_to_a_file(cluster, pool, tmp_path, caplog):
     notes, path = create(pool), tmp_path / "results"
@@ -190,6 +194,7 @@ def test_a_call_appends_one_line_to_a_file(cluster, pool, tmp_path, caplog):
     assert sum("Notes.write opens a file" in message for message in caplog.messages) == 1
 
 
+@pytest.mark.sampled
 @POOLS
 def test_an_import_or_a_time_zone_is_no_file_access(cluster, pool):
     notes = create(pool)
@@ -197,6 +202,7 @@ def test_an_import_or_a_time_zone_is_no_file_access(cluster, pool):
     assert notes.status().nondeterministic == {}
 
 
+@pytest.mark.sampled
 @POOLS
 def test_output_appears_once(cluster, pool, capsys, caplog):
     notes = create(pool)
@@ -205,6 +211,7 @@ def test_output_appears_once(cluster, pool, capsys, caplog):
     assert (capsys.readouterr().out.count("printed"), caplog.messages.count("logged")) == (1, 1)
 
 
+@pytest.mark.sampled
 def test_a_metric_is_recorded_once_and_validated_by_every_replica(cluster, capsys):
     notes = create(None)
     notes.measure({"site": "a"})
@@ -214,6 +221,7 @@ def test_a_metric_is_recorded_once_and_validated_by_every_replica(cluster, capsy
     assert (capsys.readouterr().out.count("recorded"), notes.status().nondeterministic) == (1, {})
 
 
+@pytest.mark.sampled
 @POOLS
 @pytest.mark.parametrize("method", ["add_declared", "add_through_declared"])
 def test_a_declared_method_needs_no_follower(cluster, pool, method):
@@ -225,6 +233,7 @@ def test_a_declared_method_needs_no_follower(cluster, pool, method):
     assert notes.get() == items + ["later"] * (method == "add_declared")
 
 
+@pytest.mark.slow
 def test_large_states_do_not_fill_the_ring(cluster):
     notes = create(None, "notes", 1 << 20)
     before, items = notes.status().applied, [notes.add_declared() for _ in range(20)]
@@ -232,6 +241,7 @@ def test_large_states_do_not_fill_the_ring(cluster):
     assert_lasts(cluster, notes, items)
 
 
+@pytest.mark.slow
 def test_a_declared_method_is_refused_on_a_huge_state(cluster):
     notes = create(None, "notes", HUGE)
     with pytest.raises(UsageError, match=r"^Notes\.add_declared was not executed, because .* exceeds 16 MB; do the"):
@@ -239,6 +249,7 @@ def test_a_declared_method_is_refused_on_a_huge_state(cluster):
     assert notes.get() == []
 
 
+@pytest.mark.sampled
 @POOLS
 @pytest.mark.parametrize("method", ["add_process", "add_process_quietly", "long_process"])
 @pytest.mark.parametrize("padding", [0, 200_000])
@@ -254,6 +265,7 @@ def test_a_follower_that_disagrees_is_repaired_within_a_second(cluster, pool, me
     assert_lasts(cluster, notes, items * 2)
 
 
+@pytest.mark.sampled
 @POOLS
 def test_a_rare_divergence_of_the_state_alone_is_found_by_an_audit_and_then_named(cluster, pool):
     notes = create(pool, "notes", 200_000)
@@ -278,6 +290,7 @@ def slot_sizes(monkeypatch):
     return sizes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("padding", [2 << 20, HUGE])
 def test_a_large_state_is_repaired_with_a_warning(cluster, caplog, slot_sizes, padding):
     notes = create(None, "notes", padding)
@@ -291,6 +304,7 @@ def test_a_large_state_is_repaired_with_a_warning(cluster, caplog, slot_sizes, p
     assert_lasts(cluster, notes, items)
 
 
+@pytest.mark.slow
 @POOLS
 def test_a_result_of_a_large_state_may_vary_too(cluster, pool):
     notes = create(pool, "notes", 2 << 20)
@@ -298,6 +312,7 @@ def test_a_result_of_a_large_state_may_vary_too(cluster, pool):
     assert_lasts(cluster, notes, [])
 
 
+@pytest.mark.slow
 def test_a_digest_shows_that_a_result_of_a_huge_state_only_varies(cluster):
     notes = create(None, "notes", HUGE)
     notes.process()
@@ -308,6 +323,7 @@ def test_a_digest_shows_that_a_result_of_a_huge_state_only_varies(cluster):
     assert notes.get() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_verify_works_on_a_huge_state(replicas):
     with SimulatedCluster() as cluster:
@@ -318,6 +334,7 @@ def test_verify_works_on_a_huge_state(replicas):
         assert notes.get() == items
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("padding", [0, 2 << 20])
 def test_a_state_that_has_just_become_huge_is_repaired_by_a_snapshot(cluster, slot_sizes, padding):
     notes = create(None, "notes", padding)
@@ -330,6 +347,7 @@ def test_a_state_that_has_just_become_huge_is_repaired_by_a_snapshot(cluster, sl
     assert_lasts(cluster, notes, items)
 
 
+@pytest.mark.slow
 def test_accepting_a_huge_state_is_no_call_of_a_method(cluster):
     notes = create(None, "notes", HUGE)
     notes.add(1)
@@ -349,6 +367,7 @@ class Cached(Notes):
         return self.add((self.guard is not None, len(self.seen)))
 
 
+@pytest.mark.sampled
 @POOLS
 def test_a_cached_property_that_is_not_pickled_is_not_compared(cluster, pool):
     notes = rayrdma.replicated(pool=pool)(Cached).options(name="notes").remote()
@@ -358,6 +377,7 @@ def test_a_cached_property_that_is_not_pickled_is_not_compared(cluster, pool):
     assert_lasts(cluster, notes, items)
 
 
+@pytest.mark.sampled
 def test_outgrowing_the_replication_by_state_causes_a_warning(cluster, tmp_path, caplog):
     notes = create()
     notes.write(str(tmp_path / "file"), "a")
@@ -367,6 +387,7 @@ def test_outgrowing_the_replication_by_state_causes_a_warning(cluster, tmp_path,
     assert sum("Notes.write opens a file; every replica runs it" in message for message in caplog.messages) == 1
 
 
+@pytest.mark.sampled
 def test_a_declared_method_cannot_grow_the_state_beyond_its_limit(cluster):
     notes = create()
     with pytest.raises(UsageError, match="exceeds 16 MB"):
@@ -378,6 +399,7 @@ def test_a_declared_method_cannot_grow_the_state_beyond_its_limit(cluster):
     notes.load(1)
 
 
+@pytest.mark.sampled
 @POOLS
 def test_a_batch_holds_one_large_state(cluster, pool):
     notes = create(pool, "notes", 10_000)
@@ -387,6 +409,7 @@ def test_a_batch_holds_one_large_state(cluster, pool):
     assert notes.status().applied - before >= 20
 
 
+@pytest.mark.sampled
 @POOLS
 def test_a_cached_property_that_a_command_changes_is_verified(cluster, pool):
     notes = create(pool, verify=True)
@@ -408,6 +431,7 @@ def test_an_override_is_declared_if_it_calls_the_declared_method():
     assert by_state_methods(Child) == {"add_declared", "add_through_declared", "_fetch"}
 
 
+@pytest.mark.sampled
 @POOLS
 def test_a_global_counter_causes_a_warning_and_gets_no_trial(cluster, pool):
     notes = create(pool)
@@ -418,6 +442,7 @@ def test_a_global_counter_causes_a_warning_and_gets_no_trial(cluster, pool):
         assert notes.next_id() == 4
 
 
+@pytest.mark.sampled
 def test_a_read_that_ignores_the_seed_causes_a_warning(cluster):
     notes = create()
     notes.reseed()
@@ -425,6 +450,7 @@ def test_a_read_that_ignores_the_seed_causes_a_warning(cluster):
         notes.sample()
 
 
+@pytest.mark.sampled
 def test_all_actors_of_a_transaction_are_repaired(cluster):
     first, second = create("pool"), create("pool", "second")
     items = [first.tell(second)]
@@ -432,6 +458,7 @@ def test_all_actors_of_a_transaction_are_repaired(cluster):
     assert_lasts(cluster, second, items)
 
 
+@pytest.mark.sampled
 @POOLS
 def test_a_result_may_vary_if_the_state_does_not(cluster, pool):
     notes = create(pool)
@@ -440,6 +467,7 @@ def test_a_result_may_vary_if_the_state_does_not(cluster, pool):
     assert notes.status().nondeterministic == {}
 
 
+@pytest.mark.sampled
 @POOLS
 @pytest.mark.parametrize("padding", [0, 2 << 20])
 def test_with_verify_an_acknowledged_result_survives_at_once(cluster, pool, padding):
@@ -450,6 +478,7 @@ def test_with_verify_an_acknowledged_result_survives_at_once(cluster, pool, padd
     assert_lasts(cluster, notes, items)
 
 
+@pytest.mark.sampled
 def test_with_verify_a_single_replica_logs_its_state(cluster):
     notes = create(verify=True, replicas=1, machines=1)
     began, items = cluster.now, [notes.add_process() for _ in range(5)]
@@ -457,6 +486,7 @@ def test_with_verify_a_single_replica_logs_its_state(cluster):
     assert_lasts(cluster, notes, items)
 
 
+@pytest.mark.slow
 def test_if_no_replica_can_reproduce_a_call_then_calls_fail_until_the_state_is_accepted(cluster):
     notes = create(replicas=1, machines=1)
     acknowledged = notes.add_process()
@@ -475,6 +505,7 @@ def test_if_no_replica_can_reproduce_a_call_then_calls_fail_until_the_state_is_a
     assert_lasts(cluster, notes, [accepted, notes.add_process()])
 
 
+@pytest.mark.sampled
 @POOLS
 def test_the_clock_does_not_go_back_within_a_batch(cluster, pool):
     notes = create(pool)
@@ -483,6 +514,7 @@ def test_the_clock_does_not_go_back_within_a_batch(cluster, pool):
     assert times[-1] - times[0] >= 0.1
 
 
+@pytest.mark.sampled
 def test_accept_state_needs_a_handle(cluster):
     with pytest.raises(UsageError, match="takes the handle of one actor, not 'notes'"):
         rayrdma.accept_state("notes")

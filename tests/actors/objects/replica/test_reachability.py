@@ -34,6 +34,7 @@ def tally(world):
     return tally
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("paused", [0, 1], ids=["leader's node", "follower's node"])
 def test_callers_on_all_nodes_continue_while_a_memory_actor_is_paused(world, tally, paused):
     world.kernel.pause(memory_actors(world)[paused])
@@ -42,6 +43,7 @@ def test_callers_on_all_nodes_continue_while_a_memory_actor_is_paused(world, tal
     assert tally.get() == 30
 
 
+@pytest.mark.slow
 def test_a_follower_behind_a_paused_memory_actor_does_not_take_over(world, tally):
     changes = tally.status().leaders
     world.kernel.pause(memory_actors(world)[1])
@@ -55,6 +57,7 @@ def test_the_leader_stays_if_no_other_node_could_reach_a_majority(world, tally):
     assert slowest_call(tally) < 1
 
 
+@pytest.mark.slow
 def test_a_remote_holder_keeps_its_lease_while_the_only_possible_leader_is_unreachable(world):
     lock = rayrdma.Lock("lock", lease=2, pool=None)
 
@@ -72,6 +75,7 @@ def test_a_remote_holder_keeps_its_lease_while_the_only_possible_leader_is_unrea
     assert in_client(world, hold, node=world.kernel.nodes[2]).result()
 
 
+@pytest.mark.slow
 def test_the_preferred_leader_returns_with_its_memory_actor(world, tally):
     leader, memory_actor = tally.status().leader.pid, memory_actors(world)[0]
     world.kernel.pause(memory_actor)
@@ -81,6 +85,7 @@ def test_the_preferred_leader_returns_with_its_memory_actor(world, tally):
     assert tally.status().leader.pid == leader
 
 
+@pytest.mark.slow
 def test_two_replicas_behind_a_paused_memory_actor_do_not_elect_each_other(world, tally):
     memory_actor = memory_actors(world)[0]
     with tally.join():
@@ -93,6 +98,7 @@ def test_two_replicas_behind_a_paused_memory_actor_do_not_elect_each_other(world
         assert slowest_call(tally) < 0.5
 
 
+@pytest.mark.slow
 @pytest.mark.world(nodes=5)
 def test_the_leader_stays_if_no_replica_is_reachable(world):
     tally = rayrdma.replicated(memories=5, replicas=2)(Tally.__wrapped__).remote()

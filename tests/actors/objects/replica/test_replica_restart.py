@@ -78,6 +78,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster", ["stored", "in memory"], indirect=True)
 @pytest.mark.parametrize(
     ("interrupt", "phase"), [(KeyboardInterrupt, "apply"), (SystemExit, "apply"), (KeyboardInterrupt, "reproduces")]
@@ -141,6 +142,7 @@ def test_an_interrupt_while_a_follower_catches_up_leaves_no_half_applied_call(cl
     assert result(joined.call("count", NO_ARGUMENTS, True, TIMEOUT_S)) == 3
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("cluster", ["stored"], indirect=True)
 @pytest.mark.parametrize(
     ("owner", "step"),
@@ -237,6 +239,7 @@ with log_of(spec) as folder:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_a_replica_restarts_once_a_full_dev_shm_has_space_again() -> None:
     require_user_namespaces()

@@ -73,6 +73,7 @@ def start_work(world, worker, seconds, holds_gil):
     return in_client(world, lambda each: each.work(seconds, holds_gil), worker)
 
 
+@pytest.mark.sampled
 @LAYOUTS
 @IDLE_OR_NOT
 @GIL_OR_NOT
@@ -85,6 +86,7 @@ def test_a_slow_call_is_executed_once(world, executions, machines, idle_s, holds
     assert (slow.result(10), other.result(10), executions) == (2, 3, [leader])
 
 
+@pytest.mark.sampled
 @LAYOUTS
 @GIL_OR_NOT
 @pytest.mark.parametrize("fault", ["pause", "kill"])
@@ -97,6 +99,7 @@ def test_a_leader_that_is_paused_or_killed_in_a_slow_call_is_replaced(world, exe
     assert len(executions) == 2
 
 
+@pytest.mark.slow
 def test_a_leader_whose_node_is_cut_off_in_a_slow_call_is_replaced(world, executions):
     worker = create(machines=3)
     nodes, leader = world.kernel.nodes, worker.status().leader.pid
@@ -107,6 +110,7 @@ def test_a_leader_whose_node_is_cut_off_in_a_slow_call_is_replaced(world, execut
     assert slow.result(20) == 2
 
 
+@pytest.mark.sampled
 @LAYOUTS
 def test_a_leader_that_hangs_outside_a_call_is_replaced(world, machines):
     worker, serve = create(machines=machines), Server.handle_request
@@ -117,6 +121,7 @@ def test_a_leader_that_hangs_outside_a_call_is_replaced(world, machines):
     assert worker.add.options(timeout=HANG_TIMEOUT_S + 10)() == 2
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("options", [{"machines": 1}, {"machines": 3}, {"machines": 1, "replicas": 1}], ids=str)
 @pytest.mark.parametrize("idle_s", [0, 13], ids=["new", "idle"])
 @pytest.mark.parametrize("through_ray", [False, True], ids=["direct", "remote"])

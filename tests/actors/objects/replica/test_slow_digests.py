@@ -52,6 +52,7 @@ class Rows:
         return self.secret
 
 
+@pytest.mark.slow
 def test_background_digests_do_not_delay_the_audits_of_a_neighbour(world):
     world.linker.patch(host, "FORKED_CALL_NS", 500_000_000)
     slow, neighbour = (rayrdma.replicated(pool="pool")(Rows).remote() for _ in range(2))
@@ -70,6 +71,7 @@ def test_background_digests_do_not_delay_the_audits_of_a_neighbour(world):
     assert neighbour.get_secret() == secret
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", [None, "pool"])
 def test_a_rollback_does_not_take_a_varying_result_for_a_divergence(world, pool):
     world.linker.patch(host, "FORKED_CALL_NS", 2_000_000_000)
@@ -91,6 +93,7 @@ def test_a_rollback_does_not_take_a_varying_result_for_a_divergence(world, pool)
     assert actor.add() == 2
 
 
+@pytest.mark.slow
 def test_a_result_that_varies_during_a_move_does_not_fail_a_failover(world):
     actor, paused = rayrdma.replicated(Rows).options(name="rows", pool="pool").remote(), []
     test_name_races.before(world, test_handover.PoolHandover, "catch_up", lambda: (paused.append(1), time.sleep(8)))
@@ -110,6 +113,7 @@ def test_a_flat_container_of_many_values_is_slow_to_digest(container):
     assert not is_quick_to_digest([container(range(MAX_QUICK_ITEMS + 1))])
 
 
+@pytest.mark.slow
 def test_a_new_leader_does_not_measure_a_large_state_for_its_first_call(world):
     actor, is_smaller, limits = rayrdma.replicated(Rows).remote(), stand_alone.is_smaller, []
     actor.grow(0, 6000)
@@ -121,6 +125,7 @@ def test_a_new_leader_does_not_measure_a_large_state_for_its_first_call(world):
     assert max(limits) <= 2 << 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kilobytes", "rows"), [(12_000, 0), (12_000, 6000), (17_000, 0)])
 def test_a_first_call_is_checked_whatever_the_estimated_size(world, kilobytes, rows):
     actor = rayrdma.replicated(Rows).remote()

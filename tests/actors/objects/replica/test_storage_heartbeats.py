@@ -31,6 +31,7 @@ def add(path, take_over=False):
     return rayrdma.get_actor("tally", storage_path=path, take_over=take_over).add()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_bucket", "expected"), [(False, range(120, 200)), (True, range(1, 13))])
 def test_an_idle_actor_makes_a_tenth_of_the_requests(world, is_bucket, expected):
     idle_tally(world, is_bucket, flush_seconds=1)
@@ -56,6 +57,7 @@ def test_another_cluster_restores_the_actor_after_the_announced_pause(world):
     assert 18 < time.monotonic() - started_at < 25
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("flush_seconds", [0, 1])
 @pytest.mark.parametrize("joins", [False, True])
 def test_an_idle_owner_serves_no_stale_read_after_a_takeover(world, flush_seconds, joins):

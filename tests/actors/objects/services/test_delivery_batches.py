@@ -61,6 +61,7 @@ def results(senders, count=1):
     return [wait_for(lambda each=each: each.read()[1][count - 1 :] and each.read()[1], "results") for each in senders]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", ["senders", "receivers"])
 def test_routes_share_slots(world, pool):
     count = MAX_BATCH_ROUTES + 20
@@ -73,6 +74,7 @@ def test_routes_share_slots(world, pool):
     assert [each.read() for each in senders + receivers] == [([], [1])] * count + [(["word"], [])] * count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stored", ["senders", "receivers", "both"])
 def test_routes_share_writes_to_slow_storage(world, tmp_path, stored):
     count, sync_s = 100, 0.05
@@ -85,6 +87,7 @@ def test_routes_share_writes_to_slow_storage(world, tmp_path, stored):
     assert [each.read()[0] for each in receivers] == [["word"]] * count
 
 
+@pytest.mark.slow
 def test_a_route_that_fails_does_not_affect_the_others_of_its_batch(world):
     senders, receivers = peers(24, "senders"), peers(24, "receivers", state_bytes=10_000)
     send_at_once(senders, receivers, "note", "first")
@@ -100,6 +103,7 @@ def test_a_route_that_fails_does_not_affect_the_others_of_its_batch(world):
     assert [index for index, each in enumerate(senders) if each.status().failures] == [21]
 
 
+@pytest.mark.slow
 def test_a_log_that_is_down_delays_only_its_own_routes(world):
     count = MAX_DELIVERY_THREADS + 8
     senders, down = peers(count, "senders"), peers(count, "down")
@@ -128,6 +132,7 @@ def test_a_log_that_is_down_delays_only_its_own_routes(world):
     assert [each.read()[0] for each in down] == [["first", "second"]] * (count - 1) + [["first"]]
 
 
+@pytest.mark.slow
 def test_unsent_messages_of_a_batch_can_be_cancelled_after_their_log_has_gone_down(world):
     senders, receivers = peers(20, "senders"), peers(20, "receivers")
     send_at_once(senders, receivers, "note", "first")
@@ -147,6 +152,7 @@ def test_unsent_messages_of_a_batch_can_be_cancelled_after_their_log_has_gone_do
     assert [each.read()[0] for each in receivers] == [["first"] if gone else ["first", 0.05] for gone in cancelled]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", ["senders", "receivers"])
 def test_slow_messages_block_neither_callers_nor_other_messages_for_long(world, pool):
     count, nap_s = 40, 0.05
@@ -164,6 +170,7 @@ def test_slow_messages_block_neither_callers_nor_other_messages_for_long(world, 
     assert 0 < max(waits) < 4 * nap_s
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", ["senders", "receivers"])
 @pytest.mark.parametrize("victim", ["sender", "receiver"])
 def test_each_route_delivers_once_and_in_order_when_a_leader_dies_during_a_batch(world, pool, victim):

@@ -180,17 +180,20 @@ SCENARIOS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kills_leader", [False, True])
 @pytest.mark.parametrize("caller", [blocking, through_ray, remote, awaited])
 def test_only_the_caller_waits_and_its_calls_keep_their_order(world, caller, kills_leader):
     only_the_caller_waits(world, caller, kills_leader)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("scenario", [reused_session, nested_call, expired_session])
 def test_the_pool_rejects_exactly_the_calls_that_could_overtake(world, scenario):
     scenario(world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call",
     [
@@ -207,6 +210,7 @@ def test_an_unrepeatable_call_stops_no_other_caller(world, call):
     unrepeatable(world, call)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pause_s", [0, 1, 2.2])
 @pytest.mark.parametrize("is_reference", [False, True])
 def test_awaited_writes_keep_their_order_through_probes_and_through_ray(world, pause_s, is_reference):
@@ -223,6 +227,7 @@ def test_awaited_writes_keep_their_order_through_probes_and_through_ray(world, p
     assert move.notes.get() == [HUGE, 1, 2]
 
 
+@pytest.mark.slow
 def test_awaited_writes_keep_their_order_around_a_call_through_ray(world):
     async def main(notes):
         first = asyncio.ensure_future(notes.add.call_async(HUGE))
@@ -237,6 +242,7 @@ def test_awaited_writes_keep_their_order_around_a_call_through_ray(world):
     assert move.notes.get() == [HUGE, 1]
 
 
+@pytest.mark.slow
 def test_a_diverted_call_ends_the_backoff_of_failed_moves(world):
     def fail(*args):
         attempts.append(args)
@@ -285,6 +291,7 @@ def test_the_caller_learns_why_the_move_fails(world):
     notes.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("patch", PATCHES, ids=lambda patch: patch.name)
 def test_a_mutant_is_caught(world, patch, monkeypatch):
     install(Mutant(patch.name, "", patch.edits), monkeypatch)
@@ -292,6 +299,7 @@ def test_a_mutant_is_caught(world, patch, monkeypatch):
         SCENARIOS[patch.told_by](world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [len(HUGE), 3 << 20])
 def test_an_oversized_argument_does_not_pass_through_the_pools_log(world, size):
     def recording(state, slot, batch, data, *args):

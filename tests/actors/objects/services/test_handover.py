@@ -356,6 +356,7 @@ SCENARIOS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_a_move_changes_nothing(world, name):
     SCENARIOS[name](world)
@@ -370,6 +371,7 @@ def test_a_read_that_writes_a_file_is_not_repeated(world, tmp_path):
     assert file.read_text() == written
 
 
+@pytest.mark.slow
 def test_a_slow_new_actor_catches_up_with_a_bulk_load(world):
     move, submit, seconds = Move(world), handover._submit, []
     world.linker.patch(handover, "_submit", lambda log, calls: time.sleep(len(calls) / 8e6) or submit(log, calls))
@@ -381,6 +383,7 @@ def test_a_slow_new_actor_catches_up_with_a_bulk_load(world):
     assert max(seconds) < 0.2
 
 
+@pytest.mark.slow
 def test_a_backlog_of_remote_calls_does_not_cost_their_process_its_lease(world):
     move, lock = Move(world), rayrdma.Lock("lock", lease=0.5, pool="pool", storage_path=world.disk.path)
     with lock:
@@ -397,6 +400,7 @@ def test_a_stopped_actor_does_not_return_from_a_pool_that_missed_the_end_of_its_
         get("notes")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("failure", [None, "no fork", "failed child"])
 def test_a_state_is_copied_in_parts_while_the_member_takes_calls(world, failure):
     break_forks(world, failure)
@@ -410,6 +414,7 @@ def test_a_state_is_copied_in_parts_while_the_member_takes_calls(world, failure)
     assert move.copies == [False]
 
 
+@pytest.mark.slow
 def test_a_large_call_delays_no_small_one(world):
     move = Move(world)
     move.notes.pad(np.zeros(member_checks.MAX_ARGUMENT_BYTES + 1, "uint8"))
@@ -421,6 +426,7 @@ def test_a_large_call_delays_no_small_one(world):
     assert not move.copies
 
 
+@pytest.mark.slow
 def test_a_backlog_of_remote_calls_does_not_pass_through_the_pool_after_the_move(world):
     world.kernel.process.environ[SWITCH] = "1"
     move, rejected, reject = Move(world), [], Pool._not_here
@@ -440,12 +446,14 @@ def test_a_backlog_of_remote_calls_does_not_pass_through_the_pool_after_the_move
     assert len(rejected) < 300  # by three replicas
 
 
+@pytest.mark.sampled
 @pytest.mark.world(nodes=3)
 @pytest.mark.parametrize("scenario", [last_moment, different_read, lost_manager])
 def test_a_move_changes_nothing_on_several_nodes(world, scenario):
     scenario(world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("patch", PATCHES, ids=lambda patch: patch.name)
 def test_a_mutant_is_caught(world, patch, monkeypatch):
     install(Mutant(patch.name, "", patch.edits), monkeypatch)

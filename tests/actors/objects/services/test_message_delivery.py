@@ -129,6 +129,7 @@ def test_an_explicit_max_retries_makes_a_crash_the_result(relay, tmp_path):
     assert (heard(relay, 1), len([*tmp_path.iterdir()])) == (["WorkerCrashedError"], 2)
 
 
+@pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.parametrize("callee", ["task", "actor"])
 def test_a_message_that_kills_its_worker_can_be_cancelled(relay, tmp_path, callee, request):
@@ -149,6 +150,7 @@ def test_a_message_that_kills_its_worker_can_be_cancelled(relay, tmp_path, calle
     assert relay.heard() == expected
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_a_task_that_never_ends_is_stopped_when_its_message_is_cancelled(relay, tmp_path):
     @ray.remote(num_cpus=0, max_retries=-1)
@@ -183,6 +185,7 @@ def test_a_message_for_a_receiver_that_is_missing_or_down_can_be_cancelled(relay
     receiver.stop()
 
 
+@pytest.mark.slow
 def test_cancel_says_which_messages_arrive_and_the_receiver_forgets_stopped_senders(relay):
     pooled, delivered = rayrdma.replicated(shares="senders")(Relay), []
     kept = pooled.remote()
@@ -200,6 +203,7 @@ def test_cancel_says_which_messages_arrive_and_the_receiver_forgets_stopped_send
     kept.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_an_exception_that_ray_can_not_bring_back_is_an_answer(relay):
     class Declined(Exception):
@@ -214,6 +218,7 @@ def test_an_exception_that_ray_can_not_bring_back_is_an_answer(relay):
     assert heard(relay, 1) == ["UnserializableException"]
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_a_message_waits_while_rays_workers_lack_its_module(on_ray, tmp_path, monkeypatch):
     (tmp_path / "parcels.py").write_text("class Parcel: pass")

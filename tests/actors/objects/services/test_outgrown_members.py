@@ -56,6 +56,7 @@ def call_until_moved(hoard):
     return seconds
 
 
+@pytest.mark.slow
 def test_calls_do_not_wait_for_the_processes_to_start(world, create):
     before(world, manager_actor, "load_spec", lambda: time.sleep(5))
     seconds = call_until_moved(hoard := create())
@@ -64,6 +65,7 @@ def test_calls_do_not_wait_for_the_processes_to_start(world, create):
     assert hoard.status().moved == "it has grown to more than 4 MB"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("owner", "step"),
     [
@@ -81,6 +83,7 @@ def test_no_call_is_lost_if_a_process_of_the_move_is_killed(world, create, owner
     assert max(call_until_moved(create())) < 8
 
 
+@pytest.mark.slow
 def test_calls_do_not_wait_for_the_import_of_the_class(world, create):
     use, warm = BundleImporter.use, set()
 
@@ -95,11 +98,13 @@ def test_calls_do_not_wait_for_the_import_of_the_class(world, create):
     assert warm
 
 
+@pytest.mark.slow
 def test_calls_do_not_wait_for_a_slow_conversion(world, create):
     before(world, member_move, "_initial_state", lambda: time.sleep(20))
     assert max(call_until_moved(create())) < 0.5
 
 
+@pytest.mark.sampled
 def test_a_member_keeps_working_if_its_processes_cannot_start(world, create):
     def fail():
         raise EnvironmentProblem("no room")
@@ -108,6 +113,7 @@ def test_a_member_keeps_working_if_its_processes_cannot_start(world, create):
     call_until_moved(create())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fails_over", [False, True])
 def test_the_name_is_free_after_a_stop_during_the_start(world, create, fails_over):
     before(world, manager_actor, "load_spec", lambda: time.sleep(2))
@@ -128,6 +134,7 @@ def test_a_primitive_keeps_its_entries(world, create):
     assert dict(entries.items()) == {"large": bytes(LIMIT), "small": 1}
 
 
+@pytest.mark.slow
 def test_a_stop_does_not_wait_for_the_backoff_of_earlier_attempts(world, create):
     world.linker.patch(pool_controller, "free_memory_bytes", lambda shared: 0)
     hoard = create()
@@ -137,6 +144,7 @@ def test_a_stop_does_not_wait_for_the_backoff_of_earlier_attempts(world, create)
     assert time.monotonic() < started + 3
 
 
+@pytest.mark.sampled
 def test_a_member_that_cannot_move_is_not_throttled_for_long(world, create):
     world.linker.patch(pool_controller, "free_memory_bytes", lambda shared: 0)
     entries = rayrdma.Dict(pool="pool")

@@ -36,6 +36,7 @@ def moved(neighbour, name):
     return wait_for(why, f"{name} to move")
 
 
+@pytest.mark.slow
 @live
 def test_calls_follow_an_object_that_never_ends_once_and_in_their_order(on_ray, tmp_path, capfd):
     neighbour, slow = Account.remote(), Account.options(name="slow", call_deadline=0.4).remote()
@@ -89,6 +90,7 @@ def test_an_object_that_kills_whoever_holds_it_keeps_its_state_and_kills_its_own
         each.stop()
 
 
+@pytest.mark.slow
 def test_a_queue_that_grows_takes_who_waits_along_and_outlives_who_has_moved_it(clean_world):
     jobs, neighbour = rayrdma.Queue(1, name="jobs"), rayrdma.Counter()
     large = bytes(MAX_MEMBER_BYTES // 2)
@@ -128,6 +130,7 @@ def test_only_two_deaths_in_one_call_make_a_suspect(tmp_path):
         assert notes.suspects == ({} if arguments == b"by 0" else {"0" * 16: "divide crashed its process twice"})
 
 
+@pytest.mark.slow
 @live
 def test_a_process_that_takes_note_after_note_is_not_killed(tmp_path):
     """Half of a note once looked like one whose time was over."""
