@@ -245,6 +245,7 @@ def test_an_actor_that_was_moving_out_of_its_pool(unpack, scenario, form, last_r
     check_mover(last_rows)
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_catch_up_commands_on_ray(on_ray, tmp_path):
     """Real processes have the stored hash seed and a real clock, and the storage is on a real disk."""

@@ -17,6 +17,7 @@ def pooled_rolls(pool):
     return pool.load_member(pool.find_by_name("pooled").origin).value.rolls
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("name", "stored_as"), [("alone", "alone"), ("pooled", "rayrdma.pool.dice")])
 def test_the_rolls_are_the_same(name, stored_as):
     stored = read_stored_state(path := actor_path_of(str(FILES / "storage"), stored_as))

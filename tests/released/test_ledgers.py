@@ -24,6 +24,7 @@ def restore_backups(storage):
     restore(str(storage), "alone", FILES / "alone.backup")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("fill", [copy_storage, restore_backups])
 def test_ls_finds_every_actor_intact(tmp_path, fill):
     fill(tmp_path / "storage")
@@ -31,6 +32,7 @@ def test_ls_finds_every_actor_intact(tmp_path, fill):
     assert found == dict.fromkeys((*NAMES, "rayrdma.pool.default"), "")
 
 
+@pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.parametrize(("fill", "last_rows"), [(copy_storage, ["reopened"]), (restore_backups, [])])
 def test_every_actor_continues(on_ray, tmp_path, monkeypatch, fill, last_rows):
@@ -54,6 +56,7 @@ def test_every_actor_continues(on_ray, tmp_path, monkeypatch, fill, last_rows):
         rayrdma.get_actor(name).stop()
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_the_backup_of_a_pooled_actor_opens(on_ray, tmp_path):
     restore(str(tmp_path), "copy", FILES / "member.backup")

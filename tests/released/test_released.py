@@ -61,6 +61,7 @@ def test_an_option_that_is_gone_says_what_is_done_instead(rayrdma: Command, gone
     assert (found.code, found.errors.count("\n")) == (0, 1)
 
 
+@pytest.mark.slow
 def test_recorded_runs_are_reproduced(tmp_path: Path) -> None:
     """Of every protocol, and of liars whose behaviour has had two meanings."""
     for recorded in REPLAYS:
@@ -77,6 +78,7 @@ def test_a_snapshot_is_restored(tmp_path: Path) -> None:
     assert (kept[0], machine.value) == (42, {"apple": 3, "pear": [1, 2.5, None]})
 
 
+@pytest.mark.slow
 @pytest.mark.live
 def test_stored_objects_are_as_they_were(on_ray: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     place = tmp_path / "objects"

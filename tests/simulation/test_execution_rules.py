@@ -331,6 +331,7 @@ def test_the_rules_hold(name, tmp_path):
     SCENARIOS[name](tmp_path)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("patch", PATCHES, ids=lambda patch: patch.name)
 def test_a_mutant_is_caught(patch, tmp_path, monkeypatch):
     install(Mutant(patch.name, "", patch.edits), monkeypatch)

@@ -21,6 +21,7 @@ ROLLBACK_HOSTS = pytest.mark.parametrize("host", ["atomic", "pooled", "pooled at
 pytestmark = pytest.mark.world
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", schedules(24))
 def test_results_stay_true_or_a_call_fails(seed, tmp_path):
     check(generate(seed), tmp_path, seed)

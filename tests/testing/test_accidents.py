@@ -21,6 +21,7 @@ from rayrdma.testing import Deadlock, SimulatedCluster
 from rayrdma.testing.world.world import World
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("method", ["get", "get_async"])
 def test_a_primitives_own_method_can_deadlock(method, simulated_cluster):
     queue = rayrdma.Queue()
@@ -28,11 +29,13 @@ def test_a_primitives_own_method_can_deadlock(method, simulated_cluster):
         simulated_cluster.run(queue.get if method == "get" else queue.get_async())
 
 
+@pytest.mark.slow
 def test_a_barriers_default_timeout_is_no_deadlock(simulated_cluster):
     with pytest.raises(BrokenBarrierError):
         rayrdma.Barrier(2, timeout=100).wait()
 
 
+@pytest.mark.slow
 def test_a_wait_in_to_thread_is_a_deadlock_only_without_a_timeout(simulated_cluster):
     queue = rayrdma.Queue()
     assert simulated_cluster.run(asyncio.to_thread(time.sleep, 100)) == [None]

@@ -42,6 +42,7 @@ def test_the_plain_class_needs_no_cluster():
     assert Account.__wrapped__(2).add(3) == 5
 
 
+@pytest.mark.sampled
 @pytest.mark.simulated_cluster(seeds=6, faults=True)
 def test_callers_do_not_notice_the_faults(simulated_cluster):
     account = Account.remote()
@@ -49,6 +50,7 @@ def test_callers_do_not_notice_the_faults(simulated_cluster):
     assert ray.get([account.add.remote(1) for _ in range(20)]) == list(range(101, 121))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_an_actor_survives_its_leader_and_a_power_loss(nodes):
     with SimulatedCluster(nodes=nodes) as cluster:
@@ -72,6 +74,7 @@ def test_without_storage_a_restart_loses_named_actors():
         assert rayrdma.Counter("hits").add() == 1
 
 
+@pytest.mark.slow
 def test_timers_fire_in_virtual_time(simulated_cluster):
     account = Account.remote()
     account.add_later(account.add, 5, 100)
@@ -102,6 +105,7 @@ def race(seed):
         return account.balance(), cluster.now
 
 
+@pytest.mark.slow
 def test_the_seed_decides_the_interleaving():
     outcomes = [race(seed) for seed in range(12)]
     assert {balance for balance, _ in outcomes} == {1, 2}
@@ -119,6 +123,7 @@ def test_run_returns_results_in_order_and_raises_the_first_error(simulated_clust
     assert jobs.get() == 2
 
 
+@pytest.mark.slow
 def test_a_deadlock_says_who_waits_for_what(simulated_cluster):
     a, b = rayrdma.Lock("a"), rayrdma.Lock("b")
 
@@ -146,6 +151,7 @@ def test_a_deadlock_says_who_waits_for_what(simulated_cluster):
         simulated_cluster.run(forever())
 
 
+@pytest.mark.slow
 def test_a_wait_that_will_end_is_no_deadlock(simulated_cluster):
     jobs, account = rayrdma.Queue(), Account.remote()
     with pytest.raises(ray.util.queue.Empty):
@@ -199,6 +205,7 @@ def test_mistakes_get_one_line(simulated_cluster):
     assert (len(errors), account.add(1)) == (1, 1)
 
 
+@pytest.mark.slow
 def test_the_guides_example_finds_the_race_and_passes_its_fix(tmp_path):
     """The example runs outside the checkout, so only the installed plugin provides the fixture."""
     shutil.copy(ROOT / "examples" / "test_tickets.py", tmp_path)
@@ -209,6 +216,7 @@ def test_the_guides_example_finds_the_race_and_passes_its_fix(tmp_path):
     assert outcomes["FAILED", "buy_with_two_calls"], output
 
 
+@pytest.mark.slow
 def test_the_guides_program_runs(tmp_path):
     (program,) = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/testing.md").read_text(), re.DOTALL)
     (tmp_path / "program.py").write_text(program)
@@ -216,6 +224,7 @@ def test_the_guides_program_runs(tmp_path):
     assert (ran.returncode, ran.stderr) == (0, "")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["blocking", "remote", "awaited"])
 def test_a_call_during_a_restart_fails_and_the_handle_works_afterwards(simulated_cluster, kind):
     def call_during_outage():

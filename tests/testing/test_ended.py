@@ -29,6 +29,7 @@ def is_refused(use):
     return False
 
 
+@pytest.mark.sampled
 @LATER
 def test_a_pickle_loads_only_in_its_own_block(later):
     def create():
@@ -48,6 +49,7 @@ def test_a_pickle_loads_only_in_its_own_block(later):
         assert [is_refused(lambda data=data: pickle.loads(data)) for data in pickles] == [True] * 12
 
 
+@pytest.mark.sampled
 @LATER
 def test_everything_from_a_block_is_refused_after_it(later):
     with SimulatedCluster():

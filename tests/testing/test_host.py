@@ -83,6 +83,7 @@ def test_each_node_has_its_own_shared_memory_which_ends_with_its_raylet():
     assert len(os.listdir("/proc/self/fd")) <= descriptors
 
 
+@pytest.mark.slow
 def test_a_killed_test_leaves_no_shared_memory():
     program = """
 from rayrdma.testing.world import kernel, shared_memory

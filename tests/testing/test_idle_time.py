@@ -128,6 +128,7 @@ def unflushed_calls(cluster):
 SCENARIOS = timers, timer_across_a_failover, ttls, leases, callers, watches_and_barriers, unflushed_calls
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("skips", [True, False], ids=["skipping", "stepping"])
 @pytest.mark.parametrize("scenario", SCENARIOS)
@@ -139,6 +140,7 @@ def test_skipping_and_stepping_agree(scenario, skips, nodes, monkeypatch):
     assert jumps
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_a_month_takes_few_steps_and_is_no_outage(nodes, caplog):
     with SimulatedCluster(nodes=nodes) as cluster:
@@ -167,6 +169,7 @@ def test_a_long_timeout_and_a_deadlock_take_few_steps(simulated_cluster):
     assert kernel.switches < 6000
 
 
+@pytest.mark.slow
 def test_skipping_replays_exactly():
     def run():
         with SimulatedCluster(5, faults=True, nodes=3) as cluster:

@@ -55,6 +55,7 @@ class Keeper:
         return SQUARE_CACHE.setdefault(n, n * n) + TABLE[0]
 
 
+@pytest.mark.slow
 @each_kind
 @pytest.mark.parametrize("atomic", [False, True])
 def test_views_locks_and_long_chains_survive_a_failover_and_a_restore(simulated_cluster, pool, atomic):
@@ -76,6 +77,7 @@ def test_a_method_that_returns_with_its_lock_held_is_not_executed(simulated_clus
     assert keeper.step() == [1, 1, 0, 0]
 
 
+@pytest.mark.sampled
 @each_kind
 @pytest.mark.parametrize(("method", "name"), [("count", "CALLS"), ("see", "SEEN")])
 def test_a_method_that_changes_a_global_causes_a_warning(simulated_cluster, recwarn, pool, method, name):
@@ -101,6 +103,7 @@ class Slot:
         return len(seen)
 
 
+@pytest.mark.sampled
 @each_kind
 def test_a_sentinel_survives_a_failover_and_a_restore(simulated_cluster, pool):
     slot = rayrdma.replicated(pool=pool)(Slot).options(name="slot").remote()
@@ -137,6 +140,7 @@ class Bucket:
         start(self)
 
 
+@pytest.mark.sampled
 @each_kind
 @pytest.mark.parametrize("uses", ["instance", "attribute", "closure", "nothing"])
 def test_a_constructor_cannot_leave_a_thread_working_on_the_instance(simulated_cluster, pool, uses):

@@ -73,6 +73,7 @@ def test_a_lost_actor_needs_a_name_only_if_it_has_none(options):
                 wallet.balance()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["threading", "rayrdma"])
 def test_a_deadlock_names_each_lock_and_its_holder(kind, simulated_cluster):
     def take(one, other):

@@ -72,10 +72,12 @@ def test_calls_and_watches_survive_a_failover_on_one_node(fault):
     run(1, 1, fault)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("fault", ["kill", "pause", "reset", "partition", "lose node"])
 def test_calls_and_watches_survive_the_failure_of_a_remote_leader(fault):
     run(1, 3, fault)
 
 
+@pytest.mark.slow
 def test_a_partition_replays_exactly():
     assert run(2, 3, "partition") == run(2, 3, "partition")

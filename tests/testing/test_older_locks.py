@@ -62,6 +62,7 @@ def test_an_older_lock_excludes_other_callers(kind):
     assert before == (LOCK, RLOCK)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("factory", [threading.Lock, threading.RLock])
 @pytest.mark.parametrize("kind", ["ordered", "filled", "empty"])
 def test_an_older_lock_in_a_dict_subclass_excludes_other_callers(kind, factory):
@@ -119,6 +120,7 @@ def test_an_older_executor_works_alongside_the_simulation():
                 executor.submit(rayrdma.Counter().add).result()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("wait", ["enter", "acquire", "keyword", "get", "blocking_get", "condition"])
 def test_a_wait_for_a_real_lock_gets_one_line(wait, impatient):
     def enter():
@@ -147,6 +149,7 @@ def test_a_wait_for_a_real_lock_gets_one_line(wait, impatient):
         cluster.run(locals()[wait])
 
 
+@pytest.mark.slow
 def test_slow_calls_and_waits_that_end_are_not_interrupted(impatient):
     slow = SimpleNamespace(get=partial(hashlib.pbkdf2_hmac, "sha256", b"a", b"b", 500_000))
     hidden, libc, native = (threading.Lock(),), ctypes.CDLL(None), ctypes.c_ulong()
@@ -168,6 +171,7 @@ def test_nothing_is_interrupted_without_proc(impatient, monkeypatch, tmp_path):
     timer.join()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "path",
     [

@@ -273,6 +273,7 @@ def test_two_clusters_share_a_kernel_but_nothing_else():
         assert second.actor_processes()["second"].node is node
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("node_count", [1, 3])
 def test_a_replicated_actor_survives_its_manager_and_replays_exactly(node_count):
     def run():

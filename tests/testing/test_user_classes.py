@@ -74,6 +74,7 @@ def restart(world):
     world.start_cluster()
 
 
+@pytest.mark.sampled
 @POOLS
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_a_class_of_the_test_module_survives_a_power_loss(pool, nodes):
@@ -139,11 +140,13 @@ def test_replicas_keep_their_version_of_a_module_until_an_upgrade(pool, tmp_path
         del sys.modules["simulated_shop"]
 
 
+@pytest.mark.slow
 def test_a_class_of_a_script_survives_a_power_loss(tmp_path):
     (script := tmp_path / "script.py").write_text(SHOP.format(price=1) + SCRIPT)
     subprocess.run([sys.executable, "-W", "error", script], check=True)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("method", ["crash", "hang"])
 def test_a_method_that_crashes_or_hangs_spares_its_pool_and_the_test(method):
     with World(0) as world:

@@ -67,6 +67,7 @@ class Fragile:
         return "pong"
 
 
+@pytest.mark.slow
 @POOLS
 def test_a_patch_lasts_no_longer_than_its_test(pool, monkeypatch):
     plain = Sample.__wrapped__
@@ -83,6 +84,7 @@ def test_a_patch_lasts_no_longer_than_its_test(pool, monkeypatch):
         assert members.items() <= vars(plain).items()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_watchers_and_workers_do_not_prevent_skipping(nodes):
     def work():
@@ -104,6 +106,7 @@ def test_watchers_and_workers_do_not_prevent_skipping(nodes):
         assert cluster._world.kernel.switches < 15_000
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["Queue", "SimpleQueue"])
 def test_a_queue_of_the_standard_library_waits_in_virtual_time(kind, simulated_cluster):
     sample, changes = Sample.remote(), getattr(queue, kind)()
@@ -118,6 +121,7 @@ def test_a_queue_of_the_standard_library_waits_in_virtual_time(kind, simulated_c
         changes.get()
 
 
+@pytest.mark.sampled
 @pytest.mark.simulated_cluster(seeds=2)
 @pytest.mark.parametrize("kind", ["Lock", "RLock", "Condition", "Semaphore"])
 def test_a_lock_of_the_standard_library_excludes_other_callers(kind, simulated_cluster):
@@ -172,6 +176,7 @@ def test_real_threads_and_libraries_keep_real_locks():
     assert (vars(threading), vars(queue)) == before
 
 
+@pytest.mark.slow
 def test_an_unrelated_timer_does_not_hide_a_deadlock_of_locks(simulated_cluster):
     def take(first, second):
         with first:
@@ -186,6 +191,7 @@ def test_an_unrelated_timer_does_not_hide_a_deadlock_of_locks(simulated_cluster)
     assert simulated_cluster.now < 100
 
 
+@pytest.mark.sampled
 @POOLS
 @pytest.mark.parametrize("path", [None, "/elsewhere"])
 def test_timers_fire_after_a_restart(pool, path, simulated_cluster):
@@ -196,6 +202,7 @@ def test_timers_fire_after_a_restart(pool, path, simulated_cluster):
     assert sample.get() == 2
 
 
+@pytest.mark.slow
 def test_a_failed_restore_is_raised_at_the_next_use(simulated_cluster, tmp_path):
     fragile, sample = Fragile.options(name="fragile").remote(tmp_path / "flag"), Sample.options(name="other").remote()
     assert fragile.ping() == "pong"
@@ -208,6 +215,7 @@ def test_a_failed_restore_is_raised_at_the_next_use(simulated_cluster, tmp_path)
         fragile.ping()
 
 
+@pytest.mark.slow
 @POOLS
 def test_a_failed_timer_is_logged_once(pool, simulated_cluster, caplog):
     Sample.options(name="sample", pool=pool).remote().schedule("fail", after=5)
@@ -217,6 +225,7 @@ def test_a_failed_timer_is_logged_once(pool, simulated_cluster, caplog):
     assert caplog.messages == ["the message or timer that called self.fail failed: KeyError: 'bug'"]
 
 
+@pytest.mark.sampled
 @POOLS
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("step", ["leave", "kill_leader", "restart"])
@@ -235,6 +244,7 @@ def test_a_read_that_changes_the_state_fails_the_test(pool, nodes, step):
         run()
 
 
+@pytest.mark.sampled
 @POOLS
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("seconds", [0, 0.05, 1000])
@@ -246,6 +256,7 @@ def test_a_nondeterministic_method_that_is_repaired_does_not(pool, nodes, second
         assert seconds < 1 or "Sample.roll" in dice.status().nondeterministic
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("argument", "remedy"), [("seed=3", "seeds=[3]"), ("node=3", "one of seeds, faults, nodes")])
 def test_an_unknown_argument_of_the_marker_gets_one_line(argument, remedy, tmp_path):
     test = f"import pytest\n@pytest.mark.simulated_cluster({argument})\ndef test(simulated_cluster): pass"
