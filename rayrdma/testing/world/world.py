@@ -23,6 +23,7 @@ from rayrdma.testing.world.linker import Linker
 from rayrdma.testing.world.modules import Modules
 from rayrdma.testing.world.network import Network
 from rayrdma.testing.world.ray_cluster import SimulatedRay
+from rayrdma.testing.world.torch_generators import TorchGenerators
 
 REAL_JOB_TIMEOUT_S = 5.0
 """How long a simulation waits, before it starts, for real background jobs to finish their current step."""
@@ -86,6 +87,7 @@ class World:
             threads.install(kernel, linker)
             clock.install(kernel, linker)
             signals.install(kernel, linker)
+            TorchGenerators(kernel)
             for part in (self.host, self.disk, Modules(kernel), self.network, self.ray):
                 part.install(linker)
             linker.link(self._modules)

@@ -11,6 +11,7 @@ from time import time as imported_time
 from uuid import UUID, uuid4
 
 import pytest
+import ray
 
 import rayrdma
 from rayrdma.replication.serde.digest import digest
@@ -105,3 +106,30 @@ def test_the_calls_of_a_transaction_draw_different_ids():
         own, other = first.issue_with(second)
         cluster.kill_leader(first)
         assert [own] == first.numbers() != second.numbers() == [other]
+
+
+@rayrdma.replicated
+class Sampler:
+    def __init__(self):
+        self.samples = []
+
+    def sample(self, seconds):
+        import torch
+
+        first = torch.rand(1).item()
+        time.sleep(seconds)
+        self.samples.append((first, torch.rand(1).item()))
+
+
+@pytest.mark.slow
+def test_methods_that_sleep_at_the_same_time_keep_their_own_torch_generators():
+    torch = pytest.importorskip("torch", reason="drawing from PyTorch's generator needs PyTorch")
+    own_state = torch.get_rng_state()
+    with SimulatedCluster():
+        samplers = [Sampler.remote(), Sampler.remote()]
+        for _ in range(3):
+            ray.get([sampler.sample.remote(seconds) for sampler, seconds in zip(samplers, (0.05, 0.08), strict=True)])
+            ray.get([sampler.sample.remote(seconds) for sampler, seconds in zip(samplers, (0.08, 0.05), strict=True)])
+        time.sleep(10)  # the followers replay the calls
+        assert [sampler.status().nondeterministic for sampler in samplers] == [{}, {}]
+    assert torch.equal(torch.get_rng_state(), own_state)
