@@ -14,8 +14,6 @@ from collections.abc import Iterable
 from functools import cache, partial
 from itertools import count
 
-from nacl.public import Box, PrivateKey
-
 from rayrdma.testing.world import event_loop
 from rayrdma.testing.world.kernel import Kernel, Node, Process, WaitQueue
 from rayrdma.testing.world.linker import Linker, NotSimulated
@@ -130,7 +128,7 @@ class _PlainSeal:
 
     _TAG = bytes(sealed.TAG_BYTES)
 
-    def __init__(self, mine: PrivateKey, theirs: bytes, turn: int) -> None:
+    def __init__(self, mine: object, theirs: bytes, turn: int) -> None:
         pass
 
     def encrypt(self, message: bytes) -> bytes:
@@ -146,10 +144,11 @@ def _skip_cryptography(linker: Linker) -> None:
     A client with the wrong key for a server is still rejected.
     """
     linker.substitute(sealed.Seal, _PlainSeal)
-    private_key = cache(PrivateKey)
+    real_key, real_box = vars(sealed)["PrivateKey"], vars(sealed)["Box"]  # only `sealed` imports the library
+    private_key = cache(real_key)
     private_key.generate = partial(private_key, bytes(KEY_BYTES))  # type: ignore[attr-defined]
-    linker.substitute(PrivateKey, private_key)
-    linker.substitute(Box, cache(Box))
+    linker.substitute(real_key, private_key)
+    linker.substitute(real_box, cache(real_box))
 
 
 def _receive_packet(end: UnixSocket) -> bytes | None:
