@@ -31,9 +31,23 @@ def draw_changes(surveys, count, rng):
 
 
 def seeds_for(change, surveys):
-    """Return the surveys of the seeds that execute a changed line, the cheapest first."""
+    """Return the surveys of the seeds that execute a changed line, the most promising first.
+
+    Those add the most lines of the changed package for their CPU time. The cheapest seeds alone would all be trivial.
+    """
+    package = change.path.rpartition("/")[0]
     found = [each for each in surveys if change.number in each.lines.get(change.path, ())]
-    return sorted(found, key=lambda each: each.cpu_seconds)
+    new_lines = {
+        each.seed: {(path, number) for path in each.lines if path.startswith(package) for number in each.lines[path]}
+        for each in found
+    }
+    ordered = []
+    while found:
+        best = max(found, key=lambda each: (1 + len(new_lines[each.seed])) / each.cpu_seconds)
+        ordered.append(best)
+        found.remove(best)
+        new_lines = {each.seed: new_lines[each.seed] - new_lines[best.seed] for each in found}
+    return ordered
 
 
 def load_or_survey(path, count, workers):

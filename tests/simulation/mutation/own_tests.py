@@ -7,7 +7,9 @@ from pathlib import Path
 from tests.simulation.mutants.mutant import ROOT
 
 SEARCHED = "tests/actors/objects", "tests/actors/determinism", "tests/replication", "tests/storage", "tests/released"
-MAX_FILES = 8
+MAX_FILES = 12
+TESTED_IN = {"executor": ("replica", "state_machine"), "event_loop": ("coroutines",), "code": ("api", "code")}
+"""The directories with the tests of each package that has no directory of its own name, or tests in several."""
 
 
 @cache
@@ -26,9 +28,10 @@ def own_tests(change):
     dotted = change.path.removesuffix(".py").replace("/", ".")
     package, _, name = dotted.rpartition(".")
     imports = re.compile(rf"\b{re.escape(dotted)}\b|from {re.escape(package)} import [^\n]*\b{name}\b")
+    directories = module.stem, *TESTED_IN.get(module.parent.name, (module.parent.name,))
     scores = {}
     for path, text in _test_files().items():
-        closeness = 2 * bool(imports.search(text)) + 2 * (path.parent.name == module.parent.name)
+        closeness = 2 * bool(imports.search(text)) + 2 * (path.parent.name in directories)
         if closeness:
             has_name = any(word in path.stem for word in module.stem.removesuffix("s").split("_"))
             scores[path] = closeness + 3 * has_name + (f".{change.function}" in text)

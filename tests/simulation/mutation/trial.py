@@ -81,7 +81,8 @@ def _run_tests(files, seconds, options):
         return "", "no tests were run"
     # Other tests apply mutants by their source text, and would fail only because that text has changed.
     selection = ["-m", "not live and not machines and not verbs", "-k", "not mutant and not mistake"]
-    command = [sys.executable, "-m", "pytest", "--exitfirst", "-rfE", "--tb=no", "-p", "no:cacheprovider", *selection]
+    plugins = ["-p", "no:cacheprovider", "-p", "tests.simulation.mutation.quick_first"]
+    command = [sys.executable, "-m", "pytest", "--exitfirst", "-rfE", "--tb=no", *plugins, *selection]
     with subprocess.Popen([*command, *files], stdout=subprocess.PIPE, text=True, **options) as child:
         with contextlib.suppress(subprocess.TimeoutExpired):
             child.wait(seconds)
