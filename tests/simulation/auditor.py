@@ -1,4 +1,4 @@
-"""The last client of a run, which waits until the actors have recovered and records their final state."""
+"""The last clients of a run, which wait until the actors have recovered and record their final state."""
 
 import math
 import time
@@ -83,6 +83,7 @@ class Auditor(Client):
 
     def _read(self, name):
         self.history.ledgers[name] = self.handle(name).history()
+        self.history.versions[name] = self.handle(name).class_version()
         return True
 
     def _drain(self, name):
@@ -108,3 +109,16 @@ class Auditor(Client):
     def _has_caught_up(self, watch):
         alive = any(client.name == watch.client for client in self.run.working)
         return not alive or [watch.baseline, *watch.heads][-1] == self.handle(watch.actor).head()
+
+
+class RestartAuditor(Auditor):
+    """Reads the ledgers again, after the nemesis has replaced all their processes."""
+
+    def work(self):
+        for name in self.history.versions:
+            self._until("a ledger can be read after the last restart", name, self._read)
+
+    def _read(self, name):
+        handle = self.handle(name)
+        self.history.after_restart[name] = handle.history(), handle.class_version()
+        return True

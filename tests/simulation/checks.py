@@ -19,7 +19,7 @@ from rayrdma.storage.journal import Moved
 from rayrdma.testing.world.clock import START_OF_TIME_NS
 from tests.simulation.actors import BUSY_S, LOGGED_SOURCES, TICKS, Refused, extend
 from tests.simulation.configuration import ENDLESS_LEASE_S, TTL_S, WAITING_LEDGER
-from tests.simulation.history import LOSSES, STORAGE_FAILURES, reports_divergence
+from tests.simulation.history import LOSSES, PROMPT_S, STORAGE_FAILURES, reports_divergence
 from tests.simulation.recoveries import DIVERGENCE
 
 CAUSED_BY_CLIENTS = "call", "sent", "scheduled", "repeating"
@@ -28,6 +28,8 @@ READS = "read", "stale read"
 TRANSACTIONS = "transaction", "nested call"
 CREATIONS = "create", "get or create", "rent"
 LEADER_LOSSES = "kill", "kill_client", "pause", "pause_client", "partition", "stalls", *LOSSES
+REPLICA_FAILURES = "full_shared_memory", "add_nodes", *LOSSES
+"""The faults that a replica may answer with an error and a restart."""
 FLUSH_SLACK_S = 0.25
 CLOCK_PACE = 1.1
 """How much faster than elapsed time the log's time may run."""
@@ -335,10 +337,29 @@ def check_random_values(history):
 
 
 def check_log(history):
-    """No background job fails with a programming error. A restart or a retry would hide that from the callers."""
+    """No replica fails without a cause, and no job with a programming error. A retry hides both from the callers."""
+    had_cause = history.faults_during(REPLICA_FAILURES, 0.0, math.inf) or history.recoveries[DIVERGENCE]
     for line in history.logged:
+        require(had_cause or "logs: replica failed" not in line, "a replica failed without a cause", line)
         if error := PROGRAMMING_ERROR.search(line):
             raise Violation(f"the framework logged {error[0]}", line)
+
+
+def check_latencies(history):
+    """A healthy actor responds without waiting for a timeout or a retry."""
+    for what, seconds in history.latencies.items():
+        require(seconds < PROMPT_S, f"{what} is slow without a fault", seconds)
+
+
+def check_restart(history):
+    """Processes that rebuild a ledger from its snapshots and its log arrive at the state that the auditor has read."""
+    for name, (entries, version) in history.after_restart.items():
+        before = history.ledgers[name]
+        require(entries[: len(before)] == before, "a restart lost or changed an entry", name)
+        # A restore cancels the .remote() calls that still wait although their caller has died.
+        added = [entry for entry in entries[len(before) :] if entry[0] != "gave up"]
+        require(not added, "a restart added an entry", name, *added)
+        require(version == history.versions[name], "a restart changed the version", name, version)
 
 
 def check_tokens(history):
@@ -521,4 +542,5 @@ CHECKS = (
     *(check_suspended_calls, check_clocks, check_random_values),
     *(check_messages, check_timers, check_watches, check_upgrades, check_findings, check_names),
     *(check_tokens, check_leases, check_refusals, check_queue, check_expiry, check_thread_order, check_log),
+    check_latencies,
 )

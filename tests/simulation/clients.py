@@ -189,6 +189,8 @@ class Caller(Client):
         self.actions += [each for name in self.features for each in actions.get(name, [])]
         if "watches" in self.features:
             self.watch(self.pick())
+        if "awkward" in self.features:  # early, so that most snapshots of the run contain those values
+            self.call("write", self.pick(), "append_and_keep", 0)
         second = self.kernel.spawn(self.process, super().work, "second") if self.random.random() < 0.5 else None
         super().work()
         if second is not None:
@@ -366,7 +368,8 @@ class Caller(Client):
 
     def create(self):
         """Compete with the other callers for a name, in a pool or outside it, and then use that ledger too."""
-        name, exclusive = f"n{min(self.run.contested, 2)}", self.random.random() < 0.5
+        last_number = 2 if self.configuration.is_single_node else 0  # a log on several nodes costs much CPU time
+        name, exclusive = f"n{min(self.run.contested, last_number)}", self.random.random() < 0.5
         pool = self.random.choice([POOL, POOL, "another", None])
         kind, expected = ("create", (ValueError,)) if exclusive else ("get or create", ())
         with self.operation(kind, name, expected=expected) as creation:

@@ -17,13 +17,13 @@ CALLER_FEATURES = (
 )
 """The features that compete for the callers' time."""
 INDEPENDENT_FEATURES = {
-    "remote": 0.8,
-    "references": 0.5,
-    "duplicates": 0.6,
+    "remote": 0.9,
+    "references": 0.7,
+    "duplicates": 0.8,
     "timeouts": 0.6,
-    "interrupts": 0.6,
-    "watches": 0.4,
-    "leases": 0.45,
+    "interrupts": 0.8,
+    "watches": 0.7,
+    "leases": 0.55,
     "queue": 0.45,
     "ttl": 0.3,
 }
@@ -43,8 +43,8 @@ DENSE_WEIGHTS = {"kill": 3, "empty_shared_memory": 2, "take_over": 2, "full_shar
 """The factors by which `draw_dense` scales `FAULTS`, in favor of the faults that start or hinder a recovery."""
 LIFECYCLE_FEATURES = "join", "slow", "upgrades", "names"
 """The features that create an actor, move it out of its pool, or change its replicas."""
-DENSE_FEATURES = "watches", "remote", "references"
-"""The independent features that `draw_dense` enables more often, because they must follow an actor that moves."""
+DENSE_FEATURES = "watches", "remote", "references", "duplicates", "interrupts"
+"""The independent features that `draw_dense` enables more often, because they add no client."""
 
 LEASE_S = 3.0
 ENDLESS_LEASE_S = 1e6
@@ -96,6 +96,11 @@ class Configuration:
     limits: tuple[tuple[str, float], ...] = ()
     economical: bool = False
 
+    @property
+    def is_single_node(self):
+        """Whether the cluster has one node throughout the run."""
+        return self.nodes == 1 and "add_nodes" not in self.faults
+
     def waits(self, name):
         """Return whether a ledger has async methods."""
         return name == WAITING_LEDGER and bool(self.max_tail)
@@ -131,7 +136,7 @@ def _with_async_methods(configuration, rng):
     if WAITING_LEDGER not in dict(configuration.ledgers) or rng.random() >= 0.6:
         return configuration
     configuration = replace(configuration, max_tail=rng.choice([12, 40, 50_000]))
-    if rng.random() < 0.4:
+    if rng.random() < 0.15:
         return configuration
     faults = (*configuration.faults, "kill_waiting_client")
     return replace(configuration, faults=faults, fault_count=configuration.fault_count + 1)
@@ -139,7 +144,8 @@ def _with_async_methods(configuration, rng):
 
 def _with_growth(configuration, rng):
     """Let some single-node clusters gain nodes, so that their actors spread among the other faults."""
-    if configuration.nodes > 1 or rng.random() >= 0.1:
+    has_one_log = len({pool or name for name, pool in configuration.ledgers}) == 1  # each one costs much CPU time
+    if configuration.nodes > 1 or not has_one_log or rng.random() >= 0.15:
         return configuration
     faults = (*configuration.faults, "add_nodes")
     return replace(configuration, faults=faults, fault_count=configuration.fault_count + 1)
@@ -202,7 +208,7 @@ def draw_dense(seed):
     faults = {*rng.choices([*weights], [*weights.values()], k=rng.randint(3, 5))}
     features = [*rng.sample(LIFECYCLE_FEATURES, rng.randint(1, 2)), *rng.sample(CALLER_FEATURES, rng.randint(1, 3))]
     features += [
-        feature for feature in INDEPENDENT_FEATURES if rng.random() < (0.5 if feature in DENSE_FEATURES else 0.2)
+        feature for feature in INDEPENDENT_FEATURES if rng.random() < (0.7 if feature in DENSE_FEATURES else 0.2)
     ]
     pooled = [("p", POOL), ("q", POOL), ("r", POOL)]
     layouts = [[("r", POOL)], [("a", None)]] * 2 + [[("r", POOL), ("a", None)]]

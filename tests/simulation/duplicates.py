@@ -14,7 +14,7 @@ from rayrdma.replication.consensus.serving import CommandGroup
 from rayrdma.transports.local_socket import LocalSocketClient
 from tests.simulation import patching
 
-COMMAND_PROBABILITY, DELIVERY_PROBABILITY = 0.05, 0.12
+COMMAND_PROBABILITY, DELIVERY_PROBABILITY = 0.05, 0.25
 """The probability that a client's request is duplicated, and that a dispatcher's requests are delayed."""
 LINGER_S = 0.05
 """How long the connection of a duplicate stays open, so that the replica reads it."""

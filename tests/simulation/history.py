@@ -11,6 +11,8 @@ import rayrdma
 LOSSES = "power_loss", "take_over", "lose_node", "empty_shared_memory"
 """The faults after which a stored actor may have to be restored."""
 STORAGE_FAILURES = "full_disk", "failed_syncs", "full_shared_memory"
+PROMPT_S = 0.1
+"""The virtual time within which a healthy actor responds. The framework's timeouts and retries take longer."""
 
 REMEDIES = "rayrdma accept-replay", "rayrdma.accept_state("
 """What a restore, or a move out of a pool, names if it has failed because of a divergence."""
@@ -93,6 +95,8 @@ class History:
     Attributes:
         clock: returns the virtual time.
         ledgers: the final entries of each ledger, by name.
+        versions: the final version of each ledger's class, by name.
+        after_restart: the entries and the version of each ledger, after all processes have been replaced at the end.
         moved: the ledgers that have left their pool.
         closed_gates: the ledgers whose background task was cancelled at the size limit, so that their gate stays shut.
         failed_messages: the latest failures of each ledger's timers and callbacks, as its status describes them.
@@ -100,6 +104,7 @@ class History:
         remaining_items: the items that the queue held at the end.
         free_permits: how many permits could be acquired at the end; None without a semaphore.
         recoveries: how often the framework has taken each recovery path.
+        latencies: the shortest duration of each kind of operation, before the first fault.
         logged: the framework's warnings and errors, each with its time and its process.
     """
 
@@ -109,6 +114,8 @@ class History:
     faults: list = field(default_factory=list)
     watches: list = field(default_factory=list)
     ledgers: dict = field(default_factory=dict)
+    versions: dict = field(default_factory=dict)
+    after_restart: dict = field(default_factory=dict)
     moved: list = field(default_factory=list)
     failed_messages: dict = field(default_factory=dict)
     closed_gates: set = field(default_factory=set)
@@ -116,6 +123,7 @@ class History:
     remaining_items: list = field(default_factory=list)
     free_permits: int | None = None
     recoveries: Counter = field(default_factory=Counter)
+    latencies: dict = field(default_factory=dict)
     logged: list = field(default_factory=list)
     _order: object = field(default_factory=itertools.count)
 

@@ -27,47 +27,58 @@ ALWAYS = {
 
 SHAPE = "shape."
 """The prefix of the entries of `CHOICES` that are fields of each log's `LogShape`."""
-CHOICES = {
-    # The log
-    "shape.ring": (8, 16, 64),
-    "shape.large_bytes": (2_000, 20_000),
-    "log.MAX_ENTRIES_PER_READ": (1, 3),
-    "requests.TURN_BYTES": (1 << 16,),
-    "snapshots.MIN_INCREMENT_BUDGET_BYTES": (1_000,),
-    "snapshots.SLOW_COPY_BYTES": (10_000,),
-    "renewal.MIN_STEP_BYTES": (10_000,),
-    "leader.CHEAP_SNAPSHOT_BYTES": (0,),
-    # Callers
-    "channel.MAX_WINDOW": (4, 8),
-    "channel.MAX_WINDOW_BYTES": (100,),
-    "pipeline.MAX_GROUP_BYTES": (100,),
-    "handle_queue.MAX_BACKLOG_BYTES": (0,),
-    "ray_calls.MAX_BATCHED_CALLS": (2,),
-    "call_router.PROBE_AFTER_IDLE_S": (0.1,),
-    "live_process.MAX_MESSAGES_PER_STEP": (2,),
-    # Checks and rollbacks
-    "auditor.MAX_CALL_DIGEST_BYTES": (2_000, 1 << 16),
-    "auditor.MAX_AUDITS_AT_ONCE": (1,),
-    "atomic.COMMANDS_PER_CHECKPOINT": (2, 8),
-    "background_copy.MIN_BACKGROUND_BYTES": (2_000,),
-    "tail.MIN_COMMANDS_PER_BASE": (16,),
-    # Pools
-    "member_table.MAX_LOADED_MEMBERS": (1, 2),
-    "member_table.UNLOAD_AFTER_IDLE_NS": (10**8,),
-    "member_table.MAX_TRACKED_CHANGES": (1,),
-    "member_calls.COMMANDS_PER_MAINTENANCE": (1, 4),
-    "members.REPICKLE_AFTER_BYTES": (200,),
-    "members.MIN_SLOW_PICKLE_BYTES": (2_000,),
-    # Messages
-    "outbox.MAX_MESSAGES_PER_DELIVERY": (1, 2),
-    "delivery_batch.MAX_BATCH_ROUTES": (1, 2),
-    "delivery.ROUTE_TIME_SLICE_S": (0.001,),
-    # Storage
-    "checkpoints.MIN_BYTES_BETWEEN": (2_000, 20_000),
-    "wal_writer.MAX_UNSTORED_BYTES": (1_000,),
-    "folder.PREALLOCATE_BYTES": (256,),
+GROUPS = {
+    "the log": {
+        "shape.ring": (8, 16, 64),
+        "shape.large_bytes": (500, 2_000, 20_000),
+        "log.MAX_ENTRIES_PER_READ": (1, 3),
+        "requests.TURN_BYTES": (1 << 16,),
+        "snapshots.MIN_INCREMENT_BUDGET_BYTES": (1_000,),
+        "snapshots.SLOW_COPY_BYTES": (10_000,),
+        "renewal.MIN_STEP_BYTES": (10_000,),
+        "leader.CHEAP_SNAPSHOT_BYTES": (0,),
+    },
+    "callers": {
+        "channel.MAX_WINDOW": (4, 8),
+        "channel.MAX_WINDOW_BYTES": (100,),
+        "pipeline.MAX_GROUP_BYTES": (100,),
+        "handle_queue.MAX_BACKLOG_BYTES": (0,),
+        "ray_calls.MAX_BATCHED_CALLS": (2,),
+        "call_router.PROBE_AFTER_IDLE_S": (0.1,),
+        "live_process.MAX_MESSAGES_PER_STEP": (2,),
+    },
+    "checks and rollbacks": {
+        "auditor.MAX_CALL_DIGEST_BYTES": (2_000, 1 << 16),
+        "auditor.MAX_AUDITS_AT_ONCE": (1,),
+        "atomic.COMMANDS_PER_CHECKPOINT": (2, 8),
+        "background_copy.MIN_BACKGROUND_BYTES": (2_000,),
+        "tail.MIN_COMMANDS_PER_BASE": (16,),
+        "planner.SILENT_NS": (2_500_000_000,),
+    },
+    "pools": {
+        "member_table.MAX_LOADED_MEMBERS": (1, 2),
+        "member_table.UNLOAD_AFTER_IDLE_NS": (10**8,),
+        "member_table.MAX_TRACKED_CHANGES": (1,),
+        "member_calls.COMMANDS_PER_MAINTENANCE": (1, 4),
+        "members.REPICKLE_AFTER_BYTES": (200,),
+        "members.MIN_SLOW_PICKLE_BYTES": (2_000,),
+    },
+    "messages": {
+        "outbox.MAX_MESSAGES_PER_DELIVERY": (1, 2),
+        "delivery_batch.MAX_BATCH_ROUTES": (1, 2),
+        "delivery.ROUTE_TIME_SLICE_S": (0.001,),
+        "inbox.MAX_IDLE_SENDERS": (0,),  # only a backup needs those, and no seed restores one
+    },
+    "storage": {
+        "checkpoints.MIN_BYTES_BETWEEN": (2_000, 20_000),
+        "wal_writer.MAX_UNSTORED_BYTES": (1_000,),
+        "folder.PREALLOCATE_BYTES": (256,),
+    },
 }
-"""The values that a seed may give each limit."""
+"""The values that a seed may give each limit. Some paths need several small limits of one group at once."""
+CHOICES = {name: values for group in GROUPS.values() for name, values in group.items()}
+GROUP_SHARES = 0.0, 0.0, 0.3, 0.9, 0.9
+"""For each group, a seed draws one of these as the probability that it changes a limit."""
 
 ECONOMICAL = {
     # A real leader digests few of a busy actor's calls, because that takes time. In a simulation it takes none.
@@ -80,6 +91,7 @@ ECONOMICAL = {
     "leader.IDLE_COMMIT_DELAY_MS": 20.0,
     "watchdog.MULTI_NODE_CHECK_INTERVAL_S": 0.1,
     "watchdog.SINGLE_NODE_CHECK_INTERVAL_S": 0.25,
+    "reorder_buffer.RESUBMIT_DELAY_S": 0.05,
     "failover.MIN_RETRY_DELAY_S": 0.004,
     "failover.MAX_RETRY_DELAY_S": 0.15,
     "failover.MIN_LIVENESS_CHECK_S": 0.004,
@@ -91,9 +103,12 @@ ECONOMICAL_SHARE = 0.95
 
 
 def draw_limits(rng):
-    """Return the limits that a seed changes, as pairs of a name and a value. Some seeds change none, others most."""
-    share = rng.choice([0.0, 0.3, 0.3, 0.7])
-    return tuple((name, rng.choice(values)) for name, values in CHOICES.items() if rng.random() < share)
+    """Return the limits that a seed changes, as pairs of a name and a value."""
+    limits = []
+    for group in GROUPS.values():
+        share = rng.choice(GROUP_SHARES)
+        limits += [(name, rng.choice(values)) for name, values in group.items() if rng.random() < share]
+    return tuple(limits)
 
 
 def apply_limits(world, configuration):

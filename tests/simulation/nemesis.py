@@ -71,6 +71,20 @@ class Nemesis:
             self.run.sleep(0.1)
         self.run.sleep(self.random.choice([0.0, 0.3]))
 
+    def replace_all_processes(self):
+        """Make the actors rebuild their state, either from the log or from storage. This must lose nothing."""
+        if self.configuration.stored and self.random.random() < 0.5:
+            for process, replica in self.run.replicas:
+                if replica.is_leader:
+                    self._request_snapshot(process, replica.incarnation.replica.state)
+            self.run.sleep(0.1)
+        if self.configuration.stored and self.random.random() < 0.5:
+            self.run.sleep(1.5 * self.configuration.flush_seconds)
+            self.run.restart_cluster()
+        else:
+            for process in self._servers():
+                self.kernel.kill(process)
+
     def _wait_for_time(self, spread_out):
         soon = 10 ** self.random.uniform(-3, 0)
         self.run.sleep(soon if self.random.random() < 0.4 else self.random.uniform(0, spread_out))
@@ -217,9 +231,12 @@ class Nemesis:
             self._isolate(process.node, DEPOSE_DURATIONS_S)
         else:
             self._pause("pause", [process], [], DEPOSE_DURATIONS_S)
-        if state.on_applied is not None:
-            self.kernel.spawn(process, partial(_store_snapshot, state.on_applied.__self__), "exit snapshot")
+        self._request_snapshot(process, state)
         self.run.start_client(Witness, process.node)
+
+    def _request_snapshot(self, process, state):
+        if state.on_applied is not None:  # only a stored actor has a writer
+            self.kernel.spawn(process, partial(_store_snapshot, state.on_applied.__self__), "exit snapshot")
 
     def _pause(self, kind, processes, clients, durations=PAUSES_S):
         def apply(action):
@@ -302,8 +319,8 @@ class Nemesis:
         self._shortage("full_disk", "", partial(setattr, self.world.disk, "full"))
 
     def _shortage(self, kind, target, switch):
-        """Run out of space. A dense run also restarts servers meanwhile, because they allocate mostly at startup."""
-        restarts = self.configuration.dense and self.random.random() < 0.8
+        """Run out of space. Servers often restart meanwhile, because they allocate mostly at startup."""
+        restarts = self.random.random() < 0.8
         durations = DURATIONS_S[2:] if restarts else DURATIONS_S
         self._for_a_while(kind, target, partial(switch, True), partial(switch, False), durations=durations)
         if restarts:

@@ -13,6 +13,8 @@ from tests.simulation.actors import Refused
 from tests.simulation.clients import RETRY_DELAY_S, Client
 from tests.simulation.configuration import LEASE_S, TTL_S
 
+QUICK_ROUNDS = 5
+
 lacks_decoder = contextvars.ContextVar("lacks_decoder", default=False)
 
 
@@ -32,12 +34,20 @@ class Holder(Client):
     """Acquires a permit, holds it briefly or for longer than its lease, and releases it."""
 
     def step(self):
+        # An interrupt must hit a short window. Quick rounds offer many of those, and cost little CPU time.
+        for _ in range(self.random.choice([0, QUICK_ROUNDS])):
+            self.hold(0.0)
+        self.hold(LEASE_S + 1 if self.random.random() < 0.1 else self.moment())
+
+    def hold(self, seconds):
+        if self.run.stopping:
+            return
         semaphore = self.semaphore()
         with self.operation("acquire", "semaphore") as acquire, self.interruptible():
             acquire.value = semaphore.acquire(timeout=self.random.choice([0.0, 0.5, 2.0]))
         if not acquire.value:
             return
-        time.sleep(LEASE_S + 1 if self.random.random() < 0.1 else self.moment())
+        time.sleep(seconds)
         with self.operation("release", "semaphore") as release:
             release.value = acquire.id, True
             try:

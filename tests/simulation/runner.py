@@ -12,11 +12,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from rayrdma.actors.objects.direct.ray_hooks import SWITCH
+from rayrdma.model.errors import UsageError
 from rayrdma.testing.replicas import Replicas
 from rayrdma.testing.world.kernel import WaitQueue
 from rayrdma.testing.world.world import World
-from tests.simulation.auditor import Auditor
-from tests.simulation.checks import CHECKS, Violation, require
+from tests.simulation.auditor import Auditor, RestartAuditor
+from tests.simulation.checks import CHECKS, Violation, check_log, check_restart, require
 from tests.simulation.clients import Caller, Founder, Streamer, Witness
 from tests.simulation.configuration import draw, draw_dense
 from tests.simulation.duplicates import LateDuplicates
@@ -24,6 +25,7 @@ from tests.simulation.history import History
 from tests.simulation.limits import apply_limits
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.primitive_clients import Holder, Tenant, Worker
+from tests.simulation.prober import Prober
 from tests.simulation.recoveries import count_recoveries
 from tests.simulation.waiting_clients import Waiter
 
@@ -32,6 +34,8 @@ RECOVERY_S = 120.0
 MAX_SWITCHES = 1_500_000
 """The limit on thread switches in one run. A run that exceeds it is in a busy loop."""
 POLL_S = 0.25
+RESTART_SHARE = 0.4
+"""The share of the runs that end with a restart of all processes."""
 
 
 @dataclass(frozen=True)
@@ -85,18 +89,36 @@ class Run:
         if self._has("duplicates"):
             LateDuplicates(self)
         self.finish([self.start_client(Founder)], "creating the actors")
+        if not self.configuration.verified:  # those calls wait for a follower's next poll
+            self.finish([prober := self.start_client(Prober)], "probing the actors")
+            self.kernel.kill(prober.process)
         roles = [Caller] * 2 + [Streamer if self._has("remote") else Caller] + [Tenant] * self._has("ttl")
         roles += [Holder] * (self.configuration.permits + 1) * self._has("leases") + [Worker] * 2 * self._has("queue")
         roles += [Waiter] * 3 * bool(self.configuration.max_tail)
         for role in roles:
             self.start_client(role)
-        Nemesis(self).inject_all()
+        nemesis = Nemesis(self)
+        nemesis.inject_all()
         self.stopping = True
         self.prompt.wake_all()
         self.finish(self.working, "a client")
         self.finish([self.start_client(Auditor)], "the audit")
         for check in CHECKS:
             check(self.history)
+        self._compare_replicas()
+        if self._random.random() < RESTART_SHARE:
+            nemesis.replace_all_processes()
+            self.finish([self.start_client(RestartAuditor)], "the audit after a restart")
+            check_restart(self.history)
+            check_log(self.history)
+
+    def _compare_replicas(self):
+        """Require that the followers have the leader's state. Callers would notice only after a further failover."""
+        self.replicas.catch_up()
+        try:
+            self.replicas.check_agreement()
+        except UsageError as error:
+            raise Violation("the replicas have different states", error) from None
 
     def start_client(self, role, node=None):
         client = role(self, f"{role.__name__.lower()} {len(self.clients)}")

@@ -9,11 +9,15 @@ from ray.exceptions import GetTimeoutError, TaskCancelledError
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef
 from tests.simulation.actors import variant
 
-LENGTHS = 2, 3, 5, 8, 20, 60, 150
+LENGTHS = 2, 3, 5, 8, 20, 60, 150, 400
 """The numbers of steps in a sequence. The longer ones fill the window of calls in flight."""
 SHORT_LENGTHS = 2, 3, 5, 12
 """The lengths in a dense run, and for a ledger with a short tail, which takes a costly base every few commands."""
 MAX_SHORT_TAIL = 100
+MAX_OPERATIONS = 2_000
+"""From this many operations on, a run has only short sequences, so that no seed takes much longer than the others."""
+MAX_LENGTH_THROUGH_RAY = 60
+"""Calls through Ray cost several times as much, and this many already occupy all the threads of a gateway."""
 
 
 class CallSequence:
@@ -24,7 +28,10 @@ class CallSequence:
         self._names = [caller.pick() for _ in range(self._random.choice([1, 1, 2]))]
         configuration = caller.configuration
         has_short_tail = configuration.max_tail <= MAX_SHORT_TAIL and any(map(configuration.waits, self._names))
-        self._length = self._random.choice(SHORT_LENGTHS if configuration.dense or has_short_tail else LENGTHS)
+        is_short = configuration.dense or has_short_tail or len(caller.history.operations) > MAX_OPERATIONS
+        self._length = self._random.choice(SHORT_LENGTHS if is_short else LENGTHS)
+        if not configuration.direct_remote:
+            self._length = min(self._length, MAX_LENGTH_THROUGH_RAY)
         self._source_share = min(0.5, 3 / self._length)
         self._pending = []
 

@@ -451,3 +451,31 @@ def test_a_programming_error_in_a_background_job():
     story.accepted()
     story.logged.append("checkpoint failed: KeyError: 7")
     story.rejected("logged KeyError")
+
+
+def test_a_call_that_waits_for_a_retry():
+    story = Story()
+    story.latencies["a read"] = 0.01
+    story.accepted()
+    story.latencies["a write"] = 0.2
+    story.rejected("a write is slow")
+
+
+@pytest.mark.parametrize(("copies", "version", "signature"), [(0, 2, "lost"), (2, 2, "added"), (1, 1, "changed the")])
+def test_a_restart_that_changes_the_state(copies, version, signature):
+    story = Story()
+    story.write()
+    story.versions["a"] = 2
+    story.after_restart["a"] = [*story.ledgers["a"], ("gave up", 0)], 2
+    checks.check_restart(story)
+    story.after_restart["a"] = copies * story.ledgers["a"], version
+    with pytest.raises(checks.Violation, match=f"a restart {signature}"):
+        checks.check_restart(story)
+
+
+def test_a_replica_that_fails_without_a_cause():
+    story = Story()
+    story.logged.append("manager logs: replica failed: a memory is full")
+    story.rejected("failed without a cause")
+    story.faults.append(Fault("full_shared_memory", 1, 2))
+    story.accepted()

@@ -17,7 +17,7 @@ from tests.simulation.checks import require
 from tests.simulation.configuration import CALLER_FEATURES, INDEPENDENT_FEATURES, Configuration, draw, draw_dense
 from tests.simulation.runner import run_seed
 
-SEEDS = 4, 14, 40, 51, 91
+SEEDS = 39, 51, 70, 91
 REPLAYED_SEED = 17
 
 

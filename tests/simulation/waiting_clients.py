@@ -43,5 +43,5 @@ class Deserter(Waiter):
     """Makes one call that never ends. The nemesis kills it meanwhile."""
 
     def work(self):
-        call = self.random.choice([self.block, self.call_from_task, self.call_through_ray])
+        call = self.random.choices([self.block, self.call_from_task, self.call_through_ray], [2, 2, 1])[0]
         call("hang", self.handle(WAITING_LEDGER).hang, 0.0, None)

@@ -12,7 +12,7 @@ def main(arguments=None):
     parser.add_argument(
         "names", nargs="*", metavar="NAME", help="a .diff file's name without its suffix (default: all)"
     )
-    parser.add_argument("--seconds", type=float, default=60.0, help="the CPU time for each mutant (default: 60)")
+    parser.add_argument("--seconds", type=float, default=300.0, help="the CPU time for each mutant (default: 300)")
     parser.add_argument("--first", type=int, default=0, help="the first seed (default: 0)")
     parser.add_argument("--seed", type=int, help="print the whole trace of this seed instead of searching")
     options = parser.parse_args(arguments)
