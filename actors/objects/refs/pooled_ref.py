@@ -12,6 +12,8 @@ import contextlib
 import math
 import pickle
 import time
+from collections import deque
+from collections.abc import Iterator
 from typing import Any
 
 import cloudpickle
@@ -247,14 +249,16 @@ class PooledCalls(HandleCalls):
 
     def forked(self) -> None:
         """Reset to having no calls in flight, initially and in a forked child."""
-        self._last_call: tuple[RemoteCalls, ray.ObjectRef] | None = None
+        self._in_flight: deque[tuple[RemoteCalls, ray.ObjectRef]] = deque()
+        self._sending: list[RemoteCalls] = []  # the session of each call that a thread is sending now
         self._location_checked_at = -math.inf
 
     def call(
         self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], results: Results = ONE_RESULT
     ) -> ray.ObjectRef:
         """Submit a call that executes after this handle's calls in flight, and return an ObjectRef of its result."""
-        return self._send(self._choose_session(args, kwargs), method, args, kwargs, results)
+        with self._choose_session(args, kwargs) as calls:
+            return self._send(calls, method, args, kwargs, results)
 
     def call_in_order(
         self,
@@ -269,44 +273,65 @@ class PooledCalls(HandleCalls):
         Raises:
             GetTimeoutError: those calls have not reached the log after ``timeout`` seconds. This call was not sent.
         """
-        calls = self._choose_session(args, kwargs)
-        pool_order.wait(self._ref.log, timeout, calls)
-        try:
-            return self._send(calls, method, args, kwargs, results)
-        finally:
-            pool_order.record(self._ref.log, calls)
+        with self._choose_session(args, kwargs) as calls:
+            pool_order.wait(self._ref.log, timeout, calls)
+            try:
+                return self._send(calls, method, args, kwargs, results)
+            finally:
+                pool_order.record(self._ref.log, calls)
 
-    def _choose_session(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> RemoteCalls:
-        pool, last = self._ref.pool, self._last_call
+    @contextlib.contextmanager
+    def _choose_session(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Iterator[RemoteCalls]:
+        """Yield the session for a call. Sending may block, and other threads must choose the same session meanwhile."""
+        pool = self._ref.pool
         has_references = has_object_refs(args, kwargs)
-        if last is not None and self.any_in_flight:
-            calls = last[0]
-        else:
+        calls = self._session_in_use()
+        if calls is None:
             calls = RemoteCalls(pool.ref) if has_references else pool.remote_calls()
-        if has_references:
-            pool.retire(calls)
-        return calls
+        try:
+            self._sending.append(calls)
+            if has_references:
+                pool.retire(calls)
+            yield calls
+        finally:
+            with contextlib.suppress(ValueError):  # Ctrl-C may have come before the append
+                self._sending.remove(calls)
 
     def _send(
         self, calls: RemoteCalls, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], results: Results
     ) -> ray.ObjectRef:
         result_ref = calls.call(method + self._ref.method_suffix, args, kwargs, results)
-        self._last_call = calls, result_ref
+        self._in_flight.append((calls, result_ref))
         return result_ref
 
     @property
     def any_in_flight(self) -> bool:
         """Whether any call of this handle is still in flight."""
-        if (last := self._last_call) is None:
-            return False
-        if last[0].is_finished(last[1]) and self._last_call is last:
-            self._last_call = None
-        return self._last_call is not None
+        return bool(self._in_flight or self._sending) and self._session_in_use() is not None
+
+    def _session_in_use(self) -> RemoteCalls | None:
+        """Return the session of the calls that are unfinished or being sent, if any. Forget the finished ones.
+
+        The latest call says nothing about the others. It finishes before them if it is cancelled or its argument fails.
+        """
+        # Other threads may change both collections at any time, so each is read in a single step.
+        while True:
+            with contextlib.suppress(IndexError):
+                return self._sending[0]
+            try:
+                calls, result_ref = self._in_flight[0]
+            except IndexError:
+                return None
+            if not calls.is_finished(result_ref):
+                return calls
+            with contextlib.suppress(ValueError):
+                self._in_flight.remove((calls, result_ref))
 
     def wait_for_pool(self) -> None:
-        """Block until this handle has no call in flight, so that a transaction or a move cannot overtake one."""
-        if self.any_in_flight and (last := self._last_call) is not None:
-            ray.wait([last[1]])
+        """Block until this handle's calls so far have finished, so that a transaction or a move cannot overtake one."""
+        for calls, result_ref in self._in_flight.copy():
+            if not calls.is_finished(result_ref):
+                ray.wait([result_ref])
 
     def has_moved(self) -> bool:
         """Return whether the actor has left its pool and this handle has no call in flight.

@@ -2,13 +2,15 @@
 
 import time
 
+import cloudpickle
 import pytest
 import ray
-from ray.exceptions import GetTimeoutError
+from ray.exceptions import GetTimeoutError, TaskCancelledError
 
 import rayrdma
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.testing.world import ray_actors
+from rayrdma.testing.world.ray_objects import SimulatedObjectRef
 
 pytestmark = pytest.mark.simulated_cluster(seeds=2)
 
@@ -89,3 +91,38 @@ def test_the_wait_for_earlier_calls_ends_with_the_timeout(actors):
         outer.add_to_other.options(timeout=0.01)()
     ray.get(earlier)
     assert inner.add(0) == 1
+
+
+LATER_CALLS = {
+    "blocking": lambda inner, outer: inner.add(10),
+    "remote": lambda inner, outer: ray.get(inner.add.remote(10)),
+    "remote with an ObjectRef": lambda inner, outer: ray.get(inner.add.remote(ray.put(10))),
+    "transaction": lambda inner, outer: rayrdma.transaction((inner.add, 10), outer.add)[0],
+}
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("later", LATER_CALLS)
+def test_cancelling_the_latest_call_lets_no_call_overtake_the_earlier_ones(simulated_cluster, actors, later):
+    inner, outer = actors
+    kernel = simulated_cluster._world.kernel
+    argument = SimulatedObjectRef(kernel, "a slow task")
+    kernel.call_later(1.0, lambda: argument.resolve(cloudpickle.dumps(1)))
+    first = inner.add.remote(argument)
+    cancelled = inner.add.remote(100)
+    ray.cancel(cancelled)
+    with pytest.raises(TaskCancelledError):
+        ray.get(cancelled)
+    assert LATER_CALLS[later](inner, outer) in (11, 111)  # a cancelled call may still be executed
+    assert ray.get(first) == 1
+
+
+def test_a_call_of_another_thread_does_not_split_a_handles_calls_over_two_sessions(simulated_cluster, actors):
+    inner, _ = actors
+    kernel = simulated_cluster._world.kernel
+    ray.get(inner.add.remote(0))
+    argument = SimulatedObjectRef(kernel, "a slow task")
+    kernel.call_later(1.0, lambda: argument.resolve(cloudpickle.dumps(1)))
+    # This thread runs while the first call opens its session.
+    kernel.spawn(kernel.process, lambda: inner.sleep.remote(0.05), "another thread")
+    assert ray.get([inner.add.remote(argument), inner.add.remote(10)]) == [1, 11]
