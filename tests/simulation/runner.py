@@ -86,12 +86,12 @@ class Run:
         """Run the workload, and raise `Violation` if a guarantee is broken."""
         apply_limits(self.world, self.configuration)
         self.history.recoveries = count_recoveries(self.world)
-        if self._has("duplicates"):
-            LateDuplicates(self)
         self.finish([self.start_client(Founder)], "creating the actors")
         if not self.configuration.verified:  # those calls wait for a follower's next poll
             self.finish([prober := self.start_client(Prober)], "probing the actors")
             self.kernel.kill(prober.process)
+        if self._has("duplicates"):
+            LateDuplicates(self)
         roles = [Caller] * 2 + [Streamer if self._has("remote") else Caller] + [Tenant] * self._has("ttl")
         roles += [Holder] * (self.configuration.permits + 1) * self._has("leases") + [Worker] * 2 * self._has("queue")
         roles += [Waiter] * 3 * bool(self.configuration.max_tail)
