@@ -72,6 +72,7 @@ class Execution:
         """Replay an earlier call in the ``with`` block, without disturbing the record of the running one."""
         saved = self.is_replay, self.effect, self.clock_ns, self.sources
         self.is_replay, self.clock_ns, self.sources = True, 0, None
+        self.effect = ""  # after an effect a replay's clock follows real time, which would change the earlier call
         try:
             yield
         finally:

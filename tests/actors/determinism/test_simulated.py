@@ -1,5 +1,6 @@
 """The patches compose with a simulation's virtual clock."""
 
+import asyncio
 import pickle
 import random
 import time
@@ -14,6 +15,8 @@ import pytest
 import ray
 
 import rayrdma
+from rayrdma.actors.objects.replica import incarnation
+from rayrdma.replication.coroutines.protocol import StateNotCopyable
 from rayrdma.replication.serde.digest import digest
 from rayrdma.testing import SimulatedCluster
 from tests.actors.determinism.machines import START_NS, moment, run
@@ -133,3 +136,40 @@ def test_methods_that_sleep_at_the_same_time_keep_their_own_torch_generators():
         time.sleep(10)  # the followers replay the calls
         assert [sampler.status().nondeterministic for sampler in samplers] == [{}, {}]
     assert torch.equal(torch.get_rng_state(), own_state)
+
+
+@rayrdma.replicated
+class Stopwatch:
+    def __init__(self):
+        self.durations = []
+
+    def time_a_computation(self):
+        started = time.time()
+        incarnation.time.sleep(0.005)  # the framework's own sleep takes time in a replay too, as a computation does
+        self.durations.append(time.time() - started)
+        return self.durations
+
+    async def change_and_wait(self):
+        self.durations.append(0)
+        count = len(self.durations)
+        await asyncio.sleep(60)
+        return count
+
+    def open_a_file(self):
+        with open("/dev/zero", "rb"):
+            self.durations.append(None)
+
+    @rayrdma.read
+    def all(self):
+        return self.durations
+
+
+def test_the_rollback_of_a_call_with_an_effect_keeps_the_clock_readings_of_earlier_calls():
+    with SimulatedCluster():
+        stopwatch = Stopwatch.remote()
+        waiting = stopwatch.change_and_wait.remote()  # a rollback now has to replay the later calls
+        durations = stopwatch.time_a_computation()
+        with pytest.raises(StateNotCopyable, match="was rolled back"):
+            stopwatch.open_a_file()
+        assert stopwatch.all() == durations
+        assert ray.get(waiting) == 1
