@@ -13,6 +13,7 @@ import rayrdma
 from rayrdma.actors.objects.persistence.backups import accept_replay
 from rayrdma.actors.objects.primitives import claims
 from rayrdma.actors.objects.spec.actor_spec import NotRestored
+from rayrdma.replication.executor.coroutines import MAX_TRIAL_TAIL_COMMANDS
 from tests.simulation.actors import LOGGED_SOURCES, Refused, ledger_class, variant
 from tests.simulation.configuration import POOL
 from tests.simulation.history import Watch, reports_divergence
@@ -213,6 +214,9 @@ class Caller(Client):
 
         Without ``verify=True``, a method that only followers catch may lose an acknowledged call with its leader.
         """
+        # Nor does a call get a trial if its copy would have to replay a long tail first.
+        if self.configuration.max_tail > MAX_TRIAL_TAIL_COMMANDS and any(map(self.configuration.waits, names)):
+            has_trial = False
         is_verified = any(name in self.configuration.verified for name in names)
         unsafe = () if is_verified else ("undeclared",) if has_trial else ("undeclared", "trial")
         sources = [source for source in self.configuration.sources if source not in unsafe]

@@ -63,7 +63,7 @@ PATHS = {
     "a duplicate arrives after its receipt was dropped": RecoveryPath("inbox._substitute_receipt"),
     "a delivery is retried": RecoveryPath("delivery.Delivery.fail"),
     # Execution
-    DIVERGENCE: RecoveryPath("verifier.Verifier._add"),
+    DIVERGENCE: RecoveryPath("verifier.Verifier._add", lambda verifier, text, slot, actors, *_: actors),
     "a replica adopts the leader's state": RecoveryPath("follower.Follower._adopt"),
     "a diverged state is accepted": RecoveryPath("auditor.Auditor._accept_state"),
     "an atomic actor is rolled back": RecoveryPath("atomic.AtomicMachine._roll_back"),
