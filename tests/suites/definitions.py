@@ -111,6 +111,28 @@ END_TO_END_TESTS = (
 )
 """Whole programs, many of which start a Ray of their own: examples, the manual's code, benchmarks, Ray's start."""
 
+SIMULATOR_TESTS = (
+    "tests/simulation/test_mutants.py",
+    "tests/simulation/test_mutation.py",
+    "tests/simulation/test_workload.py",
+    "tests/testing/test_idle_time.py",
+)
+"""The tests whose subject is the simulated world, the workload or its mutants, and not the framework."""
+
+
+def is_within(path: str, places: Collection[str]) -> bool:
+    """Return whether a path or test ID equals one of the places, or lies inside one."""
+    return any(path == place or path.startswith((f"{place}/", f"{place}::", f"{place}[")) for place in places)
+
+
+def _files_with_live_tests() -> tuple[str, ...]:
+    """Return the framework's files with tests that start real processes."""
+    files = (file for file in (ROOT / "tests").rglob("test_*.py") if b"mark.live" in file.read_bytes())
+    paths = sorted(file.relative_to(ROOT).as_posix() for file in files)
+    others = {*LABORATORY_TESTS, *END_TO_END_TESTS, "tests/guest", "tests/suites", "tests/verbs"}
+    return tuple(path for path in paths if path in FRAMEWORK_TESTS_AMONG_THEM or not is_within(path, others))
+
+
 _ENVIRONMENT = ("pyproject.toml", "requirements.lock")
 _FIXTURES = (
     "tests/actors/heads.py",
@@ -125,7 +147,29 @@ _LABORATORY_HELPERS = ("tests/fuzz.py", "tests/mutation.py", "tests/scripted.py"
 
 _SUITES = (
     Suite("quick", phases=("world", "plain", "live")),
-    Suite("framework", phases=("world", "plain", "live")),
+    Suite("framework", phases=("world", "plain")),
+    Suite(
+        "processes",
+        phases=("live",),
+        # The code whose effects the simulated world replaces: Ray, the node, the loading of code, and files.
+        inputs=(
+            *_ENVIRONMENT,
+            *_FIXTURES,
+            *_files_with_live_tests(),
+            "actors/objects/code",
+            "actors/objects/hosting",
+            "actors/objects/node",
+            "actors/ray_support",
+            "rayrdma/storage",
+            "tests/actors/kills.py",
+        ),
+    ),
+    Suite(
+        "simulator",
+        phases=("world", "plain"),
+        paths=SIMULATOR_TESTS,
+        inputs=(*_ENVIRONMENT, *SIMULATOR_TESTS, "rayrdma/testing", "tests/simulated.py", "tests/simulation"),
+    ),
     Suite(
         "cluster",
         phases=("machines",),
@@ -266,11 +310,6 @@ _SUITES = (
 SUITES = {suite.name: suite for suite in _SUITES}
 
 
-def is_within(path: str, places: Collection[str]) -> bool:
-    """Return whether a path or test ID equals one of the places, or lies inside one."""
-    return any(path == place or path.startswith((f"{place}/", f"{place}::", f"{place}[")) for place in places)
-
-
 def phase_of(markers: Collection[str]) -> str:
     """Return the key of `PHASES` for a test with these markers."""
     return next((phase for phase in ("machines", "live", "world") if phase in markers), "plain")
@@ -288,10 +327,13 @@ def suite_of(test_id: str, markers: Collection[str]) -> str:
         return "setup"
     if "slow" not in markers:
         return "quick"
-    if "world" in markers:
+    if is_within(test_id, SIMULATOR_TESTS):
+        return "simulator"
+    if "world" in markers and "live" not in markers:
         return "framework"
     if is_within(test_id, END_TO_END_TESTS):
         return "end-to-end"
-    if is_within(test_id, FRAMEWORK_TESTS_AMONG_THEM) or ABOUT_THE_LOG.search(test_id):
-        return "framework"
-    return "laboratory" if is_within(test_id, LABORATORY_TESTS) else "framework"
+    is_about_the_framework = is_within(test_id, FRAMEWORK_TESTS_AMONG_THEM) or ABOUT_THE_LOG.search(test_id)
+    if is_within(test_id, LABORATORY_TESTS) and not is_about_the_framework:
+        return "laboratory"
+    return "processes" if "live" in markers else "framework"

@@ -16,6 +16,7 @@ from tests.suites.definitions import (
     FRAMEWORK_TESTS_AMONG_THEM,
     LABORATORY_TESTS,
     ROOT,
+    SIMULATOR_TESTS,
     SUITES,
     is_within,
     suite_of,
@@ -71,6 +72,8 @@ def imported_files(path: str) -> set[str]:
     [
         ("tests/new/test_new.py::test", [], "quick"),
         ("tests/new/test_new.py::test", ["slow"], "framework"),
+        ("tests/new/test_new.py::test", ["slow", "live"], "processes"),
+        ("tests/testing/test_idle_time.py::test", ["slow", "world"], "simulator"),
         ("tests/parity/test_races.py::test[shm]", ["live"], "quick"),
         ("tests/parity/test_races.py::test[tcp]", ["live", "slow"], "laboratory"),
         ("tests/parity/test_races.py::test[verbs]", ["verbs", "slow"], "verbs"),
@@ -96,7 +99,8 @@ def test_every_named_path_exists() -> None:
 
 def test_every_test_is_collected_by_its_suite() -> None:
     """`suite_of` gives each test a suite, and the plugin checks its phase. Some suites also limit the paths."""
-    assert SUITES["quick"].paths == SUITES["framework"].paths == ("tests",)
+    assert SUITES["quick"].paths == SUITES["framework"].paths == SUITES["processes"].paths == ("tests",)
+    assert SUITES["simulator"].paths == SIMULATOR_TESTS
     assert SUITES["laboratory"].paths == LABORATORY_TESTS
     assert SUITES["end-to-end"].paths == END_TO_END_TESTS
     collected = {
