@@ -3,7 +3,8 @@
 All members of a pool share the pool's gateways and sessions. A call selects its member by the suffix ``@actor_id`` on
 the method name. A member may leave its pool to become a stand-alone actor; `PooledRef.follow` finds it then.
 
-Everything runs on the calling thread. This module has no locks: each shared `RemoteCalls` session has its own.
+Everything runs on the calling thread. A handle sends each call under its reentrant lock, which comes before the lock
+of the shared `RemoteCalls` session.
 """
 
 from __future__ import annotations
@@ -11,9 +12,8 @@ from __future__ import annotations
 import contextlib
 import math
 import pickle
+import threading
 import time
-from collections import deque
-from collections.abc import Iterator
 from typing import Any
 
 import cloudpickle
@@ -31,6 +31,7 @@ from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector
 from rayrdma.actors.objects.refs.pool_order import pool_order
 from rayrdma.actors.objects.refs.ray_calls import (
     ONE_RESULT,
+    CallMark,
     HandleCalls,
     RemoteCalls,
     Results,
@@ -249,16 +250,18 @@ class PooledCalls(HandleCalls):
 
     def forked(self) -> None:
         """Reset to having no calls in flight, initially and in a forked child."""
-        self._in_flight: deque[tuple[RemoteCalls, ray.ObjectRef]] = deque()
-        self._sending: list[RemoteCalls] = []  # the session of each call that a thread is sending now
+        self._lock = threading.RLock()
+        self._last_call: CallMark | None = None
         self._location_checked_at = -math.inf
 
     def call(
         self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], results: Results = ONE_RESULT
     ) -> ray.ObjectRef:
         """Submit a call that executes after this handle's calls in flight, and return an ObjectRef of its result."""
-        with self._choose_session(args, kwargs) as calls:
-            return self._send(calls, method, args, kwargs, results)
+        while True:
+            result_ref = self._try_send(self._choose_session(args, kwargs), method, args, kwargs, results)
+            if result_ref is not None:
+                return result_ref
 
     def call_in_order(
         self,
@@ -273,65 +276,53 @@ class PooledCalls(HandleCalls):
         Raises:
             GetTimeoutError: those calls have not reached the log after ``timeout`` seconds. This call was not sent.
         """
-        with self._choose_session(args, kwargs) as calls:
-            pool_order.wait(self._ref.log, timeout, calls)
+        while True:
+            calls = self._choose_session(args, kwargs)
+            timeout = pool_order.wait(self._ref.log, timeout, calls)
             try:
-                return self._send(calls, method, args, kwargs, results)
+                result_ref = self._try_send(calls, method, args, kwargs, results)
             finally:
                 pool_order.record(self._ref.log, calls)
+            if result_ref is not None:
+                return result_ref
 
-    @contextlib.contextmanager
-    def _choose_session(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Iterator[RemoteCalls]:
-        """Yield the session for a call. Sending may block, and other threads must choose the same session meanwhile."""
-        pool = self._ref.pool
+    def _choose_session(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> RemoteCalls:
+        pool, last = self._ref.pool, self._last_call
         has_references = has_object_refs(args, kwargs)
-        calls = self._session_in_use()
-        if calls is None:
+        if last is not None and last.first_unfinished() is not None:
+            calls = last.session
+        else:
             calls = RemoteCalls(pool.ref) if has_references else pool.remote_calls()
-        try:
-            self._sending.append(calls)
-            if has_references:
-                pool.retire(calls)
-            yield calls
-        finally:
-            with contextlib.suppress(ValueError):  # Ctrl-C may have come before the append
-                self._sending.remove(calls)
+        if has_references:
+            pool.retire(calls)
+        return calls
 
-    def _send(
+    def _try_send(
         self, calls: RemoteCalls, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], results: Results
-    ) -> ray.ObjectRef:
-        result_ref = calls.call(method + self._ref.method_suffix, args, kwargs, results)
-        self._in_flight.append((calls, result_ref))
-        return result_ref
+    ) -> ray.ObjectRef | None:
+        """Send a call in the chosen session. Return None if another thread has meanwhile sent one in another."""
+        with self._lock:
+            last = self._last_call
+            if last is not None and last.session is not calls and last.first_unfinished() is not None:
+                return None
+            result_ref = calls.call(method + self._ref.method_suffix, args, kwargs, results)
+            self._last_call = calls.mark(result_ref)
+            return result_ref
 
     @property
     def any_in_flight(self) -> bool:
         """Whether any call of this handle is still in flight."""
-        return bool(self._in_flight or self._sending) and self._session_in_use() is not None
-
-    def _session_in_use(self) -> RemoteCalls | None:
-        """Return the session of the calls that are unfinished or being sent, if any. Forget the finished ones.
-
-        The latest call says nothing about the others. It finishes before them if it is cancelled or its argument fails.
-        """
-        # Other threads may change both collections at any time, so each is read in a single step.
-        while True:
-            with contextlib.suppress(IndexError):
-                return self._sending[0]
-            try:
-                calls, result_ref = self._in_flight[0]
-            except IndexError:
-                return None
-            if not calls.is_finished(result_ref):
-                return calls
-            with contextlib.suppress(ValueError):
-                self._in_flight.remove((calls, result_ref))
+        if (last := self._last_call) is None:
+            return False
+        if last.first_unfinished() is None and self._last_call is last:
+            self._last_call = None
+        return self._last_call is not None
 
     def wait_for_pool(self) -> None:
         """Block until this handle's calls so far have finished, so that a transaction or a move cannot overtake one."""
-        for calls, result_ref in self._in_flight.copy():
-            if not calls.is_finished(result_ref):
-                ray.wait([result_ref])
+        last = self._last_call
+        while last is not None and (result_ref := last.first_unfinished()) is not None:
+            ray.wait([result_ref])
 
     def has_moved(self) -> bool:
         """Return whether the actor has left its pool and this handle has no call in flight.

@@ -97,6 +97,27 @@ class InFlightCall(NamedTuple):
     until: float
 
 
+class CallMark(NamedTuple):
+    """A call in a session, together with everything that was sent before it.
+
+    Attributes:
+        position: the session's `RemoteCalls.position` after the call.
+        result_refs: the ObjectRef of a read that was bypassing the log then, if any, and that of the call.
+    """
+
+    session: RemoteCalls
+    position: tuple[int, int]
+    result_refs: tuple[ray.ObjectRef, ...]
+
+    def first_unfinished(self) -> ray.ObjectRef | None:
+        """Return the ObjectRef of one of those calls that is still in flight, or None if all have finished."""
+        for result_ref in self.result_refs:
+            if not self.session.is_finished(result_ref):
+                return result_ref
+        # A call finishes before the earlier ones if it is cancelled, or if its argument fails.
+        return self.session.first_unfinished(self.position)
+
+
 class Results:
     """The ObjectRefs of one call, for Ray's ``num_returns``.
 
@@ -180,7 +201,7 @@ class RemoteCalls(HandleCalls):
         self._last_call_at = 0.0
         self._connection: tuple[str, str] | None = None  # the connection to Ray through which the calls were made
         self._in_flight: deque[InFlightCall] = deque()
-        self._read: ray.ObjectRef | None = None  # a read that bypasses the log, and that no command waits for yet
+        self._read: ray.ObjectRef | None = None  # an unfinished read that bypasses the log
         self._read_has_references = False
         self._unsent_batch: list[Command] = []  # the batch of commands that has not been sent to the leader yet
         self._prune_threshold = MIN_PRUNE_THRESHOLD
@@ -236,11 +257,10 @@ class RemoteCalls(HandleCalls):
                 if waits:
                     self._last_with_references = command.number
                 if follows_read:
+                    # Every command waits for the read, because the one before it may fail or be cancelled.
                     result_ref = results.submit(
                         gateway.call_in_turn, ENCODE((command, names)), *ray_args, after=[self._read]
                     )
-                    if not has_references:  # if an argument fails, this command never waits, so the next one must
-                        self._read = None
                 elif callers is None or command.done_below <= self._last_unordered:
                     result_ref = results.submit(gateway.call_in_turn, ENCODE((command, names)), *ray_args)
                 else:
@@ -441,6 +461,26 @@ class RemoteCalls(HandleCalls):
             return None
         done = set(ray.wait([*commands], num_returns=len(commands), timeout=0, fetch_local=False)[0])
         return next((command for answer, command in reversed(commands.items()) if answer not in done), None)
+
+    def mark(self, result_ref: ray.ObjectRef) -> CallMark:
+        """Return the mark of the call that has just been submitted."""
+        read = self._read
+        return CallMark(self, self.position, (result_ref,) if read is None else (read, result_ref))
+
+    def first_unfinished(self, position: tuple[int, int]) -> ray.ObjectRef | None:
+        """Return the ObjectRef of the oldest unfinished command up to a `position`, if any."""
+        if not self._in_flight or held_by_this_thread(self._lock):
+            return None
+        with self._lock:
+            self._forget_disconnected(connection())
+            while self._in_flight and self._session.id == position[0]:
+                oldest = self._in_flight[0]
+                if oldest.command.number > position[1]:
+                    break
+                if not _is_ready(oldest.answer):
+                    return oldest.answer
+                self._in_flight.popleft()
+        return None
 
     def is_finished(self, result_ref: ray.ObjectRef) -> bool:
         """Return whether a call of this session has finished, or never will because Ray was disconnected."""

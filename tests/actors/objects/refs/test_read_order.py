@@ -5,6 +5,7 @@ import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import cloudpickle
 import pytest
 import ray
 
@@ -12,6 +13,7 @@ import rayrdma
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.replication.executor.executor import Executor
 from rayrdma.testing.world import ray_actors
+from rayrdma.testing.world.ray_objects import SimulatedObjectRef
 from tests.simulated import restart_cluster
 
 
@@ -109,3 +111,12 @@ def test_concurrent_lookups_through_ray_stay_reads(world, monkeypatch):
     with ThreadPoolExecutor(4) as threads:
         found = list(threads.map(rayrdma.get_actor, ["tally"] * 8))
     assert [ray.get(tally.get.remote()) for tally in found] == [1] * 8
+
+
+def test_a_write_waits_for_a_read_although_the_write_before_it_was_cancelled(world, tally):
+    argument = SimulatedObjectRef(world.kernel, "a slow task")
+    world.kernel.call_later(1.0, lambda: argument.resolve(cloudpickle.dumps(False)))
+    read = tally.get.remote(argument)
+    ray.cancel(tally.add.remote())
+    tally.add()
+    assert ray.get(read) == 0
