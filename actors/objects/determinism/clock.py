@@ -64,7 +64,8 @@ def _catch_up(context: MethodContext) -> int:
     # After an outside effect, a replay may take other steps than the leader did. It must still reach its deadlines.
     sources = sources_of(context)
     previous_ns, sources.read_at_ns = sources.read_at_ns, system.monotonic_ns()
-    is_past_leader = execution.effect and now_ns > execution.logged_clock_ns
+    leaders_end_ns = max(execution.logged_clock_ns, jumps[-1][1] if jumps else 0)
+    is_past_leader = execution.effect and now_ns > leaders_end_ns
     elapsed_ns: int = sources.read_at_ns - previous_ns if is_past_leader and previous_ns is not None else 0
     return now_ns + elapsed_ns
 

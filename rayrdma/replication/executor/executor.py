@@ -211,6 +211,9 @@ class Executor(Auditor):
         if execution.unreproduced and (error := self._abandon_rollback()):
             raise refusal(error)
         effect, clock_ns, is_sampled, digest = execution.effect, execution.clock_ns, False, None
+        if effect and clock_ns:
+            # A jump of no length, which tells every later replay of this command how far its clock has got.
+            command[2].clock_jumps.append((clock_ns, clock_ns))
         if savepoint is not None:
             is_quick = self._host.clock() - began < MAX_TRIAL_NS
             savepoint.check(result)

@@ -173,3 +173,41 @@ def test_the_rollback_of_a_call_with_an_effect_keeps_the_clock_readings_of_earli
             stopwatch.open_a_file()
         assert stopwatch.all() == durations
         assert ray.get(waiting) == 1
+
+
+@rayrdma.replicated(atomic=True)
+class LargeStopwatch:
+    """Its state is too large to be replicated by state, so a rollback replays even a call with an effect."""
+
+    def __init__(self):
+        self.padding, self.durations = bytes(1_200_000), []
+
+    def time_a_file(self):
+        with open("/dev/zero", "rb"):
+            started = time.time()
+            incarnation.time.sleep(0.005)
+            self.durations.append(time.time() - started)
+
+    def fail(self):
+        self.durations.append(None)
+        raise KeyError
+
+    @rayrdma.read
+    def all(self):
+        return self.durations
+
+
+def test_a_rollback_keeps_the_clock_readings_of_an_earlier_call_with_an_effect():
+    def fail():
+        with pytest.raises(KeyError):
+            stopwatch.fail()
+
+    with SimulatedCluster():
+        stopwatch = LargeStopwatch.remote()
+        for _ in range(70):  # the first calls of a method are checked against a new copy, which needs no replay
+            fail()
+        for _ in range(5):
+            stopwatch.time_a_file()
+        durations = stopwatch.all()
+        fail()
+        assert stopwatch.all() == durations
