@@ -24,8 +24,9 @@ def outcomes(run, seeds, seconds, workers):
         return
     with ProcessPoolExecutor(workers, multiprocessing.get_context("spawn")) as executor:
         running = set()
+        # No seed waits in the executor's queue, because that one would still be run after Ctrl-C.
         while running := running | {
-            executor.submit(run, seed) for seed in itertools.islice(seeds, 2 * workers - len(running))
+            executor.submit(run, seed) for seed in itertools.islice(seeds, workers - len(running))
         }:
             done, running = wait(running, return_when=FIRST_COMPLETED)
             yield from (future.result() for future in done)

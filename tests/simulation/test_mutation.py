@@ -1,12 +1,14 @@
 """The random mutants: which changes are drawn, and how a trial judges them."""
 
+import json
 import random
 import tempfile
+from dataclasses import asdict, replace
 
 import pytest
 
 from tests.simulation.mutants.mutant import ROOT
-from tests.simulation.mutation.__main__ import draw_changes, seeds_for
+from tests.simulation.mutation.__main__ import draw_changes, load_survivors, seeds_for
 from tests.simulation.mutation.operators import Change, changes_in
 from tests.simulation.mutation.own_tests import own_tests
 from tests.simulation.mutation.survey import FRAMEWORK, SeedSurvey, survey
@@ -53,6 +55,13 @@ def test_a_change_to_a_line_that_has_moved_is_refused():
     (change, *_), *_ = changes_in("queue.py", SOURCE).values()
     with pytest.raises(ValueError, match="has changed since this mutant was drawn"):
         change.apply("\n" + SOURCE)
+
+
+def test_a_survivor_whose_line_has_moved_is_left_out(tmp_path, capsys):
+    change = change_in(INBOX, "self.idle[sender] = None", "pass")
+    (path := tmp_path / "survivors.json").write_text(json.dumps([asdict(replace(change, number=1)), asdict(change)]))
+    assert load_survivors(path) == [change]
+    assert capsys.readouterr().out.startswith("left out: ")
 
 
 def test_a_draw_takes_only_executed_lines_and_gives_each_its_seeds():

@@ -82,7 +82,7 @@ class Mutant:
                 unrelated += found.unrelated
                 if found.violation and (shipped := run_seed(seed, dense=is_dense(seed)).signature):
                     unrelated.append([seed, f"the shipped code fails too: {shipped}"])
-                elif found.violation and cpu_seconds <= max_cpu_seconds:
+                elif found.violation:
                     return Search(seed, cpu_seconds, found.violation, unrelated)
         return Search(seed, cpu_seconds, "", unrelated)
 

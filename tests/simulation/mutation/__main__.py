@@ -61,6 +61,19 @@ def load_or_survey(path, count, workers):
     return surveys
 
 
+def load_survivors(path):
+    """Return the changes in a file of survivors, except those whose line has moved or changed."""
+    changes = []
+    for change in (Change(**each) for each in json.loads(path.read_text("utf-8"))):
+        try:
+            change.apply((ROOT / change.path).read_text("utf-8"))
+        except ValueError as error:
+            print(f"left out: {error}")
+        else:
+            changes.append(change)
+    return changes
+
+
 def parse_arguments(arguments):
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.mutation", description=__doc__)
     parser.add_argument("--count", type=int, default=60, help="how many mutants to draw (default: 60)")
@@ -92,7 +105,7 @@ def main(arguments=None):
         changes = draw_changes(surveys, options.count, random.Random(draw))
         print(f"draw {draw}", flush=True)
     else:
-        changes = [Change(**each) for each in json.loads(options.again.read_text("utf-8"))]
+        changes = load_survivors(options.again)
 
     def attempt(change):
         verdict = try_mutant(change, seeds_for(change, surveys), options.seconds, options.test_seconds)

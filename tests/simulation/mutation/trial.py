@@ -63,6 +63,8 @@ def _run_workload(surveys, seconds, options):
     limits = [(each.seed, max(MIN_HANG_S, HANG_FACTOR * each.cpu_seconds)) for each in surveys]
     command = [sys.executable, "-m", "tests.simulation.mutation.seeds", str(seconds), json.dumps(limits)]
     child = subprocess.run(command, capture_output=True, text=True, **options)
+    if child.returncode == -signal.SIGINT:  # Ctrl-C says nothing about the mutant
+        raise KeyboardInterrupt
     results = [json.loads(line) for line in child.stdout.splitlines() if line.startswith('["seed"')]
     changes_schedule = False
     for survey, (_, signature, digest) in zip(surveys, results, strict=False):
