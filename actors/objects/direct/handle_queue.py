@@ -65,7 +65,7 @@ class HandleQueue:
         """Reset to having no calls, initially and in a forked child."""
         self.unanswered: dict[DirectCall, tuple[Channel, int, Recover]] = {}
         self._held: deque[DirectCall] = deque()
-        self._bounced: list[tuple[DirectCall, Exception | None]] = []  # in order; a barrier has no error
+        self._bounced: list[tuple[DirectCall, Exception | None]] = []  # a barrier has no error
         self._channel: Channel | None = None  # the channel that has the calls that are not held
         self._in_channel = 0
         self._is_paused = False
@@ -238,8 +238,12 @@ class HandleQueue:
 
         An earlier read fails too, because it could otherwise see that write.
         """
-        first, cause = self._bounced[0]
-        assert cause is not None
+        # Responses may arrive in any order, but the calls are repeated in that of their submission.
+        positions = {call: position for position, call in enumerate(self.unanswered.copy())}
+        self._bounced.sort(key=lambda entry: positions.get(entry[0], -1))  # a call may have failed meanwhile
+        # A pool may reject one call and be lost during another. Only the loss explains why calls have to fail.
+        failures = [(call, error) for call, error in self._bounced if error is not None]
+        first, cause = next((each for each in failures if isinstance(each[1], self._gone_errors)), failures[0])
         old, recover = first.ref, self.unanswered[first][2]
         try:
             new, unknown_outcome = await in_new_thread(partial(_recover, recover, old, cause))

@@ -1,13 +1,19 @@
 """A restore does not reorder the ``.remote()`` calls of a handle."""
 
 import time
+from functools import partial
 
 import pytest
 import ray
 from ray.exceptions import ActorDiedError
 
 import rayrdma
+from rayrdma.actors.objects.direct import handle_queue
+from rayrdma.actors.objects.direct.channel import Channel
 from rayrdma.actors.objects.direct.ray_hooks import SWITCH
+from rayrdma.actors.objects.node.errors import ActorStopped
+from rayrdma.replication.pools.member_table import NotHere
+from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.testing.world.world import World
 
 pytestmark = pytest.mark.world
@@ -40,5 +46,31 @@ def test_a_read_is_repeated_only_if_no_later_write_may_have_been_executed():
         world.disk.slow(0)
         for reference in write, before:
             with pytest.raises(ActorDiedError, match="was lost during this call"):
-                ray.get(reference)
+                ray.get(reference, timeout=30)
         assert ray.get(after) == register.read()
+
+
+@pytest.mark.parametrize("answered_first", [0, 1])
+def test_calls_that_a_pool_rejects_and_loses_are_recovered_in_the_order_of_their_submission(
+    monkeypatch, answered_first
+):
+    """The calls are a rejected write, a lost write and another rejected write. Either of the first two fails first."""
+    send, held = Channel.send, []
+    with World(1, 1, environ={SWITCH: "1"}) as world:
+        options = {"name": "register", "storage_path": world.disk.path, "pool": "p"}
+        register = rayrdma.replicated(Register).options(**options).remote()
+        ray.get(register.write.remote(0))
+        monkeypatch.setattr(Channel, "send", lambda channel, *call_and_callback: held.append(call_and_callback))
+        references = [register.write.remote(value) for value in (1, 2, 3)]
+        time.sleep(0.1)
+        monkeypatch.setattr(Channel, "send", send)
+        world.host.wipe(world.kernel.process.node)
+        responses = [pack_exception(NotHere()), ActorStopped("the pool is lost"), pack_exception(NotHere())]
+        for index in 2, answered_first, 1 - answered_first:
+            call, on_response = held[index]
+            handle_queue.sender.post(partial(on_response, response=responses[index]), call)
+        for reference in references[:2]:
+            with pytest.raises(ActorDiedError, match="was lost during this call"):
+                ray.get(reference, timeout=30)
+        ray.get(references[2])
+        assert register.read() == 3
