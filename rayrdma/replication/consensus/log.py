@@ -39,6 +39,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
+from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.process import COUNTS_PER_INCARNATION, Process
 from rayrdma.model.regions import UNLIMITED_BYTES
 from rayrdma.replication.consensus.entries import (
@@ -133,6 +134,9 @@ class Replica:
         """Follow the log, and lead when nominated, on each successive set of memories. Never returns."""
         while True:
             memories = self.state.sessions.memories
+            # A process has connections up to the next set only. A paused one may miss several moves.
+            if any(memory not in self.process.memories for memory in memories.memories):
+                raise EnvironmentProblem("the log has moved twice since this replica started, so it has to restart")
             self.snapshots.switch_memories(memories.memories)
             if memories.memories and not self.state.applied and self.state.sessions.initial_state:
                 self.snapshots.start_from_initial_state(self.state.sessions.initial_snapshot())

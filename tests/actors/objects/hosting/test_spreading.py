@@ -12,6 +12,7 @@ from rayrdma.actors.objects.hosting import manager_actor, placement, spreading
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.ray_support import autoscaler
 from rayrdma.clusters.needs import ANY, Needs
+from rayrdma.replication.consensus.log import Replica
 from tests.simulated import in_client, restart_cluster
 from tests.simulation.actors import SOURCES
 from tests.tally import Tally as DecoratedTally
@@ -277,3 +278,11 @@ def test_an_unhealthy_actor_withdraws_its_request_once_the_nodes_are_there(world
     time.sleep(SPREAD_S / 2)
     wanted, present = requests[-1]
     assert (wanted, len(present), tally.add()) == (3, 3, 2)
+
+
+def test_a_replica_that_has_missed_two_moves_of_its_log_says_so():
+    """It has connections to its own set of memories and to the next, 0 to 5."""
+    replica = Mock()
+    replica.process.memories, replica.state.sessions.memories.memories = range(6), (6, 7, 8)
+    with pytest.raises(rayrdma.EnvironmentProblem, match="has moved twice"):
+        Replica.run(replica).send(None)
