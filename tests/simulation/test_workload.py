@@ -17,13 +17,14 @@ from tests.simulation.checks import require
 from tests.simulation.configuration import CALLER_FEATURES, INDEPENDENT_FEATURES, Configuration, draw, draw_dense
 from tests.simulation.runner import run_seed
 
-SEEDS = 39, 51, 70, 91
+SEEDS = 39, 51, 91, 587
 REPLAYED_SEED = 17
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_guarantee_holds(seed):
-    assert run_seed(seed).report == ""
+    if report := run_seed(seed).report:
+        pytest.fail(report, pytrace=False)  # an assertion would show only its first lines
 
 
 def test_the_fixed_seeds_use_every_feature():
