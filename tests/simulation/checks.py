@@ -247,8 +247,21 @@ def _check_timer(history, name, call, started_at, delay, events, repeats):
             continue
         for witness in history.operations:
             if witness.heads.get(name, (0,))[0] >= position and not _may_be_rolled_back(history, witness):
-                due = operation.start + count * delay / CLOCK_PACE
+                due = operation.start + count * delay / CLOCK_PACE - _max_jump_at_failover(history, witness.end)
                 require(witness.end >= due - 0.01, "a timer fired early in elapsed time", operation, witness)
+
+
+def _max_jump_at_failover(history, end):
+    """Return how far the failovers before ``end`` may have advanced log time (see "Limits of the clocks").
+
+    A leader whose node has its clock set back slows down by a tenth. Replicas on other nodes do not.
+    """
+    jumps = history.faults_during(("clock",), 0.0, end)
+    set_back_at = min((jump.start for jump in jumps if jump.target.startswith("-")), default=end)
+    may_fail_over = history.faults_during(LEADER_LOSSES, set_back_at, end)
+    if history.configuration.nodes == 1 or not may_fail_over:
+        return 0.0
+    return (end - set_back_at) * (CLOCK_PACE - 1)
 
 
 def check_suspended_calls(history):

@@ -202,6 +202,18 @@ def test_a_timer_that_followed_a_jump_of_the_clock():
     story.rejected("early in elapsed time")
 
 
+@pytest.mark.parametrize(
+    ("nodes", "jump", "fired_at", "is_accepted"),
+    [(3, "-3600 s", 8.5, True), (3, "-3600 s", 8.0, False), (3, "+3600 s", 8.5, False), (1, "-3600 s", 8.5, False)],
+)
+def test_a_timer_after_a_failover_from_a_leader_whose_clock_was_set_back(nodes, jump, fired_at, is_accepted):
+    story = Story(nodes=nodes)
+    story.faults += Fault("clock", 0, 0, jump), Fault("kill", 8, 8)
+    story.write(entry=("scheduled", 100.0, 10.0, 1))
+    story.add("read", "a", at=(2, fired_at), heads={"a": story.record("a", "fired", 0, 0, 110.0)})
+    story.accepted() if is_accepted else story.rejected("early in elapsed time")
+
+
 def test_a_watch_that_missed_the_latest_value():
     story = Story()
     story.watches.append(watch := Watch("c", "a", story.head("a")))
