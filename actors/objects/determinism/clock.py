@@ -55,7 +55,9 @@ def _catch_up(context: MethodContext) -> int:
     now_ns, jumps = max(execution.clock_ns, moment.time_ns, moment.clock_ns), moment.clock_jumps
     if execution.is_first and not execution.is_replay and execution.log_time_ns is not None:
         real_ns = execution.log_time_ns()
-        if real_ns - now_ns <= max(MAX_LAG_NS, (now_ns - moment.time_ns) // LAG_DIVISOR):
+        # Earlier commands of the batch may have slept, which is no part of this command's duration.
+        duration_ns = now_ns - max(moment.time_ns, moment.clock_ns)
+        if real_ns - now_ns <= max(MAX_LAG_NS, duration_ns // LAG_DIVISOR):
             return now_ns
         jumps.append((now_ns, real_ns))
         return real_ns

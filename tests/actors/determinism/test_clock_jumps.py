@@ -5,6 +5,7 @@ from itertools import count
 
 import pytest
 
+from rayrdma.actors.objects.determinism import clock
 from rayrdma.actors.objects.determinism.install import install
 from rayrdma.model.regions import ENCODE, UNLIMITED_BYTES
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open, read_batch
@@ -27,6 +28,9 @@ class Worker:
         self.rounds.append(rounds)
         return rounds
 
+    def rest(self, seconds):
+        time.sleep(seconds)
+
     def fail(self):
         raise KeyError
 
@@ -48,3 +52,15 @@ def test_a_loop_with_a_time_budget_ends_on_time_and_is_replayed(step_ns, rounds)
     assert leader.machine.value.rounds == follower.machine.value.rounds == [unpack(answers[1])]
     assert (leader.findings, follower.verifier.differences) == ({}, {})
     assert len(batch.outcomes[0].clock_jumps) < 300
+
+
+def test_a_long_sleep_earlier_in_the_batch_does_not_make_a_clock_lag(monkeypatch):
+    install()
+    leader, readings = replica(), count(START_NS, 2_000_000)
+    slept_ns = []
+    monkeypatch.setattr(clock.system, "sleep", lambda seconds: slept_ns.append(int(seconds * 1e9)))
+    leader.current_time_ns = lambda: next(readings) + sum(slept_ns)
+    commands = [("rest", pack((60.0,))), ("work_for", pack((0.02,)))]
+    requests = Open("a"), *(Command(POSITIONS_PER_SLOT, n, 1, *each) for n, each in enumerate(commands, 1))
+    _, answers = leader.prepare(1, Batch(START_NS, 0, requests, 0, leader.key), UNLIMITED_BYTES)
+    assert unpack(answers[2]) == pytest.approx(10, abs=1)
