@@ -42,6 +42,7 @@ def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
     if not parts:
         return []
     handles = [handle for handle, *_ in parts]
+    first_ref = handles[0]._info
     for handle in handles:
         handle._router.wait_for_ray_calls()
     handles[0]._router.probe_if_idle(timeout)
@@ -53,6 +54,8 @@ def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
             if can_restore(handle._info):
                 handle._router.locate(timeout)
         refs, previous = [handle._info for handle in handles], refs
+    if refs[0] is not first_ref:  # other handles may have found the restored pool first, and have calls queued for it
+        handles[0]._router.wait_for_ray_calls()
     pool, packed = _common_pool(refs), []
     for ref, (_, method, args, kwargs) in zip(refs, parts, strict=True):
         packed.append((ref.name, ref.spec.origin, method, ref.spec.pack(args, kwargs)))

@@ -109,12 +109,15 @@ class CallRouter:
         """
         if in_replicated_method():
             return unpack(call_within_pool(self.ref.name, self.ref.method_suffix[1:], method, pack(args, kwargs)))
+        router, failed, first_ref = self, None, self.ref
         if sender.channels and not stale:
             timeout = self._wait_for_sender(timeout)
-        router, failed = self, None
         while True:
             if (spec := router.ref.spec).storage is not None and not (repeatable or spec.is_read_only(method)):
                 router.probe_if_idle(timeout)
+            # Other handles may have found a restored pool first, and still have calls queued for it.
+            if router.ref is not first_ref and not stale:
+                timeout = router._wait_for_sender(timeout)
             ref = router.ref
             try:
                 return router.call_once(method, args, kwargs, timeout, stale, ref is failed)

@@ -15,6 +15,7 @@ from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.testing.world.world import World
+from tests.simulated import restart_cluster
 
 pytestmark = pytest.mark.world
 
@@ -74,3 +75,22 @@ def test_calls_that_a_pool_rejects_and_loses_are_recovered_in_the_order_of_their
                 ray.get(reference, timeout=30)
         ray.get(references[2])
         assert register.read() == 3
+
+
+class Reader:
+    def copy(self, register):
+        return register.read()
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_handle_that_finds_its_restored_pool_late_overtakes_no_call_of_another(in_transaction):
+    with World(1, 1, environ={SWITCH: "1"}) as world:
+        options = {"storage_path": world.disk.path, "pool": "p"}
+        register = rayrdma.replicated(Register).options(name="register", **options).remote()
+        reader = rayrdma.replicated(Reader).options(name="reader", **options).remote()
+        restart_cluster(world)
+        register.write(0)
+        world.disk.slow(0.05)
+        for value in range(1, 201):
+            register.write.remote(value)
+        assert (rayrdma.transaction((reader.copy, register))[0] if in_transaction else reader.copy(register)) == 200
