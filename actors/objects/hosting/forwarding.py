@@ -51,6 +51,7 @@ class Forwarder:
         self._pool, self._pool_instance_id = pool, instance_id
         self._reorder_buffer = ReorderBuffer(self._submit, MAX_BLOCKED_FORWARDS, FORWARD_OVERFLOW_TIMEOUT_S)
         self._session = lru_cache(maxsize=1024)(self._open_session)
+        self._waiting: dict[tuple[int, int], Command] = {}  # by the session and number that a command had in the pool
 
     def forward(self, command: Command, ticket: int) -> Any:
         """Execute a command at its actor's new location, and return the response.
@@ -69,10 +70,26 @@ class Forwarder:
         done_below = max(1, ticket - (command.number - command.done_below))
         session_key = command.session << 64 | int(actor_id, 16)
         forwarded = Command(session_key, ticket, done_below, method, command.arguments)
-        if method == UPGRADE:  # its argument is valid only in a pool
-            self._reorder_buffer.execute(noop_for(forwarded))
-            raise NotHere
-        return self._reorder_buffer.execute(forwarded)
+        self._waiting[command.session, command.number] = forwarded
+        try:
+            if method == UPGRADE:  # its argument is valid only in a pool
+                self._reorder_buffer.execute(noop_for(forwarded))
+                raise NotHere
+            return self._reorder_buffer.execute(forwarded)
+        finally:
+            self._waiting.pop((command.session, command.number), None)
+
+    def fill_after(self, finished: Command) -> None:
+        """Let a session's next command run, given that its caller has finished all commands up to this one.
+
+        A call that was cancelled may have got a ticket. Ray has dropped that call, so nobody would forward it.
+        """
+        blocked = self._waiting.get((finished.session, finished.number + 1))
+        if blocked is not None and blocked.number > 1:
+            with suppress(GetTimeoutError):  # the actor is still being moved, and the caller will ask again
+                callers, session = self._session(blocked.session)
+                with callers.borrow() as caller:
+                    caller.fill(Command(session, blocked.number - 1, blocked.done_below, "", b""))
 
     def _submit(self, command: Command) -> Any:
         with suppress(GetTimeoutError):

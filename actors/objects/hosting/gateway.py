@@ -298,7 +298,10 @@ class Gateway:
     @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def fill(self, command: bytes) -> None:
         """Fill a session's gaps with no-ops, up to and including an encoded `Command`, so that later ones can run."""
-        self._client().fill(_decode_filled(command))
+        finished = _decode_filled(command)
+        self._client().fill(finished)
+        if self._spec.is_pool:
+            self._forwarder.fill_after(finished)
 
     def _may_start_replica(self) -> bool:
         """Record this start, and return whether a replica may start now. Return False in what may be a crash loop.

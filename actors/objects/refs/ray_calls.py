@@ -382,6 +382,8 @@ class RemoteCalls(HandleCalls):
             if self._session.id == last_finished.session:
                 self._last_logged = max(self._last_logged, last_finished.number)
         self._resend_in_order(self._ref.callers, overdue)
+        if self._ref.spec.is_pool and self.has_slow_call:  # the gap may be in the log of an actor that has moved out
+            self._ref.gateways.query("fill", ENCODE(last_finished))
         return True
 
     def _resend_in_order(self, callers: SessionPool, overdue: list[Command]) -> bool:

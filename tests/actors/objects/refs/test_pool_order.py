@@ -8,7 +8,9 @@ import ray
 from ray.exceptions import GetTimeoutError, TaskCancelledError
 
 import rayrdma
+from rayrdma.actors.objects.hosting.forwarding import Forwarder
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.refs.pooled_ref import PooledCalls
 from rayrdma.testing.world import ray_actors
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef
 
@@ -126,3 +128,22 @@ def test_a_call_of_another_thread_does_not_split_a_handles_calls_over_two_sessio
     # This thread runs while the first call opens its session.
     kernel.spawn(kernel.process, lambda: inner.sleep.remote(0.05), "another thread")
     assert ray.get([inner.add.remote(argument), inner.add.remote(10)]) == [1, 11]
+
+
+def test_a_call_that_is_dropped_after_its_actor_has_left_the_pool_blocks_no_later_call(actors, monkeypatch):
+    forward = Forwarder.forward
+
+    def drop_the_second(forwarder, command, ticket):
+        if ticket == 2:  # as Ray does with a cancelled call that the caller has also sent to the log directly
+            raise RuntimeError("dropped")
+        return forward(forwarder, command, ticket)
+
+    inner, _ = actors
+    with cloudpickle.loads(cloudpickle.dumps(inner)).join():
+        pass
+    monkeypatch.setattr(PooledCalls, "has_moved", lambda _: False)
+    monkeypatch.setattr(Forwarder, "forward", drop_the_second)
+    first, dropped, last = (inner.add.remote(amount) for amount in (1, 10, 100))
+    with pytest.raises(RuntimeError, match="dropped"):
+        ray.get(dropped)
+    assert ray.get([first, last], timeout=10) == [1, 101]
