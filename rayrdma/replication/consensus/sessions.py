@@ -13,6 +13,7 @@ import math
 import zlib
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from hashlib import blake2b
 from typing import Any
 
 import msgspec
@@ -161,7 +162,7 @@ class Sessions:
     initial_state = b""
     """The state machine's snapshot from before the first slot; empty if the replicas do not keep it."""
     key = b""
-    """The `Batch.key` of the batches that this replica proposes."""
+    """The secret from which `batch_key` derives. It never leaves this process."""
     has_own_commands = False
     """Whether `next_own_command` may return one."""
     is_held: Callable[[Any], bool] | None = None
@@ -184,6 +185,10 @@ class Sessions:
         self._result_cache_bytes = room
         self._eviction_interval_slots = tidy
         self._open: dict[int, Session] = {}
+
+    def batch_key(self, slot: int) -> bytes:
+        """Return the `Batch.key` of this replica's batch in a slot. It reveals nothing about that of another slot."""
+        return self.key and blake2b(b"%d" % slot, digest_size=32, key=self.key, person=b"batches").digest()
 
     def apply(self, slot: int, batch: Batch) -> list[Any]:
         """Apply the batch of a decided slot, and return the results of its requests in order."""

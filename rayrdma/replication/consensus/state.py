@@ -119,7 +119,8 @@ class ReplicaState:
             self.limit = min(self.shape.limit, self._memory_limit(sessions.size))
             self._next_limit_refresh_ns = time + LIMIT_REFRESH_INTERVAL_NS
         digest = 0 if sessions.executes_first or slot % self.shape.digest_every else self._digest()
-        batch, answers = sessions.prepare(slot, Batch(time, digest, requests, outage_ns, sessions.key), self.limit)
+        proposed = Batch(time, digest, requests, outage_ns, sessions.batch_key(slot))
+        batch, answers = sessions.prepare(slot, proposed, self.limit)
         self._stamped, data = batch, ENCODE(batch)
         if answers is not None:
             self.uncommitted = Uncommitted(batch, data, answers)

@@ -164,7 +164,7 @@ class Auditor(Follower):
 
     def apply(self, slot: int, batch: Batch) -> list[Any]:
         # Another leader that executes a command has reproduced those slots. One that has diverged only logs refusals.
-        if self.unverified and batch.key != self.key and any(each is not None for each in batch.outcomes):
+        if self.unverified and batch.key != self.batch_key(slot) and any(each is not None for each in batch.outcomes):
             self.unverified = {}
         return super().apply(slot, batch)
 

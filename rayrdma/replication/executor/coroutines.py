@@ -266,7 +266,7 @@ class CoroutineExecutor(StandAloneExecutor):
 
     def _accept_state(self, actors: Actors, has_changed: bool = False) -> tuple[bytes, Outcome | None]:
         if (scheduler := self.machine.scheduler) is not None:
-            moment = replace(self.current_moment(), key=self.key)
+            moment = replace(self.current_moment(), key=self.batch_key(self._slot))
             if (difference := self.verifier.differences.get("")) is not None:
                 self._host.on_diverged(difference)
                 # The divergence has failed the callers of these calls, who can no longer collect or cancel them.

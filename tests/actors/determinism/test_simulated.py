@@ -18,6 +18,7 @@ import rayrdma
 from rayrdma.actors.objects.replica import incarnation
 from rayrdma.replication.coroutines.protocol import StateNotCopyable
 from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.state_machine import context
 from rayrdma.testing import SimulatedCluster
 from tests.actors.determinism.machines import START_NS, moment, run
 
@@ -211,3 +212,15 @@ def test_a_rollback_keeps_the_clock_readings_of_an_earlier_call_with_an_effect()
         durations = stopwatch.all()
         fail()
         assert stopwatch.all() == durations
+
+
+@rayrdma.replicated
+class Vault:
+    def key_of_the_batch(self):
+        return context.current_context().moment.key
+
+
+def test_each_batch_has_a_key_of_its_own():
+    with SimulatedCluster():
+        vault = Vault.remote()
+        assert len({vault.key_of_the_batch() for _ in range(5)}) == 5
