@@ -214,7 +214,9 @@ class Bucket:
         self._appended += 1
 
     def _put(self, name: str, data: bytes) -> None:
-        if (directory := name.rpartition("/")[0]) not in self._directories:
+        directory = name.rpartition("/")[0]
+        # S3 needs no directories, and creating one takes rights on the whole bucket, which a key for a prefix lacks.
+        if directory not in self._directories and self._files.type_name != "s3":
             self._files.create_dir(f"{self._path}/{directory}")
         self._directories.discard(directory)  # if the write fails, the retry must create the directory again
         with self._files.open_output_stream(f"{self._path}/{name}", compression=None) as stream:

@@ -157,6 +157,15 @@ def test_the_directory_marker_of_a_withdrawn_claim_does_not_fence_the_owner(buck
     assert run_storage_steps(files, claim_epoch("next"))[1] is None
 
 
+def test_storing_needs_no_right_outside_the_prefix(bucket: SlowBucket) -> None:
+    def create_dir(path: str) -> None:  # pyarrow sends HeadBucket, and then creates each parent directory
+        raise OSError("ACCESS_DENIED during HeadBucket operation")
+
+    bucket.create_dir = create_dir
+    store_calls(PLACE, 2)
+    assert run_storage_steps(open_storage_files(PLACE), read_latest_state([1])).batches == (b"0", b"1")
+
+
 def test_requests_overlap() -> None:
     together = threading.Barrier(storage_bucket.MAX_CONCURRENT_REQUESTS, timeout=60)
     arrivals = storage_bucket.map_concurrently(lambda _: together.wait(), ["path"] * together.parties)
