@@ -24,12 +24,15 @@ RENEWAL_DELAY_S = 600.0
 """How long after a request was fulfilled the actor asks again, if it still lacks nodes."""
 STATUS_KEY = "__autoscaling_status"
 """The key under which version 1 of the autoscaler publishes its status, even if it only monitors a fixed cluster."""
+VERSION_2_KEY, VERSION_2_NAMESPACE = "__autoscaler_v2_enabled", "__autoscaler"
+"""Where Ray's control store records whether version 2 of the autoscaler is enabled."""
 _UNMANAGED_TYPE = re.compile("node_[0-9a-f]+")
 
 
 def has_autoscaler() -> bool:
     """Return whether the cluster may have an autoscaler. Without one, a request only causes warnings from Ray."""
-    if "RAY_CLOUD_INSTANCE_ID" in os.environ:  # version 2 requires it on every node
+    # Version 2 requires this variable on every node, but KubeRay also sets it in a cluster of a fixed size.
+    if "RAY_CLOUD_INSTANCE_ID" in os.environ and _internal_kv_get(VERSION_2_KEY, namespace=VERSION_2_NAMESPACE) == b"1":
         return True
     report = json.loads(_internal_kv_get(STATUS_KEY) or "{}").get("autoscaler_report") or {}
     return any(not _UNMANAGED_TYPE.fullmatch(node_type) for node_type in report.get("active_nodes", ()))
