@@ -17,6 +17,7 @@ import os
 import resource
 import signal
 import struct
+import sys
 import time
 import warnings
 import weakref
@@ -41,6 +42,8 @@ REAP_INTERVAL_S = 1.0
 MFD_CLOEXEC, PR_SET_PDEATHSIG, PROT_NONE = 1, 1, 0
 _RESULT_SIZE = struct.Struct("Q")  # precedes the result, and is written last
 _libc = ctypes.CDLL(None)
+
+logger = logging.getLogger(__name__)
 
 
 class ForkedCall:
@@ -81,7 +84,7 @@ def fork_call(function: Callable[[], Sequence[Piece]], timeout_s: float) -> Fork
     if not hasattr(_libc, "memfd_create") or (file := _libc.memfd_create(b"rayrdma", MFD_CLOEXEC)) < 0:
         return None
     try:
-        os.write(file, _RESULT_SIZE.pack(0))
+        os.ftruncate(file, _RESULT_SIZE.size)  # a write would count as an effect of the method that is running
         pid = os.fork()
     except OSError:
         os.close(file)
@@ -94,7 +97,10 @@ def fork_call(function: Callable[[], Sequence[Piece]], timeout_s: float) -> Fork
 def _run_child(function: Callable[[], Sequence[Piece]], file: int, parent: int, timeout_s: float) -> NoReturn:
     try:
         _isolate(file, parent, timeout_s)
+        if (torch := sys.modules.get("torch")) is not None:
+            torch.set_num_threads(1)  # OpenMP would wait for its threads, which exist only in the parent
         with open(file, "wb", closefd=False) as result:
+            result.seek(_RESULT_SIZE.size)
             size = sum(map(result.write, function()))
         os.pwrite(file, _RESULT_SIZE.pack(size), 0)
     finally:
@@ -132,11 +138,22 @@ def _isolate(file: int, parent: int, timeout_s: float) -> None:
 def _is_running(running: list[int]) -> bool:
     """Return whether the child in the list still runs. If not, reap it and empty the list."""
     try:
-        if any(os.waitpid(pid, os.WNOHANG)[0] for pid in running):  # another thread may empty the list
-            running.clear()
+        for pid in running.copy():  # another thread may empty the list
+            reaped, status = os.waitpid(pid, os.WNOHANG)
+            if reaped:
+                running.clear()
+                _report_timeout(status)
     except ChildProcessError:  # the child is already reaped, or this process is a fork of the one that started it
         running.clear()
     return bool(running)
+
+
+def _report_timeout(status: int) -> None:
+    if os.waitstatus_to_exitcode(status) == -signal.SIGALRM:
+        logger.warning(
+            "a forked copy of this replica hung while it processed the state, so calls wait while the replica does "
+            "that itself; avoid libraries that need their own threads in __getstate__ or __reduce__"
+        )
 
 
 def _reap_later(running: list[int]) -> None:

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 import warnings
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -94,3 +95,23 @@ def test_a_child_ends_with_its_parent():
         child = int(parent.stdout.readline())
         parent.kill()
     wait_for(lambda: not is_running(child), "the child's exit")
+
+
+def test_a_child_that_hangs_is_reported(caplog):
+    assert result_of(lambda: time.sleep(30), timeout_s=1) == b""
+    wait_for(lambda: "a forked copy of this replica hung" in caplog.text, "the warning")
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not find_spec("torch"), reason="needs PyTorch")
+def test_a_child_digests_a_tensor_after_its_parent_has_used_openmp():
+    program = """
+import torch
+from rayrdma.actors.objects.common.forked_call import fork_call
+from rayrdma.replication.serde.digest import digest
+torch.set_num_threads(2)
+weights = torch.zeros(1000, 1000) + 1
+call = fork_call(lambda: [b"%d" % digest(weights)], 10)
+assert call.read(0, call.wait()) == b"%d" % digest(weights)
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
