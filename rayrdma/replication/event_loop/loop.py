@@ -117,8 +117,12 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
     def running(self, host: Any) -> Iterator[None]:
         """Make this the thread's running loop for the ``with`` block. ``host`` is a `Host`."""
         outer, hooks = asyncio._get_running_loop(), sys.get_asyncgen_hooks()
+        # From Python 3.14, a thread has one current task for all its loops, and no other task may run meanwhile.
+        outer_task = None if outer is None else asyncio.current_task(outer)
         self.host = host
         try:
+            if outer is not None and outer_task is not None:
+                asyncio._leave_task(outer, outer_task)
             asyncio._set_running_loop(self)
             sys.set_asyncgen_hooks(self.generators.add, self._finalize_generator)
             yield
@@ -126,6 +130,8 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
             self._last_time_ns, self.host = host.now_ns(False), None
             asyncio._set_running_loop(outer)
             sys.set_asyncgen_hooks(*hooks)
+            if outer is not None and outer_task is not None:
+                asyncio._enter_task(outer, outer_task)
 
     def run_until_idle(self) -> bool:
         """Run the ready callbacks and those that they schedule. Return False if `MAX_PASSES` were not enough."""
@@ -226,7 +232,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
                 timeout._when = when  # type: ignore[attr-defined]
         else:
             when, number = 0.0 if math.isnan(when) else float(when), self.take_number()
-        timer = self.timers[number] = Timer(when, callback, args, self, context)
+        timer = self.timers[number] = Timer(when, callback, args, self, self._within_actor(context))
         timer.number, timer.owner = number, owner
         if len(self._deadlines) > 2 * len(self.timers):
             self._deadlines = [(each.when(), each.number) for each in self.timers.values()]
@@ -234,6 +240,15 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         else:
             heappush(self._deadlines, (when, number))
         return timer
+
+    def _within_actor(self, context: Context | None) -> Context:
+        """Return the context for a task or a callback. An empty one gets the variables with which calls start."""
+        if context is None:
+            return copy_context()
+        for variable, value in self.context.items():
+            if variable not in context:
+                context.run(variable.set, value)
+        return context
 
     # What asyncio and the user's code call
 
@@ -246,7 +261,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
     def call_soon(self, callback: Any, *args: Any, context: Any = None) -> Any:
         if type(getattr(callback, "__self__", None)) is asyncio.Task:
             raise UsageError("a replicated method cannot instantiate asyncio.Task; use asyncio.create_task")
-        self.ready.append(handle := asyncio.Handle(callback, args, self, context))
+        self.ready.append(handle := asyncio.Handle(callback, args, self, self._within_actor(context)))
         return handle
 
     def call_soon_threadsafe(self, callback: Any, *args: Any, context: Any = None) -> Any:
@@ -282,7 +297,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         stored = None if parent is None else self.stored_children.get(parent.number)
         number = stored.popleft() if stored else self.take_number()
         if (task := self.tasks.get(number)) is None:
-            task = Task(self, number, copy_context() if context is None else context, coro)
+            task = Task(self, number, self._within_actor(context), coro)
         else:  # the restored state refers to this task, so it was created with the state
             task.coroutine = coro
             task.release()

@@ -69,6 +69,9 @@ class Task(asyncio.Task[Any]):
             raise UsageError(f"rayrdma uses the attribute {name} of an actor's tasks; give yours another name")
         super().__setattr__(name, value)
 
+    def get_coro(self) -> Any:
+        return super().get_coro() if self.coroutine is None else self.coroutine
+
     def cancel(self, msg: Any = None) -> bool:
         self.restarts = False
         return super().cancel(msg)
@@ -115,6 +118,10 @@ class FinishedTask(asyncio.Future[Any]):
 
 class _Driver(Coroutine[Any, Any, Any]):
     """The coroutine that asyncio sees. It passes each step on to the task's own, and reports the end to the loop."""
+
+    # `Task.get_coro` returns this object while the task has no coroutine, and libraries inspect what it returns.
+    cr_frame = cr_await = None  # type: ignore[assignment]
+    cr_running = cr_suspended = False
 
     def __init__(self, task: Task, loop: Any) -> None:
         self._task, self._loop = task, loop
