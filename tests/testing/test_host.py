@@ -17,7 +17,6 @@ import pytest
 
 from rayrdma.actors.objects.code.bundle import bundle_class
 from rayrdma.actors.objects.code.importer import BundleImporter, make_class_loader
-from rayrdma.actors.objects.determinism.install import install
 from rayrdma.actors.objects.node import dialing, log_directory, membership
 from rayrdma.actors.objects.persistence import pool_replay, storage_config
 from rayrdma.actors.objects.replica import markers, watchdog
@@ -223,7 +222,6 @@ def test_each_replica_imports_its_own_copy_of_a_module(tmp_path, monkeypatch):
     (tmp_path / "simulated_shop.py").write_text("class Shop:\n    pass\n")
     monkeypatch.syspath_prepend(tmp_path)
     module = importlib.import_module("simulated_shop")
-    install()  # the first simulation of a process adds an import hook for good
     finders = list(sys.meta_path)
     try:
         with simulated() as world:

@@ -13,7 +13,6 @@ import pytest
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.objects.determinism.install import install
 from rayrdma.testing.world.world import World
 
 ENVIRONMENT = {"RAYRDMA_STORAGE_PATH": "/simulated/storage"}
@@ -78,7 +77,6 @@ def restart(world):
 @POOLS
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_a_class_of_the_test_module_survives_a_power_loss(pool, nodes):
-    install()  # the first simulation of a process adds an import hook for good
     module, finders = sys.modules[__name__], list(sys.meta_path)
     with World(0, nodes, environ=ENVIRONMENT) as world:
         ledger = Ledger.options(name="ledger", pool=pool).remote()

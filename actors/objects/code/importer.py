@@ -19,6 +19,7 @@ import cloudpickle
 
 from rayrdma.actors.objects.code.bundle import ClassCode, ModuleSource, check_same_modules, read_code
 from rayrdma.actors.objects.determinism.install import install
+from rayrdma.actors.objects.determinism.torch_generator import dedicate_process
 from rayrdma.replication.pools.members import ClassLoader
 from rayrdma.replication.serde.conversion import set_migrates
 
@@ -68,6 +69,7 @@ class BundleImporter(MetaPathFinder):
         Args:
             alone: whether to unload the modules of all other classes. Otherwise they stay unless their names clash.
         """
+        dedicate_process()
         used = self._sets.get(code.packed) or self._sets.setdefault(code.packed, ModuleSet(code.modules))
         if used is self._last and not alone:
             return

@@ -24,6 +24,6 @@ def as_completed_patches(tasks: ModuleType) -> Iterator[Patch]:
         return replacement
 
     def as_completed(fs: Any, *, timeout: float | None = None) -> Any:
-        return globals()["_rayrdma_replacement"](fs, timeout)
+        return globals()["_rayrdma_as_completed"](fs, timeout)
 
     yield from redirect_code(tasks.as_completed, as_completed, wrap)

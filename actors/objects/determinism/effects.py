@@ -5,10 +5,15 @@ No event is raised for a file or socket that is already open, or for what compil
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from functools import partial
+from operator import is_
 from os import O_RDWR, O_WRONLY, PathLike
+from types import ModuleType
 from typing import Any
 
 from rayrdma.actors.objects.determinism.callers import PER_PROCESS_WORK, CallerRule
+from rayrdma.actors.objects.determinism.patches import Patch
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.state_machine.context import current_context
@@ -30,6 +35,17 @@ _CALLERS = CallerRule((*PER_PROCESS_WORK, "traceback", "zoneinfo"))
 _HARMLESS_PATHS = "/dev/null", ":memory:", "/etc/localtime", "/etc/timezone"
 _TIME_ZONE_DIRECTORY = "/zoneinfo"
 """Part of the path of the system's time zones, and of the copies in tzdata, pytz and dateutil."""
+
+
+def audit_patches(sys: ModuleType) -> Iterator[Patch]:
+    """Yield the patch that turns the audit hook on.
+
+    An audit hook cannot be removed. While this one is off, it calls a built-in function, which costs much less.
+    """
+    hook: Any = partial(is_)
+    sys.addaudithook(hook)
+    switch_on, switch_off = (partial(hook.__setstate__, (each, (), None, None)) for each in (record_effect, is_))
+    yield Patch(switch_on, switch_off)
 
 
 def record_effect(event: str, args: tuple[Any, ...]) -> None:

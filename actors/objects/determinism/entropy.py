@@ -55,9 +55,15 @@ def unseeded_generator_patches(_random: ModuleType) -> Iterator[Patch]:
 
 
 def uuid_patches(uuid: ModuleType) -> Iterator[Patch]:
-    """Yield the patch for ``uuid1``, which would use the host's address and the process's previous timestamp."""
+    """Yield the patches for the ids that would depend on the host's address or on the process's previous id."""
     time_ns = import_module("time").time_ns
+    yield from _uuid1_patches(uuid, time_ns)
+    if hasattr(uuid, "uuid7"):  # from Python 3.14
+        yield from _uuid6_patches(uuid)
+        yield from _uuid7_patches(uuid, time_ns)
 
+
+def _uuid1_patches(uuid: ModuleType, time_ns: Callable[[], int]) -> Iterator[Patch]:
     def wrap(real: Callable[..., Any]) -> Callable[..., Any]:
         def replacement(node: int | None, clock_seq: int | None) -> Any:
             if (sources := _keyed_sources()) is None:
@@ -72,6 +78,41 @@ def uuid_patches(uuid: ModuleType) -> Iterator[Patch]:
         return replacement
 
     def uuid1(node: Any = None, clock_seq: Any = None) -> Any:
-        return globals()["_rayrdma_replacement"](node, clock_seq)
+        return globals()["_rayrdma_uuid1"](node, clock_seq)
 
     yield from redirect_code(uuid.uuid1, uuid1, wrap)
+
+
+def _uuid6_patches(uuid: ModuleType) -> Iterator[Patch]:
+    def wrap(real: Callable[..., Any]) -> Callable[..., Any]:
+        def replacement(node: int | None, clock_seq: int | None) -> Any:
+            if _keyed_sources() is None:
+                return real(node, clock_seq)
+            first = uuid.uuid1(node, clock_seq)  # version 6 has the same fields, with the timestamp's high bits first
+            stamp_bits = first.time >> 12 << 16 | first.time & 0xFFF
+            return uuid.UUID(int=stamp_bits << 64 | first.int & (1 << 64) - 1, version=6)
+
+        return replacement
+
+    def uuid6(node: Any = None, clock_seq: Any = None) -> Any:
+        return globals()["_rayrdma_uuid6"](node, clock_seq)
+
+    yield from redirect_code(uuid.uuid6, uuid6, wrap)
+
+
+def _uuid7_patches(uuid: ModuleType, time_ns: Callable[[], int]) -> Iterator[Patch]:
+    def wrap(real: Callable[[], Any]) -> Callable[[], Any]:
+        def replacement() -> Any:
+            if (sources := _keyed_sources()) is None:
+                return real()
+            # The 20 bits of nanoseconds take the place of the process's counter, so that later ids are still larger.
+            milliseconds, nanoseconds = divmod(time_ns(), 10**6)
+            stamp_bits = milliseconds << 80 | nanoseconds >> 8 << 64 | (nanoseconds & 0xFF) << 54
+            return uuid.UUID(int=stamp_bits | int.from_bytes(sources.entropy(7), "big") >> 2, version=7)
+
+        return replacement
+
+    def uuid7() -> Any:
+        return globals()["_rayrdma_uuid7"]()
+
+    yield from redirect_code(uuid.uuid7, uuid7, wrap)

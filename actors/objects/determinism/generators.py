@@ -6,6 +6,7 @@ that the actor has seeded, or else one that is seeded from the log for this call
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable, Iterator
 from copy import deepcopy
@@ -15,14 +16,14 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from rayrdma.actors.objects.determinism.construction import CONSTRUCTION
-from rayrdma.actors.objects.determinism.in_place import redirect_lookup, redirect_method
+from rayrdma.actors.objects.determinism.in_place import Wrap, redirect_lookup, redirect_method
 from rayrdma.actors.objects.determinism.patches import Patch
 from rayrdma.actors.objects.determinism.seeded import forget_generator, keep_generator, seeded_generators
 from rayrdma.actors.objects.determinism.sources import RANDOM_CALLERS, has_own_sources, sources_of
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.refusals import warn_safely
-from rayrdma.replication.state_machine.context import MethodContext, current_context
+from rayrdma.replication.state_machine.context import MethodContext, current_context, forget_context
 
 
 class _Library(NamedTuple):
@@ -123,20 +124,47 @@ def seeding_patches(module: ModuleType) -> Iterator[Patch]:
     """Yield the patches for the functions that seed a module's generator, which a constructor needs too."""
     library, methods = module.__name__, dict(_methods(module))
     for name in _LIBRARIES[library].seeders:
-        if name in methods:
-            yield from redirect_method(methods[name], partial(_seeding, library, name))
-        else:  # NumPy's seed is a compiled function that calls the method
-            yield from redirect_lookup(_hidden_generator(module), name, partial(_seeding, library, name))
+        yield from _redirect_hidden(module, name, methods.get(name), partial(_seeding, library, name))
 
 
 def drawing_patches(module: ModuleType) -> Iterator[Patch]:
     """Yield the patches for the other functions of a module's generator."""
-    library, hidden = module.__name__, _hidden_generator(module)
+    library = module.__name__
     for name, method in _methods(module):
         if name not in _LIBRARIES[library].seeders:
-            yield from redirect_method(method, partial(_drawing, library, name))
-    if library == "numpy.random":  # ranf and sample are compiled functions that call this method
-        yield from redirect_lookup(hidden, "random_sample", partial(_drawing, library, "random_sample"))
+            yield from _redirect_hidden(module, name, method, partial(_drawing, library, name))
+
+
+def _redirect_hidden(module: ModuleType, name: str, function: Any, wrap: Wrap) -> Iterator[Patch]:
+    """Yield the patches for one method of the hidden generator, and for the module's ``function`` that is bound to it.
+
+    SciPy, NetworkX and scikit-learn call the hidden generator itself, and so do NumPy's ``seed`` and ``ranf``.
+    """
+    hidden = _hidden_generator(module)
+    if function is not None:
+        yield from redirect_method(function, wrap)
+    if isinstance(hidden, Random):
+        yield Patch(partial(setattr, hidden, name, function), partial(delattr, hidden, name))
+    else:
+        yield from redirect_lookup(hidden, name, wrap)
+
+
+def fork_patches(_: ModuleType) -> Iterator[Patch]:
+    """Make every process that a method forks leave that method. There is nothing to undo: other forks are unaffected."""
+    os.register_at_fork(after_in_child=_leave_method)
+    return iter(())
+
+
+def _leave_method() -> None:
+    """Give a child the real clock and randomness. All children would otherwise draw the same secrets."""
+    context = current_context(None)
+    if context is None or not RANDOM_CALLERS.is_method_calling():  # rayrdma's own forks continue as replicas
+        return
+    forget_context()
+    sys.modules["random"].seed()  # the module has done this already, but still inside the method
+    # NumPy does not seed a child, which therefore continues a sequence that the actor has seeded.
+    if (seeded := seeded_generators(context.value).get("numpy.random")) is not None:
+        sys.modules["numpy.random"].set_state(seeded.get_state())
 
 
 def keep_constructor_seeds(value: Any, seeded: dict[str, int]) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ctypes
 import gc
+import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 from operator import getitem
@@ -159,6 +160,8 @@ def redirect_lookup(instance: object, name: str, wrap: Wrap) -> Iterator[Patch]:
 
     class Descriptor:
         def __get__(self, other: object, owner: type) -> Any:
+            if other is None:
+                return original
             return replacement if other is instance else original.__get__(other, owner)
 
     yield Patch(partial(_set_member, cls, name, Descriptor()), partial(_set_member, cls, name, original))
@@ -175,26 +178,36 @@ def redirect_class_method(cls: type, name: str, wrap: Callable[[type, Any], Call
         return
     bound: dict[type, Any] = {}
     stand_ins: dict[type, Any] = {}
+    real_methods: dict[type, Any] = {}  # the replacements call these, so they must never be redirected
 
     def redirected(method: Any) -> Any:
         owner = method.__self__
-        stand_in = stand_ins.setdefault(owner, _stand_in(owner, wrap(owner, original.__get__(None, owner))))
-        _calling(method, definition, stand_in).apply()
+        if owner not in stand_ins:
+            real_methods[owner] = original.__get__(None, owner)
+            stand_ins[owner] = _stand_in(owner, wrap(owner, real_methods[owner]))
+        _calling(method, definition, stand_ins[owner]).apply()
         return method
 
     class Descriptor:
         def __get__(self, instance: object, owner: type) -> Any:
             return bound.get(owner) or bound.setdefault(owner, redirected(original.__get__(None, owner)))
 
+    module_count = 0  # at the last search for bound methods
+
     def apply() -> None:
+        nonlocal module_count
+        _set_member(cls, name, Descriptor())
+        # Only a simulation applies this twice. It loads the user's code again, so only new libraries need a search.
+        if module_count == len(sys.modules):
+            return
+        module_count = len(sys.modules)
         classes = [cls]
         for each in classes:  # the loop appends the subclasses
             classes += type.__subclasses__(each)
         address = ctypes.addressof(definition)
         earlier = [each for each in _referrers(classes) if type(each) is BuiltinFunctionType]
-        _set_member(cls, name, Descriptor())
         for method in earlier:
-            if _fields_of(method)[0] == address:
+            if _fields_of(method)[0] == address and method is not real_methods.get(method.__self__):
                 redirected(method)
 
     yield Patch(apply, partial(_set_member, cls, name, original))
@@ -204,11 +217,11 @@ def redirect_code(function: FunctionType, code_of: Any, wrap: Wrap) -> Iterator[
     """Yield the patch that redirects a Python function without a closure.
 
     Args:
-        code_of: a function with the same parameters, which passes them to the global ``_rayrdma_replacement``.
+        code_of: a function with the same parameters, which passes them to the global ``_rayrdma_<its name>``.
     """
     if isinstance(function, FunctionType) and not function.__closure__:
         code = function.__code__
         copy = FunctionType(code, function.__globals__, None, function.__defaults__)
-        function.__globals__["_rayrdma_replacement"] = wrap(copy)
+        function.__globals__[f"_rayrdma_{code_of.__name__}"] = wrap(copy)
         set_code = partial(setattr, function, "__code__")
         yield Patch(partial(set_code, code_of.__code__), partial(set_code, code))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
@@ -30,6 +29,8 @@ _FOR_METHODS = PatchGroup({
     "time": clock.time_patches,
     "datetime": clock.datetime_patches,
     "posix": entropy.os_patches,
+    "os": generators.fork_patches,
+    "sys": effects.audit_patches,
     "_random": entropy.unseeded_generator_patches,
     "uuid": entropy.uuid_patches,
     "random": generators.drawing_patches,
@@ -49,7 +50,13 @@ def install() -> None:
     """Patch this process for good. Outside replicated methods, everything behaves as before."""
     _FOR_CONSTRUCTORS.acquire()
     _FOR_METHODS.acquire()
-    sys.addaudithook(effects.record_effect)
+
+
+@contextmanager
+def installed() -> Iterator[None]:
+    """Do what `install` does, but only for the duration of the ``with`` block."""
+    with _FOR_CONSTRUCTORS.applied(), _FOR_METHODS.applied():
+        yield
 
 
 @contextmanager

@@ -2,13 +2,16 @@
 
 Compiled code draws from it, so no function can be redirected. In a process that has imported PyTorch, the generator's
 state is instead swapped around every call. A changed ``initial_seed`` then shows that the method has seeded it.
+
+In a user's process, other threads draw from that generator at the same time. A method there gets a generator of its
+own instead (see `torch_dispatch`), which makes each of its operations on tensors slower.
 """
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from functools import wraps
 from traceback import walk_stack
 from types import CodeType, FrameType, ModuleType
@@ -17,11 +20,24 @@ from typing import Any
 from rayrdma.actors.objects.determinism.patches import ImportWatcher, Patch, replace_attribute
 from rayrdma.actors.objects.determinism.seeded import keep_generator, seeded_generators
 from rayrdma.actors.objects.determinism.sources import Sources, has_own_sources, sources_of
+from rayrdma.actors.objects.determinism.torch_dispatch import default_generator_patches, own_generator
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import MethodContext, current_context
 
 LIBRARY = "torch"
+_is_dedicated = False
+
+
+def dedicate_process() -> None:
+    """Record that this process only runs replicas, so that nothing but their methods uses the default generator."""
+    global _is_dedicated
+    _is_dedicated = True
+
+
+def shares_generator() -> bool:
+    """Return whether a user's program may draw from the default generator while a method runs."""
+    return not _is_dedicated
 
 
 def _seed_of(sources: Sources) -> int:
@@ -34,8 +50,15 @@ def _to_bytes(state: Any) -> bytes:
 
 @contextmanager
 def _swapped(torch: Any, context: MethodContext) -> Iterator[None]:
-    """Give the default generator the actor's seeded state, or else the call's, for the ``with`` block."""
-    generator, sources, is_command = torch.default_generator, sources_of(context), context.moment is not READ_MOMENT
+    """Make the ``with`` block draw from the actor's seeded sequence, or else from the call's."""
+    chosen = own_generator(torch) if shares_generator() else nullcontext(torch.default_generator)
+    with chosen as generator, _holding_state(torch, generator, context):
+        yield
+
+
+@contextmanager
+def _holding_state(torch: Any, generator: Any, context: MethodContext) -> Iterator[None]:
+    sources, is_command = sources_of(context), context.moment is not READ_MOMENT
     outer, own_seed = generator.get_state(), _seed_of(sources)
     was_swapped, sources.has_swapped_torch = sources.has_swapped_torch, True
     is_nested = was_swapped and generator.initial_seed() == own_seed  # the caller's sequence continues here
@@ -69,6 +92,7 @@ def torch_patches(torch: ModuleType) -> Iterator[Patch]:
         with _swapped(torch, machine):
             return execute(machine, *args, **kwargs)
 
+    yield from default_generator_patches(torch)
     if (context := current_context(None)) is not None and has_own_sources(context):
         _swap_until_return(torch, context, execute.__code__)
     yield replace_attribute(ActorMachine, "execute", execute_with_generator)

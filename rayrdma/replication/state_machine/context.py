@@ -59,6 +59,11 @@ current_context = _CONTEXT.get
 """Return the context of the replicated method that this thread is running, or else the argument."""
 
 
+def forget_context() -> None:
+    """Mark this thread as running no replicated method any more. Only a process that a method has forked does that."""
+    _CONTEXT.set(None)  # type: ignore[arg-type]
+
+
 def command_context(what: str) -> MethodContext | None:
     """Return the context of the running command, or None outside a replicated method.
 

@@ -167,6 +167,7 @@ class Kernel:
         current: the running fiber. In a timer's callback it is whichever fiber ran last.
         processes: the processes that are alive, by pid.
         on_switch: callbacks that receive the next process before one of its fibers takes over from another process.
+        on_thread_switch: if set, receives the running fiber and the next one before that takes over.
         crashes: the exceptions that ended a fiber or a timer's callback, with its name.
         aborted: whether a real signal has raised in the simulated code, whose state is then arbitrary.
         digest: a checksum of the schedule so far. Two runs that replay each other have equal digests.
@@ -182,6 +183,7 @@ class Kernel:
         self.descriptors: dict[int, tuple[Descriptor, Process]] = {}
         self.ready: list[Fiber] = []
         self.on_switch: list[Callable[[Process], object]] = []
+        self.on_thread_switch: Callable[[Fiber, Fiber], object] | None = None
         self.crashes: list[tuple[str, BaseException]] = []
         self.digest = self.switches = 0
         self.log: Callable[[str], object] | None = None
@@ -400,6 +402,8 @@ class Kernel:
 
     def _make_current(self, fiber: Fiber) -> None:
         previous, self.current = self.current, fiber
+        if self.on_thread_switch is not None and fiber is not previous:
+            self.on_thread_switch(previous, fiber)
         if fiber.process is not previous.process:
             for callback in self.on_switch:
                 callback(fiber.process)

@@ -13,7 +13,8 @@ from typing import ClassVar, Self
 import ray
 
 from rayrdma.actors.objects.common import scheduler
-from rayrdma.actors.objects.determinism.install import install
+from rayrdma.actors.objects.determinism.install import install, installed
+from rayrdma.actors.objects.determinism.torch_generator import dedicate_process, shares_generator
 from rayrdma.model.errors import UsageError
 from rayrdma.testing.world import clock, signals, threads
 from rayrdma.testing.world.disk import Disk
@@ -23,7 +24,7 @@ from rayrdma.testing.world.linker import Linker
 from rayrdma.testing.world.modules import Modules
 from rayrdma.testing.world.network import Network
 from rayrdma.testing.world.ray_cluster import SimulatedRay
-from rayrdma.testing.world.torch_generators import TorchGenerators
+from rayrdma.testing.world.torch_threads import TorchThreads
 
 REAL_JOB_TIMEOUT_S = 5.0
 """How long a simulation waits, before it starts, for real background jobs to finish their current step."""
@@ -64,8 +65,8 @@ class World:
             raise UsageError("a simulated cluster is already running; leave its `with` block before entering another")
         if ray.is_initialized():
             raise UsageError("a simulated cluster cannot run while Ray is connected; call ray.shutdown() first")
-        install()  # before the linker, which would make it patch the simulated functions
         with ExitStack() as stack:
+            stack.enter_context(installed())  # before the linker, which would make it patch the simulated functions
             World._active = True
             stack.callback(setattr, World, "_active", False)
             stack.enter_context(_suspend_real_jobs())
@@ -81,13 +82,18 @@ class World:
             self.host = Host(kernel)
             stack.callback(self.host.close)
             stack.callback(linker.unlink)
+            torch_threads = TorchThreads(kernel)
+            stack.callback(torch_threads.restore, kernel.main)
             stack.callback(_close_quietly, kernel)
+            stack.callback(torch_threads.detach)
             self.network, self.disk = Network(kernel), Disk(kernel)
             self.ray = SimulatedRay(kernel, self.network)
             threads.install(kernel, linker)
             clock.install(kernel, linker)
             signals.install(kernel, linker)
-            TorchGenerators(kernel)
+            for lasting in install, dedicate_process:  # these would change the test's own process for good
+                linker.substitute(lasting, lambda: None)
+            linker.substitute(shares_generator, lambda: False)
             for part in (self.host, self.disk, Modules(kernel), self.network, self.ray):
                 part.install(linker)
             linker.link(self._modules)

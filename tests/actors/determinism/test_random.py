@@ -6,6 +6,7 @@ import random
 import secrets
 import subprocess
 import sys
+import threading
 import time
 import uuid
 from datetime import datetime
@@ -19,10 +20,11 @@ import pytest
 from numpy.random import rand, seed
 
 import rayrdma
+from rayrdma.actors.objects.determinism import torch_generator
 from rayrdma.actors.objects.determinism.patches import PatchGroup
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.serde.values import dump, load
-from tests.actors.determinism.machines import call, machine_of, moment, restored, run
+from tests.actors.determinism.machines import START_NS, call, machine_of, moment, restored, run
 
 SOURCES = {
     "random": uniform,
@@ -235,8 +237,10 @@ class Sampler:
         return sys.modules["torch"].rand(2).tolist()
 
 
-def test_pytorch():
+@pytest.mark.parametrize("is_dedicated", [True, False])
+def test_pytorch(monkeypatch, is_dedicated):
     torch = pytest.importorskip("torch", reason="needs PyTorch")
+    monkeypatch.setattr(torch_generator, "_is_dedicated", is_dedicated)
     machine, before = machine_of(Sampler), torch.get_rng_state()
     first = call(machine, "draw", moment(7))
     assert first == call(machine, "draw", moment(7)) != call(machine, "draw", moment(8))
@@ -284,3 +288,111 @@ assert run(lambda: os.urandom(8)) == run(lambda: os.urandom(8))
 def test_a_library_that_cannot_be_patched_is_reported_and_left_alone(caplog):
     with PatchGroup({"random": lambda module: module.no_such_function}).applied():
         assert caplog.messages[0].startswith("random cannot be made deterministic in methods: AttributeError")
+
+
+@pytest.mark.parametrize(
+    ("seed_with", "hidden"), [(random.seed, lambda: random._inst), (seed, lambda: np.random.mtrand._rand)]
+)
+def test_a_seed_reaches_libraries_that_use_the_hidden_generator(seed_with, hidden):
+    def body():
+        seed_with(3)
+        return hidden().uniform(0, 1), hidden().random()
+
+    expected = body()
+    outside = pickle.dumps(hidden())
+    assert run(body) == expected
+    assert run(lambda: hidden().random()) == run(lambda: hidden().random())
+    assert pickle.dumps(hidden()) == outside
+
+
+def test_a_seed_reaches_scipy_and_networkx():
+    stats = pytest.importorskip("scipy.stats", reason="needs SciPy")
+    networkx = pytest.importorskip("networkx", reason="needs NetworkX")
+
+    def body():
+        seed(0)
+        random.seed(0)
+        return float(stats.norm.rvs()), [*networkx.gnm_random_graph(50, 2).edges]
+
+    assert run(body) == run(body, moment(1)) == body()
+
+
+def test_processes_that_a_method_forks_draw_different_values():
+    run_script("""
+import multiprocessing, random, secrets, time, uuid
+import numpy
+def draw(pipe):
+    pipe.send((uuid.uuid4(), secrets.token_hex(), random.random(), numpy.random.rand(), time.time()))
+def body():
+    numpy.random.seed(1)
+    context, drawn = multiprocessing.get_context("fork"), []
+    for _ in range(3):
+        ours, theirs = context.Pipe()
+        child = context.Process(target=draw, args=(theirs,))
+        child.start()
+        drawn.append(ours.recv())
+        child.join()
+    return drawn, uuid.uuid4()
+(drawn, own), (_, again) = run(body), run(body)
+ids, tokens, numbers, seeded, times = zip(*drawn)
+assert len({*ids}) == len({*tokens}) == len({*numbers}) == 3 and own == again
+assert {*seeded} == {numpy.random.RandomState(1).rand()}
+assert abs(times[0] - time.time()) < 60
+""")
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize("version", [1, 6, 7])
+def test_ids_with_a_timestamp_are_replayed_and_rise(version):
+    if not hasattr(uuid, f"uuid{version}"):
+        pytest.skip("needs Python 3.14")
+
+    def body():
+        return [getattr(uuid, f"uuid{version}")() for _ in range(50)]
+
+    ids = run(body)
+    assert ids == run(body)
+    assert {(each.version, each.variant) for each in ids} == {(version, uuid.RFC_4122)}
+    assert ids == sorted({*ids})
+    assert ids[0].time == (START_NS // 10**6 if version == 7 else START_NS // 100 + 0x01B21DD213814000)
+
+
+def test_a_method_in_a_users_process_leaves_the_pytorch_sequence_of_other_threads_alone(monkeypatch):
+    torch = pytest.importorskip("torch", reason="needs PyTorch")
+    monkeypatch.setattr(torch_generator, "_is_dedicated", False)
+    drawn = []
+
+    def draw_on_another_thread():
+        thread = threading.Thread(target=lambda: drawn.append(torch.rand(1).item()))
+        thread.start()
+        thread.join()
+
+    def body():
+        draw_on_another_thread()
+        torch.manual_seed(1)
+        torch.rand(3)
+        draw_on_another_thread()
+
+    machine = machine_of()
+    torch.manual_seed(0)
+    run(body, machine=machine)
+    draw_on_another_thread()
+    assert drawn == torch.rand(3, generator=torch.Generator().manual_seed(0)).tolist()
+
+
+def test_a_users_process_draws_from_pytorch_what_a_replica_draws(monkeypatch):
+    torch = pytest.importorskip("torch", reason="needs PyTorch")
+
+    def body():
+        layer, ones = torch.nn.Sequential(torch.nn.Linear(4, 4), torch.nn.Dropout()), torch.ones(4)
+        layer(torch.randn(2, 4)).sum().backward()
+        own = torch.rand(1, generator=torch.Generator().manual_seed(5))
+        values = layer[0].weight.grad, own, torch.rand_like(ones), torch.randperm(9), torch.randint(9, (4,))
+        others = torch.multinomial(ones, 2), torch.poisson(ones), torch.native_dropout(ones, 0.5, True)[0]
+        return [each.tolist() for each in (*values, *others, torch.normal(ones, ones), torch.get_rng_state())]
+
+    results = []
+    for is_dedicated in True, False:
+        monkeypatch.setattr(torch_generator, "_is_dedicated", is_dedicated)
+        results.append(run(body))
+    assert results[0] == results[1]
