@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -23,7 +24,7 @@ FRAMEWORK = (
     *("direct", "services", "directory", "api", "primitives"),
 )
 LAYERS: tuple[tuple[str, ...], ...] = (
-    ("model", "version", "legacy", "process_state"),
+    ("model", "version", "legacy", "process_state", "steady_clock"),
     *((f"replication/{package}",) for package in REPLICATION[:-1]),
     ("protocols", "replication/harness"),
     ("faults", "inputs/text"),
@@ -149,7 +150,9 @@ def test_what_the_simulator_runs_does_no_io() -> None:
     allowed = {
         "replication/state_machine/context.py": {"time"},  # of now(), for classes that are tested by themselves
         "replication/serde/global_state.py": {"os"},  # to warn about a method that changes os.environ
+        "replication/serde/process_settings.py": {"os"},  # or the time zone
         "replication/serde/pickling.py": {"io"},  # BytesIO
+        "replication/serde/script_classes.py": {"io", "secrets"},  # for the id of a class, which its pickle carries
         "replication/serde/array_arguments.py": {"io"},
         "replication/consensus/command_parts.py": {"io"},
         "replication/serde/state_parts.py": {"io", "threading"},  # to recognize files, conditions and threads
@@ -158,6 +161,7 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         **{f"replication/coroutines/{name}.py": {"asyncio"} for name in ("call_table", "comparison", "scheduler")},
         "replication/coroutines/construction.py": {"asyncio"},
         "replication/serde/awaitables.py": {"asyncio"},
+        "replication/serde/python_versions.py": {"asyncio", "pathlib"},  # to recognize queues and paths
     }
     journal = "storage/journal", "storage/epochs.py", "storage/file_names.py", "storage/operations.py"
     for path in MODULES:
@@ -227,3 +231,8 @@ def test_actors_and_clusters_are_seen_inside_the_package() -> None:
         link = ROOT / "rayrdma" / beside
         assert link.is_symlink()
         assert link.resolve() == ROOT / beside
+
+
+def test_the_framework_reads_no_clock_that_a_test_can_freeze() -> None:
+    files = (file for file in (Path(__file__).parents[1] / "actors/objects").rglob("*.py"))
+    assert [file.name for file in files if re.search(r"(?<!`)\btime\.monotonic", file.read_text())] == []

@@ -21,6 +21,7 @@ from ray.util.client import ray as client
 
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.process_state import per_process_cache
+from rayrdma.steady_clock import monotonic
 from rayrdma.transports.endpoints import host_and_port
 
 HEAD_REFUSED_TIMEOUT_S, HEAD_SILENT_TIMEOUT_S = 2.0, 10.0
@@ -65,7 +66,7 @@ class Head:
         except OSError as error:
             if error.errno in LOCAL_ERRORS:  # the attempt never left this host, so assume that the head is up
                 return True
-            now = time.monotonic()
+            now = monotonic()
             if now > self._missed + PROBE_FAILURE_TTL_S or self._answered > self._missed:
                 self._since = now
             self._missed, self._patience = (
@@ -73,7 +74,7 @@ class Head:
                 HEAD_REFUSED_TIMEOUT_S if isinstance(error, ConnectionRefusedError) else HEAD_SILENT_TIMEOUT_S,
             )
             return False
-        self._answered = time.monotonic()
+        self._answered = monotonic()
         if self._fault_tolerant is None:
             self._fault_tolerant = _is_fault_tolerant()
         return True
@@ -104,7 +105,7 @@ class Head:
 
     def wait_until_reachable(self) -> None:
         """Wait until the head is reachable, or raise HeadLost."""
-        while time.monotonic() > self._answered + PROBE_SUCCESS_TTL_S and not self.check():
+        while monotonic() > self._answered + PROBE_SUCCESS_TTL_S and not self.check():
             time.sleep(PROBE_SUCCESS_TTL_S)
 
 
@@ -126,8 +127,8 @@ def _head(address: str, worker: str) -> Head:
 
 def get(answer: ray.ObjectRef, timeout: float | None = None) -> Any:
     """Call `ray.get`, but raise HeadLost if the head is lost, because nothing would then report the actor's death."""
-    deadline = time.monotonic() + (math.inf if timeout is None else timeout)
-    while (left := deadline - time.monotonic()) > HEAD_PROBE_INTERVAL_S:
+    deadline = monotonic() + (math.inf if timeout is None else timeout)
+    while (left := deadline - monotonic()) > HEAD_PROBE_INTERVAL_S:
         try:
             return ray.get(answer, timeout=HEAD_PROBE_INTERVAL_S)
         except GetTimeoutError as error:

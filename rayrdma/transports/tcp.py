@@ -17,7 +17,6 @@ import select
 import socket
 import termios
 import threading
-import time
 from collections.abc import Callable
 
 import msgspec
@@ -26,6 +25,7 @@ from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.process import COUNTS_PER_INCARNATION
 from rayrdma.model.regions import ENCODE, MALFORMED_DATA_ERRORS, Record
+from rayrdma.steady_clock import monotonic
 
 from .endpoints import endpoint_of, family, host_and_port
 from .frames import decode_numbered
@@ -161,10 +161,10 @@ class TcpServer:
                     self._serve(guest, self._relay)
                 elif descriptor == self._listener.fileno():
                     self._accept()
-            if self._queued and time.monotonic() >= retry_at:
+            if self._queued and monotonic() >= retry_at:
                 self._connect_queued()
-                retry_at = time.monotonic() + BACKLOG_RETRY_DELAY_S
-            if self._accept_at is not None and time.monotonic() >= self._accept_at:
+                retry_at = monotonic() + BACKLOG_RETRY_DELAY_S
+            if self._accept_at is not None and monotonic() >= self._accept_at:
                 self._accept_at = None
                 self._events.modify(self._listener, select.EPOLLIN)
             if self._failed_at:
@@ -179,7 +179,7 @@ class TcpServer:
             return
         except (OSError, MemoryError) as error:  # the listener stays readable, so polling it would spin
             self._report_failure(ACCEPT_JOB, error)
-            self._accept_at = time.monotonic() + ACCEPT_PAUSE_S
+            self._accept_at = monotonic() + ACCEPT_PAUSE_S
             self._events.modify(self._listener, 0)
             return
         self._guests[descriptor] = self._unauthenticated[descriptor] = guest
@@ -188,11 +188,11 @@ class TcpServer:
 
     def _report_failure(self, job: str, error: Exception) -> None:
         self._report(job, error)
-        self._failed_at[job] = time.monotonic()
+        self._failed_at[job] = monotonic()
 
     def _report_recoveries(self) -> None:
         for job, failed_at in list(self._failed_at.items()):
-            if time.monotonic() - failed_at >= RECOVERY_PERIOD_S:
+            if monotonic() - failed_at >= RECOVERY_PERIOD_S:
                 del self._failed_at[job]
                 self._report(job, None)
 
@@ -393,10 +393,10 @@ class _Client:
 
     def _connect(self) -> None:
         """Start a new connection attempt, unless the last one started within `RECONNECT_INTERVAL_S`."""
-        if time.monotonic() < self._due:
+        if monotonic() < self._due:
             return
         self._disconnect()
-        self._due, self._tries = time.monotonic() + RECONNECT_INTERVAL_S, self._tries + 1
+        self._due, self._tries = monotonic() + RECONNECT_INTERVAL_S, self._tries + 1
         with contextlib.suppress(OSError):
             wire = self._wire = ConnectingWire(self._host, self._port, self._key, self._identity)
             self._waits_for = wire.events
@@ -482,7 +482,7 @@ class TcpCaller(_Client):
 
     def receive(self, seconds: float) -> bytes | None:
         """Return the next response, None after ``seconds`` without one, or empty bytes if the process has exited."""
-        deadline = time.monotonic() + seconds
-        while (answer := self.take()) is None and (left := deadline - time.monotonic()) > 0:
+        deadline = monotonic() + seconds
+        while (answer := self.take()) is None and (left := deadline - monotonic()) > 0:
             self._events.poll(min(left, RECONNECT_INTERVAL_S))
         return answer

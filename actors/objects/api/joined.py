@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -29,6 +28,7 @@ from rayrdma.replication.consensus.interface import CLASS_VERSION, TICK
 from rayrdma.replication.coroutines.protocol import CallSuspended
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import NO_ARGUMENTS
+from rayrdma.steady_clock import monotonic
 
 AVAILABILITY_CHECK_INTERVAL_S = 0.01
 """The minimum time between two checks that a stored actor is still running. A check costs more than a local call."""
@@ -72,7 +72,7 @@ class Joined:
             return _final_result(callers, callers.call(method, self._spec.pack(args, kwargs), reads))
 
         def call_stored(*args: Any, **kwargs: Any) -> Any:
-            if time.monotonic() > self._checked_at + AVAILABILITY_CHECK_INTERVAL_S:
+            if monotonic() > self._checked_at + AVAILABILITY_CHECK_INTERVAL_S:
                 self._rejoin_if_lost()
             callers = self._callers
             try:
@@ -105,7 +105,7 @@ class Joined:
                 self._leave()
                 self._dialer, self._spec = new._dialer, new._spec
                 self._replica, self._callers = new._replica, new._callers
-            self._checked_at = time.monotonic()
+            self._checked_at = monotonic()
 
     @unless_the_actor_has_it
     def status(self) -> ReplicaStatus:

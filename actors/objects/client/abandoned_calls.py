@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-import time
 from typing import NamedTuple
 from weakref import WeakValueDictionary
 
@@ -23,6 +22,7 @@ from ray.exceptions import GetTimeoutError
 from rayrdma.actors.ray_support.nodes import connection
 from rayrdma.process_state import per_process
 from rayrdma.replication.client.session import AbandonedCommands, with_pending
+from rayrdma.steady_clock import monotonic
 
 _by_log: WeakValueDictionary[str, AbandonedCommands] = per_process(WeakValueDictionary)
 
@@ -66,7 +66,7 @@ class AbandonedRayCalls(threading.local):
         Raises:
             GetTimeoutError: the call is still in flight after ``timeout`` seconds.
         """
-        deadline = None if timeout is None else time.monotonic() + timeout
+        deadline = None if timeout is None else monotonic() + timeout
         result = self._in_flight(actor_id, sender)
         if result is not None and not ray.wait([result], timeout=timeout, fetch_local=False)[0]:
             raise GetTimeoutError(f"the actor did not respond within {timeout} seconds")
@@ -91,7 +91,7 @@ ray_calls = per_process(AbandonedRayCalls)
 
 def seconds_until(deadline: float | None) -> float | None:
     """Return the seconds until a deadline on the monotonic clock: 0 if it has passed, and None if there is none."""
-    return None if deadline is None else max(0.0, deadline - time.monotonic())
+    return None if deadline is None else max(0.0, deadline - monotonic())
 
 
 def _reset_in_child() -> None:

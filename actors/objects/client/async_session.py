@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import count
@@ -24,6 +23,7 @@ from rayrdma.replication.client.session import AbandonedCommands, Session
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.serving import ReadCall, Redirect
 from rayrdma.replication.consensus.waits import WaitCall
+from rayrdma.steady_clock import monotonic
 
 MIN_TICK_S, MIN_LONG_POLL_TICK_S = 0.005, 0.2
 """The minimum interval between checks for a timeout or a dead replica. A loop may have thousands of long polls."""
@@ -62,7 +62,7 @@ class AsyncSession:
         """Queue a call for the next `flush`. ``on_response`` gets its response, or an exception."""
         call = Call(read=ReadCall(method, arguments)) if reads else Call(method, arguments)
         call.on_response = on_response
-        self._pipeline.submit(call, time.monotonic())
+        self._pipeline.submit(call, monotonic())
 
     def set_group_size(self, size: int) -> None:
         """Let this many consecutive commands share one request."""
@@ -98,8 +98,8 @@ class AsyncSession:
         with self._own_connection() as loop:
             future = self._submit(call := Call(method, arguments, issued, event, self._dialer.single_node))
             if until < math.inf:
-                await asyncio.wait([future], timeout=until - time.monotonic())
-                if self._pipeline.stop_waiting(call, time.monotonic()):
+                await asyncio.wait([future], timeout=until - monotonic())
+                if self._pipeline.stop_waiting(call, monotonic()):
                     self._disconnect(loop)
                     self._tick()
             return await future
@@ -116,7 +116,7 @@ class AsyncSession:
     def _submit(self, call: Call) -> asyncio.Future[Any]:
         future = asyncio.get_running_loop().create_future()
         self._calls[future], call.on_response = call, partial(self._complete, future)
-        self._pipeline.submit(call, time.monotonic())
+        self._pipeline.submit(call, monotonic())
         self.flush()
         return future
 
@@ -135,7 +135,7 @@ class AsyncSession:
     def _receive(self, connection: Connection) -> None:
         """Handle all replies that have arrived. Switch replicas after a redirect or if the connection has closed."""
         while data := connection.receive(0):
-            if (redirect := self._pipeline.on_reply(decode_reply(data), time.monotonic())) is not None:
+            if (redirect := self._pipeline.on_reply(decode_reply(data), monotonic())) is not None:
                 return self._switch(redirect)
             if len(self._connections.open) > 1:
                 self._connections.close(keep=self._connections.failover.replica)
@@ -162,10 +162,10 @@ class AsyncSession:
             if self._current is None:
                 return self._switch(None)
             loop.add_reader(self._current[1].fileno(), self._receive, self._current[1])
-            pipeline.on_connect(time.monotonic())
+            pipeline.on_connect(monotonic())
         elif is_lost(*self._current):
             return self._switch(None)
-        if (delay_s := pipeline.on_tick(time.monotonic())) is None:
+        if (delay_s := pipeline.on_tick(monotonic())) is None:
             return self._switch(None, timed_out=True)
         self._schedule_tick(max(delay_s, MIN_LONG_POLL_TICK_S if type(pipeline.oldest) is WaitCall else MIN_TICK_S))
         # A `TcpCaller` retries a failed connect only while it receives, so poll even if nothing has arrived.

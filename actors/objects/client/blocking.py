@@ -35,6 +35,7 @@ from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redir
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, UnknownSession
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import unpack
+from rayrdma.steady_clock import monotonic
 from rayrdma.transports.local_socket import LocalSocketClient
 
 RESPONSE_SPIN_S = 0.0005
@@ -171,9 +172,9 @@ class LogClient:
 
     def settle(self, timeout: float | None) -> float | None:
         """Settle this process's abandoned commands, and return the remaining timeout."""
-        started_at = time.monotonic()
+        started_at = monotonic()
         self._drive(Call(), timeout)
-        return None if timeout is None else max(0.0, started_at + timeout - time.monotonic())
+        return None if timeout is None else max(0.0, started_at + timeout - monotonic())
 
     def ask(self, request: Request, timeout: float | None = None, reorder_timeout: float = 0) -> Any:
         """Relay a request to the leader as it is, and return the response.
@@ -216,7 +217,7 @@ class LogClient:
         response = None if replica is None else replica.try_execute(request)
         if type(response) is bytes:
             return response
-        message, started_at = ClientRequest(next(self._numbers), request), time.monotonic()
+        message, started_at = ClientRequest(next(self._numbers), request), monotonic()
         self._failover.on_progress(started_at)
         if response is None:
             reply = self._attempt(message, math.inf if timeout is None else started_at + timeout)
@@ -232,7 +233,7 @@ class LogClient:
         """Drive a pipeline until a call has its response, and return that. Stop waiting for its event at ``until``."""
         pipeline = Pipeline(self._failover, self._session, self._abandoned, self._numbers, new_nonce)
         outcomes: list[Any] = []
-        started_at, message, reply = first or (time.monotonic(), None, None)
+        started_at, message, reply = first or (monotonic(), None, None)
         call.on_response, give_up_at = outcomes.append, math.inf if timeout is None else started_at + timeout
         if message is None:
             pipeline.submit(call, started_at)
@@ -243,7 +244,7 @@ class LogClient:
                 message = pipeline.next_attempt()
                 deadline = min(give_up_at, until) if type(message.request) is WaitCall else give_up_at
                 reply = self._attempt(message, deadline)
-            message, redirect, now = None, None, time.monotonic()
+            message, redirect, now = None, None, monotonic()
             if reply is not None and (redirect := pipeline.on_reply(reply, now)) is None:
                 continue
             if now >= give_up_at:
@@ -270,10 +271,10 @@ class LogClient:
             if failover.replica in failover.slow and (reply := self._wait(numbered, connection, pid, 0.0)) is not None:
                 return reply  # the late reply to an earlier attempt
             connection.send(numbered)
-            failover.on_attempt(time.monotonic())
+            failover.on_attempt(monotonic())
             _waiting_clients.add(self)
             if (reply := self._wait(numbered, connection, pid, give_up_at)) is None:
-                timed_out = time.monotonic() >= min(give_up_at, failover.deadline(numbered.request))
+                timed_out = monotonic() >= min(give_up_at, failover.deadline(numbered.request))
                 connections.on_no_reply(numbered.request, timed_out)
             return reply
         except BaseException:  # Ctrl-C may have interrupted a partly read reply, which would corrupt the next one
@@ -295,11 +296,11 @@ class LogClient:
                 return None
         while True:
             if data is None:
-                now, deadline = time.monotonic(), min(give_up_at, self._failover.deadline(request))
+                now, deadline = monotonic(), min(give_up_at, self._failover.deadline(request))
                 # Each check takes CPU time from the other waiting threads.
                 interval_s = self._failover.liveness_interval(request, now) * len(_waiting_clients)
                 data = connection.receive(max(0.0, min(interval_s, deadline - now)))
-                if data is None and (time.monotonic() >= deadline or self._is_replaced(pid, connection)):
+                if data is None and (monotonic() >= deadline or self._is_replaced(pid, connection)):
                     return None
             if data:
                 if (reply := decode_reply(data)).number == numbered.number:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 import uuid
 from collections.abc import Callable
 from functools import partial
@@ -14,6 +13,7 @@ from rayrdma.actors.objects.node.dialing import Dialer
 from rayrdma.actors.process.omega import is_process_dead
 from rayrdma.replication.client.failover import Failover, Request
 from rayrdma.replication.consensus.serving import Redirect, Response
+from rayrdma.steady_clock import monotonic
 from rayrdma.transports.local_socket import LocalSocketClient
 from rayrdma.transports.message_stream import Message, decode_message
 from rayrdma.transports.tcp import TcpCaller
@@ -52,7 +52,7 @@ class Connections:
         """End an attempt that got no reply, and close its connection unless the replica is remote and may be slow."""
         pid, connection = self.open[self.failover.replica]
         may_respond = timed_out and isinstance(connection, TcpCaller) and connection.delivered
-        if not self.failover.on_no_reply(request, time.monotonic(), pid is not None, may_respond):
+        if not self.failover.on_no_reply(request, monotonic(), pid is not None, may_respond):
             self.disconnect()
 
     def switch(self, redirect: Redirect | None) -> None:
@@ -62,12 +62,12 @@ class Connections:
             EnvironmentProblem: the actor was stopped, or no replica is left that could respond.
         """
         failover = self.failover
-        is_check_due = not (redirect and redirect.early) and failover.is_replica_check_due(time.monotonic())
+        is_check_due = not (redirect and redirect.early) and failover.is_replica_check_due(monotonic())
         if redirect is None or is_check_due:
             self._dialer.check_available()
             if is_check_due:
                 self._check_replicas()
-                failover.on_replica_check(time.monotonic())
+                failover.on_replica_check(monotonic())
             self._dialer = self._dialer.reload()
         if redirect is None:
             failover.replica = self._dialer.next_candidate(failover.replica)

@@ -15,6 +15,7 @@ from ray.exceptions import GetTimeoutError
 from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.actors.objects.client.connections import new_nonce
 from rayrdma.replication.client.pipeline import Call, Pipeline
+from rayrdma.steady_clock import monotonic
 
 
 class GroupClient(LogClient):
@@ -30,16 +31,16 @@ class GroupClient(LogClient):
             calls: the method and the packed arguments of each command.
         """
         pipeline = Pipeline(self._failover, self._session, self._abandoned, self._numbers, new_nonce)
-        pipeline.group_size, started_at = len(calls), time.monotonic()
+        pipeline.group_size, started_at = len(calls), monotonic()
         responses: dict[int, Any] = {}
         try:
             for index, (method, arguments) in enumerate(calls):
                 pipeline.submit(Call(method, arguments, on_response=partial(responses.__setitem__, index)), started_at)
             while len(responses) < len(calls):
                 reply, redirect = self._attempt(pipeline.next_attempt(), started_at + timeout), None
-                if reply is not None and (redirect := pipeline.on_reply(reply, time.monotonic())) is None:
+                if reply is not None and (redirect := pipeline.on_reply(reply, monotonic())) is None:
                     continue
-                if time.monotonic() >= started_at + timeout:
+                if monotonic() >= started_at + timeout:
                     raise GetTimeoutError(f"the actor did not respond within {timeout} seconds")
                 self._connections.switch(redirect)
                 time.sleep(self._failover.next_retry_delay())

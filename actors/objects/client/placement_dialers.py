@@ -8,7 +8,6 @@ Everything runs on the calling thread, without locks, and never waits for a gate
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from typing import Any
 
@@ -23,6 +22,7 @@ from rayrdma.actors.objects.node.port_check import PORT_CONNECT_TIMEOUT_S, probe
 from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.ray_support.nodes import actors_of, connection
 from rayrdma.actors.ray_support.spread_record import has_spread
+from rayrdma.steady_clock import monotonic
 from rayrdma.transports.tcp import TcpCaller
 
 GATEWAY_SUFFIX = r"(/replica-\d+)?"
@@ -107,13 +107,13 @@ class RemoteDialer:
                     raise ActorStopped from None
             except RayError:
                 pass  # the error may be temporary
-        elif time.monotonic() < deadline:
+        elif monotonic() < deadline:
             return
         self._ask((position + 1) % len(self._gateways))
 
     def _ask(self, position: int) -> tuple[ray.ObjectRef, int, float]:
         call = self._gateways[position].shares.remote(self._instance_id)
-        self._request = request = call, position, time.monotonic() + PLACEMENT_TIMEOUT_S
+        self._request = request = call, position, monotonic() + PLACEMENT_TIMEOUT_S
         return request
 
 

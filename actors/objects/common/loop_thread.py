@@ -10,6 +10,7 @@ from concurrent.futures import Future
 from typing import Any
 
 from rayrdma.actors.objects.common.loop_inbox import LoopInbox
+from rayrdma.steady_clock import monotonic
 
 
 class LoopThread:
@@ -30,6 +31,7 @@ class LoopThread:
         """The event loop."""
         if not self._loops:
             self._loops.append(loop := asyncio.new_event_loop())
+            loop.time = monotonic  # type: ignore[method-assign]
             if loop is self._loops[0]:
                 self._thread = threading.Thread(target=_serve, args=(loop,), name=self.name, daemon=True)
                 self._thread.start()

@@ -13,7 +13,6 @@ from __future__ import annotations
 import contextlib
 import math
 import threading
-import time
 from _thread import start_new_thread
 from bisect import insort
 from collections import deque
@@ -22,6 +21,7 @@ from collections.abc import Callable
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.ray_support.ray_private import never_start_ray
 from rayrdma.process_state import per_process
+from rayrdma.steady_clock import monotonic
 
 NEVER = math.inf
 """The delay of a job that does not run again unless `Job.run_in` is called."""
@@ -54,7 +54,7 @@ class Job:
         Raises:
             RuntimeError: the process has no worker and cannot start a thread.
         """
-        _scheduler.request(self, time.monotonic() + seconds)
+        _scheduler.request(self, monotonic() + seconds)
 
     def cancel(self) -> None:
         """Prevent all further runs and withdraw the job's failure. This does not wait for a run in progress."""
@@ -70,7 +70,7 @@ class Job:
         except (Exception, SystemExit) as error:
             background_failures.report(self._actor_id, self._name, error)
         self.runs += 1
-        return time.monotonic() + (self._interval_s if delay is None else delay)
+        return monotonic() + (self._interval_s if delay is None else delay)
 
 
 class _Scheduler:
@@ -116,7 +116,7 @@ class _Scheduler:
             try:
                 due = job._run()
             except BaseException:  # Python logs it and ends this worker, so another one takes over
-                self._finish(job, time.monotonic() + job._interval_s)
+                self._finish(job, monotonic() + job._interval_s)
                 self._wake_worker()
                 raise
             self._finish(job, due)
@@ -138,14 +138,14 @@ class _Scheduler:
 
     def _wait_for_job(self) -> Job | None:
         """Wait until a job is due and claim it. Return None if this worker is not needed."""
-        exit_at, wake_at = time.monotonic() + WORKER_LINGER_S, None
+        exit_at, wake_at = monotonic() + WORKER_LINGER_S, None
         while True:
             with self._lock:
                 if wake_at is not None:
                     self._wake_times.remove(wake_at)
                 while self._requests:
                     self._schedule(*self._requests.popleft())
-                now = time.monotonic()
+                now = monotonic()
                 if self._queue and self._due[self._queue[0]] <= now:
                     self._running.add(job := self._queue.pop(0))
                     del self._due[job]

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from time import perf_counter  # in a replica, `monotonic` is patched, and therefore slower
 from typing import TypeVar
 
+from rayrdma.steady_clock import monotonic
 from rayrdma.transports.packets import yield_cpu
 
 T = TypeVar("T")
@@ -36,10 +36,10 @@ class BusyWait:
 
         On a busy host, poll only once.
         """
-        started_at = previous = now = perf_counter()
+        started_at = previous = now = monotonic()
         while not (result := poll(0)) and self._backoff_until < now < started_at + self._seconds:
             yield_cpu()
-            previous, now = now, perf_counter()
+            previous, now = now, monotonic()
         if now > previous:
             self._preemptions = self._preemptions + 1 if now > previous + PREEMPTION_THRESHOLD_S else 0
             if self._preemptions >= MAX_CONSECUTIVE_PREEMPTIONS:

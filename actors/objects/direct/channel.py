@@ -7,7 +7,6 @@ Threads and locks: there are no locks. Callers add to `Channel.unanswered`, and 
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -16,6 +15,7 @@ from typing import Any, TypeAlias
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.direct.call import DirectCall
 from rayrdma.actors.objects.hosting.call_latency import call_latency
+from rayrdma.steady_clock import monotonic
 
 MIN_WINDOW, MAX_WINDOW = 4, 1024
 """The bounds on the number of calls in flight. Those calls delay other callers, and the log keeps their results."""
@@ -61,7 +61,7 @@ class Channel:
             self._call_soon(self._fill_window)
 
     def _fill_window(self) -> None:
-        self._is_due, backlog, now, session = False, self._backlog, time.monotonic(), None
+        self._is_due, backlog, now, session = False, self._backlog, monotonic(), None
         if self._departed:
             if self._in_flight:
                 return
@@ -110,7 +110,7 @@ class Channel:
 
     def _on_response(self, call: DirectCall, on_response: OnResponse, size: int, sent_at: float, response: Any) -> None:
         is_large = type(response) is bytes and len(response) * self._window > MAX_WINDOW_BYTES
-        if (now := time.monotonic()) > sent_at + TARGET_LATENCY_S or is_large:
+        if (now := monotonic()) > sent_at + TARGET_LATENCY_S or is_large:
             if sent_at > self._shrunk_at:
                 self._window, self._shrunk_at = max(MIN_WINDOW, self._window // 2), now
         elif self._backlog and self._window < MAX_WINDOW:

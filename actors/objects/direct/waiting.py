@@ -7,7 +7,6 @@ involved (rule R2). No event covers both kinds of references, so a wait for a mi
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -20,6 +19,7 @@ from rayrdma.actors.objects.direct.object_ref import DirectObjectRef, real_ref
 from rayrdma.actors.objects.direct.sender import sender
 from rayrdma.actors.ray_support import ray_private
 from rayrdma.model.errors import UsageError
+from rayrdma.steady_clock import monotonic
 
 MIN_POLL_S, MAX_POLL_S = 0.0002, 0.005
 """The bounds on the interval at which ``ray.wait`` checks the real references of a mixed list."""
@@ -53,15 +53,15 @@ def get(real: Callable[..., Any], object_refs: Any, *, timeout: float | None = N
 
 def _wait_for_all(real: Callable[..., Any], refs: list[DirectObjectRef], others: list[Any], deadline: float) -> None:
     """Block until all of ``refs`` have finished. Meanwhile raise the exception of any failed one, or of ``others``."""
-    check_at = time.monotonic() + WAIT_SLICE_S
+    check_at = monotonic() + WAIT_SLICE_S
     while refs:
         if (last := refs[-1]).call.outcome is not None:
             refs.pop()
             if last.call.has_failed:
                 next(ref for ref in (*refs, last) if ref.call.has_failed).value()
             continue
-        _block([last.call], min(check_at, deadline) - time.monotonic())
-        if last.call.outcome is None and (now := time.monotonic()) >= min(check_at, deadline):
+        _block([last.call], min(check_at, deadline) - monotonic())
+        if last.call.outcome is None and (now := monotonic()) >= min(check_at, deadline):
             for ref in refs:
                 if ref.call.has_failed:
                     ref.value()
@@ -84,7 +84,7 @@ def wait(
         raise ValueError("Wait requires a list of unique ray_waitables.")
     if not 0 < num_returns <= len(ray_waitables):
         raise ValueError(f"num_returns must be between 1 and the number of ray_waitables, not {num_returns}.")
-    deadline, started_at, poll_s = _deadline(timeout), time.monotonic(), MIN_POLL_S
+    deadline, started_at, poll_s = _deadline(timeout), monotonic(), MIN_POLL_S
     others, ready_others = _others(ray_waitables), set[Any]()
     pending = [ref for ref in ray_waitables if type(ref) is DirectObjectRef]
     while True:
@@ -92,7 +92,7 @@ def wait(
             ready, others = real(others, num_returns=min(num_returns, len(others)), timeout=0, **options)
             ready_others.update(ready)
         pending = [ref for ref in pending if ref.call.outcome is None]
-        missing, now = num_returns - len(ray_waitables) + len(pending) + len(others), time.monotonic()
+        missing, now = num_returns - len(ray_waitables) + len(pending) + len(others), monotonic()
         if missing <= 0 or now >= deadline:
             break
         if not pending or (now > started_at + WAIT_SLICE_S and ray_private.holds_cpu_while_blocked()):
@@ -134,7 +134,7 @@ def _block(calls: list[DirectCall], timeout: float) -> None:
 def _release_cpu(ref: DirectObjectRef, deadline: float) -> None:
     """In a Ray task, wait through Ray. Ray then lends the task's CPU to others, which the call may be waiting for."""
     if ray_private.holds_cpu_while_blocked():
-        ray.wait([ref.real], timeout=_left(min(deadline, time.monotonic() + RAY_WAIT_SLICE_S)), fetch_local=False)
+        ray.wait([ref.real], timeout=_left(min(deadline, monotonic() + RAY_WAIT_SLICE_S)), fetch_local=False)
 
 
 def _has_direct_refs(refs: Any) -> bool:
@@ -148,8 +148,8 @@ def _others(refs: list[Any]) -> list[Any]:
 def _deadline(timeout: float | None) -> float:
     if timeout is not None and timeout < 0:
         raise ValueError(f"The 'timeout' argument must be nonnegative. Received {timeout}")
-    return math.inf if timeout is None else time.monotonic() + timeout
+    return math.inf if timeout is None else monotonic() + timeout
 
 
 def _left(deadline: float) -> float | None:
-    return None if deadline == math.inf else max(0.0, deadline - time.monotonic())
+    return None if deadline == math.inf else max(0.0, deadline - monotonic())

@@ -48,6 +48,7 @@ from rayrdma.replication.pools.member_record import MemberRecord
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, EXPORT_MEMBER, PoolFull
 from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS
+from rayrdma.steady_clock import monotonic
 
 DEFAULT_POOL = "default"
 """The name of the pool that primitives use unless the user passes ``pool=``."""
@@ -120,7 +121,7 @@ def create_pooled(name: str, request: NewMember, get_if_exists: bool, meant_to_e
         UsageError: an actor of another class has the name, or the pool is full.
         ValueError: the name is taken.
     """
-    record, deadline = request.record, time.monotonic() + LOOKUP_RETRY_TIMEOUT_S
+    record, deadline = request.record, monotonic() + LOOKUP_RETRY_TIMEOUT_S
     while True:
         with contextlib.nullcontext() if record.namespace is None else NameLock(record.name) as lock:
             found, is_stand_alone = None, False
@@ -141,7 +142,7 @@ def create_pooled(name: str, request: NewMember, get_if_exists: bool, meant_to_e
             except NameLockLost:
                 pass
             except PoolFull as full:
-                if time.monotonic() + full.seconds > deadline:
+                if monotonic() + full.seconds > deadline:
                     raise
             except (NotHere, *POOL_GONE_ERRORS) as error:  # the pool has just ended, so retry with a new one
                 prepare_retry(pool_ray_name(request.pool, request.storage), error, deadline)

@@ -66,6 +66,7 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.pools.pool_machine import EMPTY_POOL_SNAPSHOT
 from rayrdma.replication.state_machine.context import forbid_call_in_method
 from rayrdma.replication.state_machine.outbox_records import Receiver
+from rayrdma.steady_clock import monotonic
 from rayrdma.storage.files import open_storage_files
 from rayrdma.storage.operations import Epochs
 from rayrdma.storage.paths import actor_path_of, display_path, storage_path_of
@@ -83,7 +84,7 @@ def find_or_restore(
     """
     actor_namespace, short_name = resolve_namespace(name, namespace)
     name = full_name(actor_namespace, short_name)
-    deadline = time.monotonic() + LOOKUP_RETRY_TIMEOUT_S
+    deadline = monotonic() + LOOKUP_RETRY_TIMEOUT_S
     while True:
         try:
             ref = _find_running(name, short_name)
@@ -94,7 +95,7 @@ def find_or_restore(
             break
         # Either a concurrent restore without take_over was refused, or another cluster claimed the actor meanwhile.
         except OwnedElsewhere:
-            if not take_over or time.monotonic() > deadline:
+            if not take_over or monotonic() > deadline:
                 raise
             time.sleep(RETRY_DELAY_S)
     if ref is not None:
@@ -113,7 +114,7 @@ def _find_running(name: str, short_name: str) -> ActorRef | None:
 
     An actor that is visible from every namespace also matches by ``short_name``, the name without a namespace.
     """
-    deadline = time.monotonic() + LOOKUP_RETRY_TIMEOUT_S
+    deadline = monotonic() + LOOKUP_RETRY_TIMEOUT_S
     while True:
         running_names = actor_names()
         # Search the pools first. An actor that is moving out may already have stand-alone processes, but it belongs to
@@ -167,7 +168,7 @@ def _restore_member(
     Args:
         already_searched: the running pools that have already reported that they do not have the actor.
     """
-    deadline = time.monotonic() + LOOKUP_RETRY_TIMEOUT_S
+    deadline = monotonic() + LOOKUP_RETRY_TIMEOUT_S
     while True:
         try:
             for stored, location in stored_pools(storage_path_of(storage.place), ended=True).items():

@@ -17,6 +17,7 @@ from rayrdma.actors.objects.common.scheduler import Job
 from rayrdma.actors.ray_support.head import head
 from rayrdma.actors.ray_support.nodes import NAMESPACE
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.steady_clock import monotonic
 
 LEASE_S = 5.0
 """How long a holder may go without renewing its lease before a waiter takes the lock over."""
@@ -58,13 +59,13 @@ class NameLock:
             raise NameLockLost(f"this process was paused while it created {self._name!r}; create it again")
 
     def _is_held(self) -> bool:
-        return time.monotonic() < self._requested_at + LEASE_S / 2 or _get(self._key) == self._token
+        return monotonic() < self._requested_at + LEASE_S / 2 or _get(self._key) == self._token
 
     def _acquire(self) -> None:
         seen: tuple[bytes, bytes | None] | None = None  # the holder's token and latest renewal, as last observed
         silent_s, takeovers = 0.0, 0
         while True:
-            self._requested_at = began = time.monotonic()
+            self._requested_at = began = monotonic()
             if _put_if_absent(self._key, self._token):
                 return
             if (holder := _get(self._key)) is None:
@@ -78,7 +79,7 @@ class NameLock:
             time.sleep(POLL_INTERVAL_S)
             # Cap the time that one poll adds. While Ray's head or this process is paused, no renewal can be observed,
             # so that time must not count against the holder.
-            silent_s += min(time.monotonic() - began, LEASE_S / RENEWALS_PER_LEASE)
+            silent_s += min(monotonic() - began, LEASE_S / RENEWALS_PER_LEASE)
 
     def _take_over(self, holder: bytes, attempt: int) -> bool:
         """Try to replace a holder whose lease has expired. Return False if another waiter wins.

@@ -29,6 +29,7 @@ from rayrdma.actors.objects.spec.actor_spec import NotRestored, Storage
 from rayrdma.actors.ray_support.nodes import actor_names, connection
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.process_state import per_process
+from rayrdma.steady_clock import monotonic
 from rayrdma.storage.journal import Moved
 from rayrdma.storage.paths import storage_path_of
 
@@ -81,7 +82,7 @@ def prepare_retry(name: str, error: Exception, deadline: float) -> None:
         error: the error that it raised. It is raised again if it is NotRestored, which a retry cannot fix.
         deadline: the monotonic time after which any ``error`` is raised again.
     """
-    if isinstance(error, NotRestored) or time.monotonic() > deadline:
+    if isinstance(error, NotRestored) or monotonic() > deadline:
         raise error
     evict_pool(name)
     time.sleep(RETRY_DELAY_S)
@@ -170,11 +171,11 @@ def _round_timeouts(name: str, pending: list[str]) -> Iterator[float]:
     Args:
         pending: the pools that have not responded. The caller updates this list between rounds.
     """
-    timeout, slow_at, warned = FIRST_ROUND_TIMEOUT_S, time.monotonic() + SLOW_LOOKUP_S, False
+    timeout, slow_at, warned = FIRST_ROUND_TIMEOUT_S, monotonic() + SLOW_LOOKUP_S, False
     while True:
         yield timeout
         timeout *= 2
-        if time.monotonic() < slow_at:
+        if monotonic() < slow_at:
             continue
         causes = [_storage_failure(pool) for pool in pending]
         if all(causes):

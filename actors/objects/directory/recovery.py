@@ -34,6 +34,7 @@ from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.replication.consensus.interface import CLASS_VERSION
 from rayrdma.replication.pools.member_table import MISSING_IN_POOL_MARKER, NotHere
 from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, NO_ARGUMENTS
+from rayrdma.steady_clock import monotonic
 from rayrdma.storage.journal import Moved
 from rayrdma.storage.paths import display_path, list_actor_paths
 
@@ -136,8 +137,8 @@ def _restore(ref: ActorRef, error: Exception) -> ActorRef:
     if ref.spec.is_pool:  # a pool's Ray actor name has a suffix that its stored name lacks
         receiver = msgspec.structs.replace(receiver, name=ref.spec.storage.name)
     has_lost_majority = isinstance(error, MajorityLost) or isinstance(error.__cause__, MajorityLost)
-    deadline = time.monotonic() + TEARDOWN_TIMEOUT_S
-    while time.monotonic() < deadline:
+    deadline = monotonic() + TEARDOWN_TIMEOUT_S
+    while monotonic() < deadline:
         _require_ray(ref, error)
         if ref.method_suffix:  # try the actor's own pool first, because a search of all pools waits for a stalled one
             refresh_cached_pool(ref.log.name)

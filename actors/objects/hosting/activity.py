@@ -6,8 +6,9 @@ has no lock: each polling job creates its own.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
+
+from rayrdma.steady_clock import monotonic
 
 ACTIVITY_WINDOW_S = 6.0
 """How long an actor counts as active after a change. The change's effects, such as a snapshot, are visible by then."""
@@ -24,11 +25,11 @@ class ActivityMonitor:
     def __init__(self, read_counter: Callable[[], object]) -> None:
         self._read_counter = read_counter
         self._last_value: object = None
-        self._last_change_at = time.monotonic()
+        self._last_change_at = monotonic()
 
     def is_active(self) -> bool:
         """Poll the change counter, and return whether it has changed within the last `ACTIVITY_WINDOW_S` seconds."""
         previous, self._last_value = self._last_value, self._read_counter()
         if previous is None or previous != self._last_value:
-            self._last_change_at = time.monotonic()
-        return time.monotonic() < self._last_change_at + ACTIVITY_WINDOW_S
+            self._last_change_at = monotonic()
+        return monotonic() < self._last_change_at + ACTIVITY_WINDOW_S

@@ -44,6 +44,7 @@ from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.quorums import majority
 from rayrdma.replication.consensus.entries import Configure, MemorySet
+from rayrdma.steady_clock import monotonic
 
 SNAPSHOT_POLL_INTERVAL_S = 0.02
 """The interval between checks of whether the new memories have a snapshot during a move."""
@@ -142,8 +143,8 @@ class MemoryPlacement:
             revoked = {*directory.membership.ids[kept:]}  # this view keeps the old range
             directory.open_to_other_nodes((0, kept), address)
             # A replica that has not restarted yet would fail when the log moves, and restart only after a delay.
-            deadline = time.monotonic() + REPLICA_RESTART_TIMEOUT_S
-            while revoked.intersection(directory.membership.alive()) and time.monotonic() < deadline:
+            deadline = monotonic() + REPLICA_RESTART_TIMEOUT_S
+            while revoked.intersection(directory.membership.alive()) and monotonic() < deadline:
                 time.sleep(REPLICA_RESTART_POLL_S)
 
     def _discover(self) -> tuple[MemorySet, MachineShares]:
@@ -214,7 +215,7 @@ class MemoryPlacement:
         except RayTaskError as error:
             raise error.cause from None
         if unfit and self._spec.transport == VERBS:
-            self._full_since[unfit] = time.monotonic()
+            self._full_since[unfit] = monotonic()
             raise VerbsUnavailable(f'{self._name!r} has transport="verbs", but {reason}; or use transport="auto"')
         return servers, reason
 
@@ -234,7 +235,7 @@ class MemoryPlacement:
             return ray.get(call)  # type: ignore[no-any-return]
         except RayTaskError as error:
             if isinstance(error.cause, SharedMemoryFull):
-                self._full_since[node] = time.monotonic()
+                self._full_since[node] = monotonic()
             raise error.cause from None
 
     def _memory_actor(self, host: int, node: str) -> Any:
@@ -309,7 +310,7 @@ class MemoryPlacement:
     def spare_nodes(self) -> Iterator[str]:
         """Return the ids of the suitable nodes that could replace one of the actor's nodes."""
         used = {share.machine for share in self.shares}
-        used |= {node for node, since in self._full_since.items() if time.monotonic() < since + FULL_NODE_BACKOFF_S}
+        used |= {node for node, since in self._full_since.items() if monotonic() < since + FULL_NODE_BACKOFF_S}
         return _without_gpus_first(node for node in nodes_satisfying(self._spec.needs) if node not in used)
 
     def repair(self, client: LogClient) -> None:
@@ -403,7 +404,7 @@ class MemoryPlacement:
                 if self._call_memory_actors([share], "take", shares) != [shares]:
                     return False
             except EnvironmentProblem as error:
-                self._full_since[share.machine] = time.monotonic()
+                self._full_since[share.machine] = monotonic()
                 cause = str(error).strip().rpartition("\n")[2]
                 refused = f"{self._name!r} cannot move to {addresses().get(share.machine)}: {cause}"
                 background_failures.report(self._spec.origin, MOVE_JOB, EnvironmentProblem(refused))

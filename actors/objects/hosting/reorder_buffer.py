@@ -12,12 +12,12 @@ from __future__ import annotations
 
 import math
 import threading
-import time
 from collections.abc import Callable
 from typing import Any
 
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.sessions import AskAgain
+from rayrdma.steady_clock import monotonic
 
 RESUBMIT_DELAY_S = 0.005
 """The pause before a command that was too early is resubmitted. Its predecessor may reach the log by another route."""
@@ -72,9 +72,7 @@ class ReorderBuffer:
             session.pending[command.number] = command
             session.awaited.add(command.number)
             self._waiter_count += 1
-            deadline = (
-                math.inf if self._waiter_count <= self._max_blocked else time.monotonic() + self._overflow_timeout_s
-            )
+            deadline = math.inf if self._waiter_count <= self._max_blocked else monotonic() + self._overflow_timeout_s
             self._changed.notify_all()  # the submitting thread may be waiting for this command
         try:
             return self._wait(session, command.number, deadline)
@@ -89,11 +87,11 @@ class ReorderBuffer:
     def _wait(self, session: BufferedSession, number: int, deadline: float) -> Any:
         while True:
             with self._changed:
-                while session.submitting and number not in session.responses and time.monotonic() < deadline:
-                    self._changed.wait(min(WAITER_CHECK_INTERVAL_S, deadline - time.monotonic()))
+                while session.submitting and number not in session.responses and monotonic() < deadline:
+                    self._changed.wait(min(WAITER_CHECK_INTERVAL_S, deadline - monotonic()))
                 if number in session.responses:
                     return session.responses[number]
-                if time.monotonic() >= deadline:
+                if monotonic() >= deadline:
                     raise AskAgain(early=True)
                 session.submitting = True
             try:

@@ -19,6 +19,7 @@ from rayrdma.actors.ray_support.nodes import first_nodes
 from rayrdma.actors.ray_support.ray_private import free_resources_by_node
 from rayrdma.clusters.needs import Needs
 from rayrdma.model.errors import UsageError
+from rayrdma.steady_clock import monotonic
 
 FREE_RESOURCES_TIMEOUT_S, FREE_RESOURCES_POLL_S = 3.0, 0.1
 """How long a creation waits for free resources, and how often it checks. Ray reports a release with a delay."""
@@ -52,7 +53,7 @@ def nodes_with_free_resources(spec: ActorSpec) -> tuple[str, ...]:
     """
     if not spec.ray.resources:
         return spec.machines
-    count, deadline = len(spec.machines), time.monotonic() + FREE_RESOURCES_TIMEOUT_S
+    count, deadline = len(spec.machines), monotonic() + FREE_RESOURCES_TIMEOUT_S
     replicas_per_node = math.ceil(spec.replicas / count)
     on_each = {name: amount * replicas_per_node for name, amount in spec.ray.resources.items() if name != "CPU"}
     on_first = spec.ray.resources | on_each
@@ -62,7 +63,7 @@ def nodes_with_free_resources(spec: ActorSpec) -> tuple[str, ...]:
         first = next((node for node in usable if _covers(free.get(node, {}), on_first)), None)
         if first is not None and len(usable) >= count:
             return (first, *(node for node in usable if node != first))[:count]
-        if time.monotonic() > deadline:
+        if monotonic() > deadline:
             wanted = Needs(on_first if first is None else on_each).words or "that much memory"
             where = "one node" if first is None else f"each of {count} nodes"
             raise UsageError(

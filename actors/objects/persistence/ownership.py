@@ -32,6 +32,7 @@ from rayrdma.replication.consensus.interface import HUGE_SNAPSHOT_BYTES, CodeUna
 from rayrdma.replication.consensus.sessions import extract_machine_snapshot
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.snapshot_format import split_snapshot
+from rayrdma.steady_clock import monotonic
 from rayrdma.storage.epochs import (
     claim_epoch,
     confirm_epoch,
@@ -138,9 +139,9 @@ def write_first_heartbeat(spec: ActorSpec) -> None:
     """
     assert spec.storage is not None
     files, journal = open_storage_files(spec.storage.place), JournalWriter(spec.storage.epoch, "manager")
-    deadline = time.monotonic() + OWNER_HEARTBEAT_TIMEOUT_S
+    deadline = monotonic() + OWNER_HEARTBEAT_TIMEOUT_S
     run_storage_steps(files, heartbeat_steps(journal))
-    while spec.storage.take_over and spec.storage.epoch > 1 and time.monotonic() < deadline:
+    while spec.storage.take_over and spec.storage.epoch > 1 and monotonic() < deadline:
         time.sleep(OWNER_HEARTBEAT_TIMEOUT_S / 3)
         run_storage_steps(files, heartbeat_steps(journal))
 

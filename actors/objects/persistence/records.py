@@ -19,6 +19,7 @@ from rayrdma.actors.objects.spec.settings import Settings
 from rayrdma.actors.process.omega import is_process_dead, pid_namespace
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Record
+from rayrdma.steady_clock import monotonic
 from rayrdma.storage.files import StorageFiles, open_storage_files, run_storage_steps
 from rayrdma.storage.journal import NO_CLAIM, SignOfLife
 from rayrdma.storage.journal_reader import read_heartbeat, read_latest_claim
@@ -128,9 +129,9 @@ def check_no_live_owner(name: str, files: StorageFiles, advice: str = "") -> Non
     seen = read_last_heartbeat(files)
     if seen is None:
         return
-    deadline = time.monotonic() + OWNER_HEARTBEAT_TIMEOUT_S + seen.pause_s
+    deadline = monotonic() + OWNER_HEARTBEAT_TIMEOUT_S + seen.pause_s
     while not (seen.pid_namespace == pid_namespace() and is_process_dead(seen.pid)):
-        if time.monotonic() > deadline:
+        if monotonic() > deadline:
             return
         time.sleep(OWNER_HEARTBEAT_TIMEOUT_S / 10)
         if read_last_heartbeat(files) != seen:

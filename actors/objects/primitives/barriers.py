@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-import time
 import uuid
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -25,6 +24,7 @@ from rayrdma.actors.objects.primitives.steps import Step, Steps, run, run_async
 from rayrdma.model.errors import require_integer
 from rayrdma.process_state import per_process_cache
 from rayrdma.replication.state_machine.context import forbid_in_method, lease_seconds_left, now
+from rayrdma.steady_clock import monotonic
 
 PARTY_LEASE_S = 3.0
 """How long a waiting party still counts after its last heartbeat, in seconds. After that it is presumed dead."""
@@ -237,10 +237,10 @@ class Barrier(Primitive):
                 args = self._action, party, round, place
                 yield Step(partial(self._run_action, *args), partial(self._run_action_async, *args))
                 yield self._step("open", round)
-            next_heartbeat = min(deadline, time.monotonic() + PARTY_LEASE_S / 3)
+            next_heartbeat = min(deadline, monotonic() + PARTY_LEASE_S / 3)
             opened, place = yield claim.step("hear", party, round, place, *acts, event=event, until=next_heartbeat)
             # If the round opens just before `give_up`, the next `hear` records that this party has been released.
-            if not opened and time.monotonic() >= deadline and not (yield self._step("give_up", round)):
+            if not opened and monotonic() >= deadline and not (yield self._step("give_up", round)):
                 raise BrokenBarrierError
         return place
 

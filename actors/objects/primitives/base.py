@@ -21,7 +21,6 @@ A *pool* is one log and one set of processes that many small actors share. A *st
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -50,6 +49,7 @@ from rayrdma.replication.consensus.waits import WaitCall, digest_of
 from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.context import in_replicated_method
+from rayrdma.steady_clock import monotonic
 from rayrdma.storage.journal import Moved
 
 REPR_TIMEOUT_S = 1.0
@@ -229,7 +229,7 @@ def deadline_after(timeout: float | None) -> float:
         raise ValueError("timeout value must be a non-negative number")
     if timeout > TIMEOUT_MAX:
         raise OverflowError("timeout value is too large")
-    return time.monotonic() + timeout
+    return monotonic() + timeout
 
 
 def check_lease_duration(seconds: float) -> None:

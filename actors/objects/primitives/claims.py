@@ -49,8 +49,9 @@ from rayrdma.replication.client.session import noop_for
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import Raised, error_in, load_error_type, may_import
-from rayrdma.replication.serde.values import load
+from rayrdma.replication.serde.values import load, load_received
 from rayrdma.replication.state_machine.context import forbid_in_method, in_replicated_method
+from rayrdma.steady_clock import monotonic
 
 CLEANUP_WAIT_S = 5.0
 """How long an interrupted caller waits for its cleanup. After that, the cleanup continues in the background."""
@@ -92,8 +93,8 @@ class Cleanup:
         """
         if isinstance(cause, GeneratorExit):
             return
-        deadline, cancellation = time.monotonic() + CLEANUP_WAIT_S, None
-        while self._running.locked() and time.monotonic() < deadline:
+        deadline, cancellation = monotonic() + CLEANUP_WAIT_S, None
+        while self._running.locked() and monotonic() < deadline:
             try:
                 await asyncio.sleep(POLL_INTERVAL_S)
             except asyncio.CancelledError as error:
@@ -132,8 +133,8 @@ class Cleanup:
 
 @atexit.register
 def _wait_for_cleanups() -> None:
-    deadline = time.monotonic() + EXIT_WAIT_S
-    while _unfinished and time.monotonic() < deadline:
+    deadline = monotonic() + EXIT_WAIT_S
+    while _unfinished and monotonic() < deadline:
         time.sleep(POLL_INTERVAL_S)
 
 
@@ -228,7 +229,7 @@ class Claim:
         if (callers := info.callers) is None or has_object_refs(args, {}):
             if event is not None:
                 with contextlib.suppress(GetTimeoutError):
-                    info.wait(event, until - time.monotonic())
+                    info.wait(event, until - monotonic())
             return self._fetch(self._submit(router, method, args))
         arguments, event = info.spec.pack(args, {}), event and info.addressed(event)
         self._in_flight = flight = _InFlight(callers, callers.take())
@@ -253,7 +254,7 @@ class Claim:
         if (callers := info.callers) is None or has_object_refs(args, {}):
             if event is not None:
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(None if until == math.inf else until - time.monotonic()):
+                    async with asyncio.timeout(None if until == math.inf else until - monotonic()):
                         await info.wait_async(event)
             # A task is cancelled only at an `await`, so this call does not need the thread of `_submit`.
             self._response = reference = router.remote_calls.call(method, args, {})
@@ -286,7 +287,7 @@ class Claim:
         """Decode the response of a direct call (one that bypassed Ray). Return its result, or raise its exception."""
         response = self._response
         try:
-            value = load(response) if isinstance(response, bytes) else None
+            value = load_received(response) if isinstance(response, bytes) else None
         except Exception as error:
             # If a second try succeeds, the exception came from a signal handler and not from the data, so re-raise it.
             if _can_load(response):
@@ -418,7 +419,7 @@ class _Pickled:
 
 def _can_load(response: bytes) -> bool:
     try:
-        load(response)
+        load_received(response)
     except Exception:
         return False
     return True
@@ -430,4 +431,4 @@ def _before_ttl(info: ActorRef, until: float) -> float:
     Waiting does not count as a call, so the waiter must call again in time to keep the actor from expiring.
     """
     ttl = info.spec.ttl
-    return min(until, time.monotonic() + ttl / 3) if ttl else until
+    return min(until, monotonic() + ttl / 3) if ttl else until

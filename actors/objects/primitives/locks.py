@@ -17,7 +17,6 @@ import asyncio
 import os
 import socket
 import threading
-import time
 import uuid
 from collections.abc import Coroutine
 from datetime import datetime
@@ -40,6 +39,7 @@ from rayrdma.actors.objects.primitives.steps import Steps, run, run_async
 from rayrdma.model.errors import UsageError, require_integer
 from rayrdma.process_state import per_process_cache
 from rayrdma.replication.state_machine.context import forbid_in_method
+from rayrdma.steady_clock import monotonic
 
 
 @per_process_cache(maxsize=4096)
@@ -157,8 +157,8 @@ class LeasedPrimitive(Primitive):
         call = "acquire_fenced", holder, self.lease, says, seen[0]
         token: int
         token, seconds = yield claim.step(*call)
-        while not token and time.monotonic() < deadline:
-            token, seconds = yield claim.step(*call, event=IS_FREE, until=min(deadline, time.monotonic() + seconds))
+        while not token and monotonic() < deadline:
+            token, seconds = yield claim.step(*call, event=IS_FREE, until=min(deadline, monotonic() + seconds))
         if token:
             seen[0] = max(seen[0], token)
         return token

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import time
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, ClassVar, Unpack
@@ -28,6 +27,7 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError, require_integer
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS
 from rayrdma.replication.state_machine.context import forbid_in_method
+from rayrdma.steady_clock import monotonic
 
 DECODE_ERRORS = *MISSING_CODE_ERRORS, EnvironmentProblem, RaySystemError
 """The exceptions that a call may raise if its result cannot be unpickled."""
@@ -341,7 +341,7 @@ def _consumer_wait(first_back_s: float, until: float) -> tuple[WaitCall, float]:
     """
     if first_back_s == math.inf:
         return HAS_ITEMS_OR_LOANS, until
-    return HAS_ITEMS, min(until, time.monotonic() + first_back_s)
+    return HAS_ITEMS, min(until, monotonic() + first_back_s)
 
 
 def _attempt_limit(max_attempts: Any) -> int:
@@ -359,5 +359,5 @@ def _deadline(block: bool, timeout: float | None) -> float:
 
 def raise_if_expired(until: float, error: type[Exception]) -> None:
     """Raise ``error`` if the monotonic deadline ``until`` has passed."""
-    if time.monotonic() >= until:
+    if monotonic() >= until:
         raise error

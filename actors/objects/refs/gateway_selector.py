@@ -22,6 +22,7 @@ from rayrdma.actors.objects.spec.actor_spec import ActorSpec, ManagerUnavailable
 from rayrdma.actors.process.omega import is_process_running
 from rayrdma.actors.ray_support.head import get, head
 from rayrdma.actors.ray_support.nodes import NAMESPACE, connection, this_node_id
+from rayrdma.steady_clock import monotonic
 from rayrdma.version import FORMAT
 
 SINGLE_NODE_SELECTION_WINDOW_S, MULTI_NODE_SELECTION_WINDOW_S = 0.01, 1.0
@@ -102,7 +103,7 @@ class GatewaySelector:
 
     def current(self) -> Any:
         """Return the Ray actor to send calls to. First select again if its process has died or is suspended."""
-        if (now := time.monotonic()) > self._next_check_at:
+        if (now := monotonic()) > self._next_check_at:
             actor, pid = self._selected
             self._next_check_at = now + GATEWAY_CHECK_INTERVAL_S
             gone = pid and (not is_process_running(pid) or self._log_directory.vacated)
@@ -166,11 +167,9 @@ class GatewaySelector:
         # No retries: Ray prints a warning for each retry, and a dead replica host can simply be skipped.
         for actor in self._replica_gateways:
             pending[actor.describe.options(max_task_retries=0).remote(format=FORMAT)] = actor
-        deadline = None if timeout is None else time.monotonic() + timeout
+        deadline = None if timeout is None else monotonic() + timeout
         while pending and not (found and self._is_best(min(found))):
-            ready, _ = ray.wait(
-                list(pending), timeout=1.0 if deadline is None else max(0.0, deadline - time.monotonic())
-            )
+            ready, _ = ray.wait(list(pending), timeout=1.0 if deadline is None else max(0.0, deadline - monotonic()))
             if not ready and deadline is None:
                 head().check()
                 continue
@@ -186,14 +185,14 @@ class GatewaySelector:
                     raise ActorStopped(NODE_LOST_MESSAGE) from error
                 raise
             if isinstance(description, ManagerUnavailable):  # the other gateways can serve calls without the manager
-                unavailable, deadline = description, deadline or time.monotonic() + WITHOUT_MANAGER_TIMEOUT_S
+                unavailable, deadline = description, deadline or monotonic() + WITHOUT_MANAGER_TIMEOUT_S
                 continue
             spec = spec_from_response(self.name, description)
             # Skip a gateway with another instance id: it belongs to a newer actor that has the same name.
             if spec.birth != getattr(self, "spec", spec).birth:
                 continue
             self.spec = spec
-            deadline = deadline or time.monotonic() + (
+            deadline = deadline or monotonic() + (
                 SINGLE_NODE_SELECTION_WINDOW_S if len(self.spec.machines) == 1 else MULTI_NODE_SELECTION_WINDOW_S
             )
             is_local, is_manager = node == this_node_id(), actor is self.manager
@@ -208,7 +207,7 @@ class GatewaySelector:
             raise unavailable
         if found or timeout is None:
             self._selected = found[min(found)]
-        self._next_reselect_at = time.monotonic() + RESELECT_INTERVAL_S
+        self._next_reselect_at = monotonic() + RESELECT_INTERVAL_S
 
     def _is_best(self, rank: GatewayRank) -> bool:
         """Return whether no gateway of a better rank can exist. If so, do not wait for others, which may be lost."""

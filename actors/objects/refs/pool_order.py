@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import time
 
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
@@ -22,6 +21,7 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.sessions import AskAgain
+from rayrdma.steady_clock import monotonic
 
 
 class PoolOrder(threading.local):
@@ -46,7 +46,7 @@ class PoolOrder(threading.local):
         """
         if not self._last or (last := self._last.get(pool.spec.birth)) is None or last[0] is session:
             return timeout
-        (calls, position), deadline = last, None if timeout is None else time.monotonic() + timeout
+        (calls, position), deadline = last, None if timeout is None else monotonic() + timeout
         with contextlib.suppress(*LOG_GONE_ERRORS):  # the next call fails with this error, or restores the pool
             while (command := calls.last_unfinished(position)) and not _log(pool, command, seconds_until(deadline)):
                 if seconds_until(deadline) == 0:

@@ -24,7 +24,6 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import time
 import uuid
 import weakref
 from collections import deque
@@ -52,6 +51,7 @@ from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, UnknownSession
 from rayrdma.replication.serde.values import MSGPACK_TYPES
+from rayrdma.steady_clock import monotonic
 from rayrdma.storage.journal import Moved
 
 MIN_PRUNE_THRESHOLD = 64
@@ -220,7 +220,7 @@ class RemoteCalls(HandleCalls):
         """
         if held_by_this_thread(self._lock):
             return self._reentrant_calls.call(method, args, kwargs, results)
-        after_pause = time.monotonic() > self._last_call_at + BATCH_GAP_S
+        after_pause = monotonic() > self._last_call_at + BATCH_GAP_S
         forks.require_ray()
         ray_args: tuple[Any, ...] = (*args, *kwargs.values())
         has_references = has_object_refs(args, kwargs)
@@ -242,7 +242,7 @@ class RemoteCalls(HandleCalls):
                 return gateways.cancel_on_head_loss(self._read)
             follows_read = self._is_reading()
             waits, may_stall = has_references or follows_read, follows_read and self._read_has_references
-            idle = time.monotonic() > self._last_call_at + SESSION_CHECK_AFTER_S
+            idle = monotonic() > self._last_call_at + SESSION_CHECK_AFTER_S
             if idle or len(self._in_flight) >= self._prune_threshold:
                 self._prune_finished()
             if idle and not self._in_flight:
@@ -270,7 +270,7 @@ class RemoteCalls(HandleCalls):
                         batch, self._unsent_batch = self._unsent_batch, []
                         # Sent directly, the commands usually reach the log before Ray has reached the gateway.
                         callers.send_best_effort(batch)
-                self._last_call_at = time.monotonic()
+                self._last_call_at = monotonic()
                 self._in_flight.append(InFlightCall(command, result_ref, waits, self._last_call_at + OVERDUE_AFTER_S))
             # After Ctrl-C this sequence number may never reach the log, and later calls would wait for it. Record it,
             # so that the gap gets filled.
@@ -331,7 +331,7 @@ class RemoteCalls(HandleCalls):
         callers = self._ref.callers
         with self._lock:
             waiting = [call for call in self._in_flight if call.command.number > self._last_logged]
-            overdue = [call.command for call in waiting if call.until < time.monotonic()]
+            overdue = [call.command for call in waiting if call.until < monotonic()]
             # A call whose arguments Ray had to resolve may have failed before reaching the log, which blocks later
             # calls. A call that waits for a read must not be resent.
             may_have_gap = bool(waiting) and self._last_logged < max(self._last_unordered, self._last_with_references)
@@ -367,9 +367,9 @@ class RemoteCalls(HandleCalls):
             self._prune_finished()
             if not self._in_flight:
                 return False
-            if time.monotonic() < max(self._in_flight[0].until, self._last_fill_at + GAP_FILL_INTERVAL_S):
+            if monotonic() < max(self._in_flight[0].until, self._last_fill_at + GAP_FILL_INTERVAL_S):
                 return True
-            self._last_fill_at = time.monotonic()
+            self._last_fill_at = monotonic()
             overdue = [call.command for call in self._in_flight if not call.resolves]
             first = self._in_flight[0].command
             last_finished = msgspec.structs.replace(first, number=first.number - 1)
@@ -431,7 +431,7 @@ class RemoteCalls(HandleCalls):
             return False
         with self._lock:
             self._prune_finished()
-            return bool(self._in_flight) and time.monotonic() > self._in_flight[0].until + SLOW_CALL_S
+            return bool(self._in_flight) and monotonic() > self._in_flight[0].until + SLOW_CALL_S
 
     @property
     def awaits_argument(self) -> bool:

@@ -23,6 +23,7 @@ from functools import partial
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.scheduler import Job
 from rayrdma.actors.objects.spec.actor_spec import Storage
+from rayrdma.steady_clock import monotonic
 from rayrdma.storage.files import open_storage_files, run_storage_steps
 from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
 from rayrdma.storage.operations import Steps
@@ -112,7 +113,7 @@ class Checkpoints:
                 follower.
             state_bytes: the current size of the actor's state.
         """
-        now = time.monotonic()
+        now = monotonic()
         if self._job is not None and not self._job.runs:
             return
         if journal is None:  # only the leader collects garbage, so a follower clears its earlier failure
@@ -165,7 +166,7 @@ class Checkpoints:
 
     def _store(self) -> None:
         # A request that arrives from now on needs a later copy than this one.
-        started_at, self._is_requested = time.monotonic(), False
+        started_at, self._is_requested = monotonic(), False
         try:
             if (snapshot := self._take_snapshot()) is None:
                 return
@@ -174,15 +175,15 @@ class Checkpoints:
         except Exception as error:
             background_failures.report(self._actor_id, SNAPSHOT_JOB, error)
             self._is_requested = True  # an actor with frequent timers never becomes idle
-            self._store_after = time.monotonic() + RETRY_AFTER_S + 10 * (time.monotonic() - started_at)
+            self._store_after = monotonic() + RETRY_AFTER_S + 10 * (monotonic() - started_at)
         else:
             background_failures.resolve(self._actor_id, SNAPSHOT_JOB)
-            self._snapshot_slot, self._snapshot_bytes, self._stored_at = slot, len(state), time.monotonic()
+            self._snapshot_slot, self._snapshot_bytes, self._stored_at = slot, len(state), monotonic()
             self._applied_bytes = self._writes = 0
             self._collect_after = 0.0
 
     def _collect_garbage(self, steps: Steps[None]) -> None:
-        self._collect_after = time.monotonic() + RETRY_AFTER_S
+        self._collect_after = monotonic() + RETRY_AFTER_S
         with background_failures.attempt(self._actor_id, COLLECTION_JOB):
             run_storage_steps(self._files, steps)
             self._collect_after = math.inf

@@ -17,10 +17,10 @@ from __future__ import annotations
 
 import math
 import threading
-import time
 from typing import Any
 
 from rayrdma.actors.process.omega import LiveOmega
+from rayrdma.steady_clock import monotonic
 
 IDLE_HEARTBEAT_INTERVAL_S = 1.0
 """The interval between two heartbeats of an idle process."""
@@ -64,11 +64,11 @@ class IdleAwareOmega(LiveOmega):
 
     def expect_fast_heartbeats(self, leader: int) -> None:
         """Expect fast heartbeats from ``leader``, because a client was just redirected to it and will wake it."""
-        self._redirected_to = leader, time.monotonic() + EXPECT_FAST_HEARTBEATS_S
+        self._redirected_to = leader, monotonic() + EXPECT_FAST_HEARTBEATS_S
 
     def _next_count(self) -> int:
         """Return the next heartbeat count: even while this process is active, and odd afterwards."""
-        is_over = not self._woken and time.monotonic() > self._active_until
+        is_over = not self._woken and monotonic() > self._active_until
         if is_over and self._count % 2 == 0 and self._is_executing(self._process):
             self._woken, is_over = True, False
         return self._count + 2 - self._count % 2 + is_over
@@ -81,13 +81,13 @@ class IdleAwareOmega(LiveOmega):
         if self._last[process] < 0 or self._last[process] % 2 == 0:
             return 1
         expected, deadline = self._redirected_to
-        if process == expected and time.monotonic() < deadline:
+        if process == expected and monotonic() < deadline:
             return min(1, self._first_patience * self._fast_period_s / WAKE_UP_TIMEOUT_S)
         return self._period / IDLE_HEARTBEAT_INTERVAL_S
 
     def _wait_for_next_step(self) -> None:
         self._wake_event.clear()
-        now = time.monotonic()
+        now = monotonic()
         announced = self._count % 2 == 1 and now > self._active_until + IDLE_ANNOUNCEMENT_S
         self.idle = announced  # set this before reading the wake flag, so that a concurrent `wake` is not missed
         if self._woken:

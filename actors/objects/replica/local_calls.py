@@ -19,6 +19,7 @@ from rayrdma.model.tasks import Task
 from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.consensus.sessions import AskAgain
+from rayrdma.steady_clock import monotonic
 
 REMOTE_COMMIT_TIMEOUT_S = 0.2
 """How long a leader waits for memories on other nodes before its caller must retry. The leader may have been deposed.
@@ -124,8 +125,8 @@ class LocalCalls:
                     return None
                 raise
         if supervisor.log_dir.segments.single_node:
-            deadline = time.monotonic() + FOLLOWER_READ_TIMEOUT_S
-            while not task.done and incarnation.running and time.monotonic() < deadline:
+            deadline = monotonic() + FOLLOWER_READ_TIMEOUT_S
+            while not task.done and incarnation.running and monotonic() < deadline:
                 incarnation.process.poll_now()
                 supervisor.step()
         else:  # responses of remote memories arrive on the supervisor's thread
@@ -139,7 +140,7 @@ class LocalCalls:
             EnvironmentProblem: the memory does not respond, or the replica cannot restart.
         """
         supervisor = self._supervisor
-        completed, deadline = CompletionEvent(), time.monotonic() + MEMORY_OPERATION_TIMEOUT_S
+        completed, deadline = CompletionEvent(), monotonic() + MEMORY_OPERATION_TIMEOUT_S
         while True:
             with supervisor.lock:
                 if (incarnation := supervisor.running_incarnation()) is not None:
@@ -148,7 +149,7 @@ class LocalCalls:
                     break
             if supervisor.has_lost_share:
                 supervisor.log_dir.check_available()
-            if time.monotonic() > deadline:
+            if monotonic() > deadline:
                 raise EnvironmentProblem(f"the replica in this process is restarting: {supervisor.restart_cause()}")
             time.sleep(RESTART_POLL_S)
         # Shared memory responds at once or never, so only a remote memory is worth waiting for.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable
 
 from rayrdma.actors.objects.code.importer import (
@@ -22,6 +21,7 @@ from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
+from rayrdma.steady_clock import monotonic_ns
 from rayrdma.version import FORMAT, VERSION
 
 
@@ -53,7 +53,7 @@ def build_machine(
     if spec.is_pool:
         if not isinstance(modules, BundleImporter):
             raise UsageError("a pool cannot be joined; join one of its actors instead")
-        pool = Pool(make_pool_class_loader(modules), signalled, notes, time.monotonic_ns)
+        pool = Pool(make_pool_class_loader(modules), signalled, notes, monotonic_ns)
         pool.restore(spec.first)
         return pool
     load = make_class_loader(modules, spec.code)

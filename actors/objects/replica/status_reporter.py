@@ -32,6 +32,7 @@ from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.executor.follower import Follower
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.steady_clock import monotonic
 
 MAX_LEADER_MEASURED_BYTES = 1 << 20
 """A leader measures its state only if it is smaller than this, because callers wait while the state is pickled."""
@@ -134,7 +135,7 @@ class StatusReporter:
         A large state is measured in the background. A follower that stopped to measure it would take no snapshots
         meanwhile, and so stop the leader too.
         """
-        supervisor, now = self._supervisor, time.monotonic()
+        supervisor, now = self._supervisor, monotonic()
         if isinstance(machine, Pool):  # a pool keeps track of its total size itself
             if member in machine.loaded:
                 machine.pack_soon(machine.loaded[member])
@@ -147,10 +148,10 @@ class StatusReporter:
             with background_failures.attempt(supervisor.spec.origin, "state measurement"):
                 sessions.measure()  # fails if the state cannot be pickled
                 self._may_fork = True
-            self._next_measurement = time.monotonic() + MEASUREMENT_PAUSE_FACTOR * (time.monotonic() - now)
+            self._next_measurement = monotonic() + MEASUREMENT_PAUSE_FACTOR * (monotonic() - now)
 
     def _collect(self, pending: _Measurement) -> None:
-        while (length := pending.call.poll()) is None and time.monotonic() < pending.began + BACKGROUND_WAIT_S:
+        while (length := pending.call.poll()) is None and monotonic() < pending.began + BACKGROUND_WAIT_S:
             time.sleep(BACKGROUND_POLL_S)
         if length is None or not self._supervisor.lock.acquire(timeout=SLOW_METHOD_S):
             return
@@ -168,7 +169,7 @@ class StatusReporter:
 
 
 def _measure_and_time(sessions: Sessions) -> list[bytes]:
-    return [_RESULT.pack(sessions.measure().size, time.monotonic())]
+    return [_RESULT.pack(sessions.measure().size, monotonic())]
 
 
 def _describe_divergence(follower: Follower, members: str, is_leader: bool) -> str:

@@ -53,6 +53,7 @@ from rayrdma.replication.executor.follower import Report
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.verifier import Difference
+from rayrdma.steady_clock import monotonic
 from rayrdma.transports.local_socket import LocalSocket
 
 T = TypeVar("T")
@@ -252,11 +253,11 @@ class ReplicaSupervisor:
             EnvironmentProblem: the calls that this replica has executed are not committed in time.
         """
         copies: SimpleQueue[tuple[T] | Exception] = SimpleQueue()
-        deadline = time.monotonic() + COMMIT_WAIT_S
+        deadline = monotonic() + COMMIT_WAIT_S
 
         def take_copy() -> None:
             try:
-                copies.put((copy(state),) if time.monotonic() < deadline else TimeoutError())
+                copies.put((copy(state),) if monotonic() < deadline else TimeoutError())
             except Exception as error:
                 copies.put(error)
 
@@ -272,7 +273,7 @@ class ReplicaSupervisor:
                     raise found
                 return found[0]
             with self.lock:  # a copy that has begun holds the lock until it is complete
-                if copies.empty() and time.monotonic() > deadline:
+                if copies.empty() and monotonic() > deadline:
                     raise EnvironmentProblem("the state cannot be copied now, because the log commits no calls")
         return None
 
@@ -311,11 +312,11 @@ class ReplicaSupervisor:
 
     def _drive(self, incarnation: Incarnation) -> None:
         """Step an incarnation until it fails, its log moves to other memories, or this replica stops."""
-        next_check, sleep_s, stable_at = 0.0, MIN_FOLLOWER_POLL_S, time.monotonic() + STABLE_AFTER_S
+        next_check, sleep_s, stable_at = 0.0, MIN_FOLLOWER_POLL_S, monotonic() + STABLE_AFTER_S
         while not self.stopped.is_set() and incarnation.error is None:
             was_idle = incarnation.omega.idle
             self.step()
-            if (now := time.monotonic()) > next_check and incarnation.error is None:
+            if (now := monotonic()) > next_check and incarnation.error is None:
                 if self.check_share_lost():
                     self.stopped.set()
                 elif self.log_dir.moved:
@@ -325,7 +326,7 @@ class ReplicaSupervisor:
                     incarnation.memories.check()
                 if now > stable_at:
                     background_failures.resolve(self.spec.origin, RUN_JOB)
-                next_check = time.monotonic() + HEALTH_CHECK_INTERVAL_S
+                next_check = monotonic() + HEALTH_CHECK_INTERVAL_S
             if incarnation.error is None and (idle_s := incarnation.process.idle_seconds):
                 sleep_s = (
                     MIN_FOLLOWER_POLL_S

@@ -40,6 +40,7 @@ from rayrdma.replication.consensus.serving import Redirect, Response
 from rayrdma.replication.lifecycle.replay import StoredBatch
 from rayrdma.replication.pools.pool_machine import FINISH_MOVE, START_MOVE
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
+from rayrdma.steady_clock import monotonic
 from rayrdma.storage.files import local_path, open_storage_files, run_storage_steps
 from rayrdma.storage.journal import Moved
 from rayrdma.storage.journal_writer import JournalWriter
@@ -153,12 +154,12 @@ class WalWriter:
     def attach(self, replica: Replica) -> None:
         """Queue every batch that the replica applies from now on. Call this method before the replica runs."""
         self._replica, state = replica, replica.state
-        self._previous_batch_at = time.monotonic()
+        self._previous_batch_at = monotonic()
         state.on_applied, state.on_repair_snapshot = self._enqueue_batch, self._checkpoints.request
 
     def _enqueue_batch(self, slot: int, batch: Batch, encoded: bytes) -> None:
         """Queue a batch that has just been applied."""
-        now, took_s = time.monotonic(), 0
+        now, took_s = monotonic(), 0
         # A batch is stored with its duration in whole seconds, which is 0 if the previous batch was under a second ago.
         if now >= self._previous_batch_at + 1:
             took_s = int(min(now - self._previous_batch_at, (self._replica.state.now() - batch.time) / 1e9))
@@ -189,7 +190,7 @@ class WalWriter:
             else:
                 with self._lock:
                     self._applied_slot = self._replica.state.applied
-                    self._responded_at = now = time.monotonic()
+                    self._responded_at = now = monotonic()
                     must_wait = not self._flush_s or self._is_overdue(self._flush_s)
                 if must_wait and not self._try_store_inline(now):
                     with self._lock:
@@ -236,7 +237,7 @@ class WalWriter:
         """
         if not seconds or self._stored_slot < self._urgent_slot:
             return True
-        now = time.monotonic()
+        now = monotonic()
         return self._is_heartbeat_overdue(now) or (bool(self._batches) and now > self._batches[0].since + seconds)
 
     def _is_heartbeat_overdue(self, now: float) -> bool:
@@ -255,7 +256,7 @@ class WalWriter:
         """Wait until an applied slot may be acknowledged. Return False if this replica is no longer the leader."""
         with self._lock:
             self._applied_slot = max(self._applied_slot, slot)
-            self._responded_at = now = time.monotonic()
+            self._responded_at = now = monotonic()
             must_wait = self._is_overdue(self._flush_s)
         if not must_wait or self._try_store_inline(now):
             return self._replica.leader is not None
@@ -323,7 +324,7 @@ class WalWriter:
                     self._start_journal(leader)
                 if due:
                     self._store_pending()
-                now = time.monotonic()
+                now = monotonic()
                 is_idle = not is_awaited and now > max(self._previous_batch_at, self._responded_at) + IDLE_AFTER_S
                 if now > self._heartbeat_at + HEARTBEAT_INTERVAL_S + self._pause_s * is_idle:
                     # A joined replica outlives the removal of its log. Its heartbeat would make the restore fail.

@@ -46,6 +46,7 @@ from rayrdma.actors.objects.replica.markers import (
 from rayrdma.actors.process.omega import is_process_running
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.pools.markers import ExecutionMarkers
+from rayrdma.steady_clock import monotonic
 
 SINGLE_NODE_CHECK_INTERVAL_S = 0.1
 """The interval between two checks by the watchdog of a single-node pool."""
@@ -140,7 +141,7 @@ class SharedMarkers(ExecutionMarkers):
 
     def _refresh(self, may_reap: Callable[[CallMarker], bool]) -> None:
         """Turn the selected markers of dead processes into strikes, and judge all strikes again."""
-        self._recheck_at = time.monotonic() + STRIKE_RECHECK_INTERVAL_S
+        self._recheck_at = monotonic() + STRIKE_RECHECK_INTERVAL_S
         strikes = defaultdict[tuple[CallKey, bool], dict[Path, Strike]](dict)
         with contextlib.suppress(FileNotFoundError):  # the directory is gone if the actor was stopped
             for pid, marker in read_markers(self._directory):
@@ -176,7 +177,7 @@ class SharedMarkers(ExecutionMarkers):
                 self._unsafe.add(strike.origin)
 
     def fatal_call(self, method: str, arguments: bytes) -> str:
-        if time.monotonic() > self._recheck_at:
+        if monotonic() > self._recheck_at:
             self.refresh_suspects()
         method, _, origin = method.partition("@")
         strike = self._fatal_calls.get((origin, marker_text(method.encode()), crc32(arguments)))
@@ -265,8 +266,8 @@ class PoolWatchdog:
         # By pid: the last marker seen, the seconds charged to it so far, and the last result of `_run_queue_waits_ns`.
         self._running_calls: dict[int, tuple[CallMarker, float, dict[str, int]]] = {}
         # The sum of all markers' counters changes with every call, which shows whether the pool is idle.
-        self._counter_sum, self._last_activity_at = 0, time.monotonic()
-        self._checked_at = time.monotonic()
+        self._counter_sum, self._last_activity_at = 0, monotonic()
+        self._checked_at = monotonic()
         self.job = Job(actor_id, "pool watchdog", self._check, self._interval_s)
         self.job.run_in(self._interval_s)
 
@@ -275,8 +276,8 @@ class PoolWatchdog:
         # Files disappear when the pool stops or one of its processes exits, which is not a failure.
         with contextlib.suppress(FileNotFoundError):
             # Cap the elapsed time, because the whole host may have been paused.
-            self._check_markers(min(time.monotonic() - self._checked_at, 2 * self._interval_s))
-        self._checked_at = now = time.monotonic()
+            self._check_markers(min(monotonic() - self._checked_at, 2 * self._interval_s))
+        self._checked_at = now = monotonic()
         if not self._directory.exists():
             return NEVER
         return IDLE_CHECK_INTERVAL_S if now > self._last_activity_at + POOL_IDLE_AFTER_S else self._interval_s
@@ -287,8 +288,8 @@ class PoolWatchdog:
         markers = dict(read_markers(self._directory))
         counter_sum = sum(marker.number for marker in markers.values())
         if counter_sum != self._counter_sum or any(marker.stands for marker in markers.values()):
-            self._counter_sum, self._last_activity_at = counter_sum, time.monotonic()
-        elif time.monotonic() > self._last_activity_at + POOL_IDLE_AFTER_S:
+            self._counter_sum, self._last_activity_at = counter_sum, monotonic()
+        elif monotonic() > self._last_activity_at + POOL_IDLE_AFTER_S:
             return
         for pid, marker in markers.items():
             if (

@@ -9,7 +9,6 @@ Threads and locks: one thread at a time uses a delivery. Lanes pass it from thre
 from __future__ import annotations
 
 import secrets
-import time
 from collections.abc import Generator, Sequence
 from functools import partial
 from typing import Any, TypeAlias
@@ -38,6 +37,7 @@ from rayrdma.replication.state_machine.outbox_records import (
     Receiver,
     failure_receipt,
 )
+from rayrdma.steady_clock import monotonic
 
 ROUTE_TIME_SLICE_S = 1.0
 """How long a route with a continuous backlog keeps its place in a batch before it yields to other routes."""
@@ -99,7 +99,7 @@ class Delivery:
         limits: dict[str, int] = {}
         attempt = 1 + secrets.randbits(62)
         commands = attempt_commands(outboxes.sender_name(sender), receiver, attempt, limits, outboxes.is_stored)
-        slice_end = time.monotonic() + ROUTE_TIME_SLICE_S
+        slice_end = monotonic() + ROUTE_TIME_SLICE_S
         response: Any = None
         undelivered = None
         while True:
@@ -120,7 +120,7 @@ class Delivery:
                     response, undelivered = Outcome((), last=True), error
                     continue
                 limits[messages[0].method] = 2 * len(messages) if self._was_quick else max(1, len(messages) // 2)
-                is_last = time.monotonic() > slice_end or not outboxes.is_leader
+                is_last = monotonic() > slice_end or not outboxes.is_leader
                 response, self.has_delivered = Outcome([*map(self._storable, messages, receipts)], is_last), True
         if undelivered is not None:
             raise undelivered

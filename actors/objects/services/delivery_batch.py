@@ -10,7 +10,6 @@ Threads and locks: a batch belongs to the worker of its lane, and takes no lock.
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -20,6 +19,7 @@ from rayrdma.actors.objects.services.delivery import Delivery
 from rayrdma.actors.objects.services.destinations import Request, send_together
 from rayrdma.actors.objects.services.ray_delivery import Undelivered
 from rayrdma.replication.state_machine.outbox_records import Collect, FallDue, Forget, Receive
+from rayrdma.steady_clock import monotonic
 
 MAX_BATCH_ROUTES = 128
 """The maximum number of deliveries in a batch, and so of the commands for which a log's other callers may wait."""
@@ -75,9 +75,9 @@ class DeliveryBatch:
 
     def _send(self, requests: Sequence[Request], overhead_of: type | None = None) -> tuple[list[Any], float]:
         """Send requests together, and return their outcomes and the duration in seconds."""
-        started_at = time.monotonic()
+        started_at = monotonic()
         outcomes = send_together(requests, has_backlog=len(self._running) > 1)
-        took_s = time.monotonic() - started_at
+        took_s = monotonic() - started_at
         if overhead_of is not None and not isinstance(outcomes[0], Exception):
             self._overhead_s[overhead_of] = min(took_s, self._overhead_s.get(overhead_of, math.inf))
         return outcomes, took_s

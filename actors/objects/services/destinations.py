@@ -7,7 +7,6 @@ atomic.
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable, Hashable, Sequence
 from typing import Any, NamedTuple, TypeAlias
 
@@ -24,6 +23,7 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import CLASS_VERSION
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, OutboxCommand, Receiver
+from rayrdma.steady_clock import monotonic
 
 DELIVERY_CALL_TIMEOUT_S = 5.0
 """The timeout of each request to a log. A route that waits longer also shows up in the actor's status."""
@@ -133,7 +133,7 @@ class ReceiverCache:
             GetTimeoutError: the log does not respond.
             StaleDestination: the read has failed for any other reason.
         """
-        if time.monotonic() < self._probed_at.get(log, -math.inf) + PROBE_VALID_S:
+        if monotonic() < self._probed_at.get(log, -math.inf) + PROBE_VALID_S:
             return
         try:
             if isinstance(log, ActorRef):
@@ -144,7 +144,7 @@ class ReceiverCache:
             raise
         except Exception as error:
             raise StaleDestination(str(error) or type(error).__name__) from None
-        self._probed_at[log] = time.monotonic()
+        self._probed_at[log] = monotonic()
 
     def look_up(self, address: Address, sender: ActorSpec) -> Destination | Exception:
         """Return a receiver's destination, or the error that is the result of all its messages. This may block.

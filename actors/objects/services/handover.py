@@ -34,6 +34,7 @@ from rayrdma.replication.pools.pool_machine import (
     FINISH_MOVE,
     START_MOVE,
 )
+from rayrdma.steady_clock import monotonic
 
 REQUEST_TIMEOUT_S, ANNOUNCE_TIMEOUT_S = 20.0, 1.0
 """The timeout of a request to the pool or to the new actor, and that of reporting the new location to the pool."""
@@ -113,11 +114,11 @@ class PoolHandover:
 
     def _approach(self, log: LogClient) -> bool:
         """Repeat the member's calls until few are left. Return False if that fails."""
-        deadline, previous_s = time.monotonic() + CATCH_UP_TIMEOUT_S, math.inf
+        deadline, previous_s = monotonic() + CATCH_UP_TIMEOUT_S, math.inf
         while True:
-            began = time.monotonic()
+            began = monotonic()
             is_repeated = self._repeat_calls(log, deadline)
-            if not (is_repeated and SHORT_ROUND_S < (took_s := time.monotonic() - began) < previous_s):
+            if not (is_repeated and SHORT_ROUND_S < (took_s := monotonic() - began) < previous_s):
                 return is_repeated
             previous_s = took_s
 
@@ -133,7 +134,7 @@ class PoolHandover:
                 self._different.update(verdict or ())
                 break
             self._position, calls = end, bytearray()
-            if not remaining or time.monotonic() > deadline:
+            if not remaining or monotonic() > deadline:
                 return True
         return False
 

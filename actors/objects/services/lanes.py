@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import math
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable
 from typing import Generic, TypeVar
 
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.scheduler import Job
+from rayrdma.steady_clock import monotonic
 
 T = TypeVar("T")
 
@@ -31,7 +31,7 @@ class Lane(Generic[T]):
 
     def take(self, limit: float = math.inf) -> list[T]:
         """Remove and return the oldest items, at most ``limit``. Only the lane's worker may call this method."""
-        self.polled_at = time.monotonic()
+        self.polled_at = monotonic()
         return [self.queue.popleft() for _ in range(int(min(limit, len(self.queue))))]
 
 

@@ -16,7 +16,6 @@ a deque. Other threads read the state with single dict operations, which are ato
 from __future__ import annotations
 
 import math
-import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import NamedTuple
@@ -46,6 +45,7 @@ from rayrdma.actors.objects.services.lanes import Lane, Lanes
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.state_machine.outbox_records import ITSELF, FallDue, Receiver
+from rayrdma.steady_clock import monotonic
 
 MAX_DELIVERY_THREADS = 32
 """The maximum number of other logs, Ray tasks and Ray actors to which messages are delivered concurrently."""
@@ -80,7 +80,7 @@ class RetryState(NamedTuple):
         """Return the state after one more failed attempt."""
         backoff_s = min(MIN_DELIVERY_BACKOFF_S * 2 ** min(self.tries, 10), MAX_DELIVERY_BACKOFF_S)
         why = str(error).partition("\n")[0] or type(error).__name__
-        return RetryState(why, self.tries + 1, time.monotonic() + backoff_s)
+        return RetryState(why, self.tries + 1, monotonic() + backoff_s)
 
 
 NO_FAILURE = RetryState()
@@ -123,7 +123,7 @@ class OutboxDispatcher:
                 "the previous cluster never got past this message, "
                 f"so it is held for {SUSPECT_MESSAGE_HOLD_S:g} s to allow an upgrade"
             )
-            self._route_retries[""] = {ITSELF: RetryState(cause, 1, time.monotonic() + SUSPECT_MESSAGE_HOLD_S)}
+            self._route_retries[""] = {ITSELF: RetryState(cause, 1, monotonic() + SUSPECT_MESSAGE_HOLD_S)}
         self._job = Job(spec.origin, "message dispatch", self._dispatch, MAX_POLL_INTERVAL_S)
         self.wake()
 
@@ -140,7 +140,7 @@ class OutboxDispatcher:
         if delivery is None:
             return ""
         lanes, key = self._lane_of(delivery)
-        waited_s = 0.0 if (lane := lanes.get(key)) is None else time.monotonic() - lane.polled_at
+        waited_s = 0.0 if (lane := lanes.get(key)) is None else monotonic() - lane.polled_at
         return f"no response for {waited_s:.0f} s" if waited_s > DELIVERY_CALL_TIMEOUT_S else ""
 
     # The poll
@@ -158,16 +158,16 @@ class OutboxDispatcher:
             for route in self._reported_jobs.copy():
                 self._clear_failure(route)
             return MAX_POLL_INTERVAL_S
-        seconds = self._poll(senders + self._checks.pop_expired(time.monotonic()), is_full)
+        seconds = self._poll(senders + self._checks.pop_expired(monotonic()), is_full)
         self._needs_full_poll = False
-        return max(0.0, min(seconds, self._checks.earliest() - time.monotonic(), MAX_POLL_INTERVAL_S))
+        return max(0.0, min(seconds, self._checks.earliest() - monotonic(), MAX_POLL_INTERVAL_S))
 
     def _poll(self, senders: list[str], is_full: bool) -> float:
         """Start deliveries for these senders and the changed ones, and fire timers. Return the seconds to the next."""
         if is_full:
             senders += [*self._route_retries, *self._timer_retries]
         pending, now_ns = self._outboxes.poll(senders, is_full)
-        now, started = time.monotonic(), list[Delivery]()
+        now, started = monotonic(), list[Delivery]()
         for sender, (receivers, timer_ns) in pending.items():
             if timer_ns > now_ns:
                 self._timer_retries.pop(sender, None)
@@ -306,10 +306,10 @@ class OutboxDispatcher:
 
     def _run_batch(self, lane: Lane[Delivery]) -> None:
         """Run a lane's deliveries until it is empty, leadership is lost, or another lane needs the worker."""
-        slice_end = time.monotonic() + ROUTE_TIME_SLICE_S
+        slice_end = monotonic() + ROUTE_TIME_SLICE_S
 
         def admit(limit: int) -> list[Delivery]:
-            must_yield = lane.key is not None and self._remote.is_contended and time.monotonic() > slice_end
+            must_yield = lane.key is not None and self._remote.is_contended and monotonic() > slice_end
             admitted = lane.take(0 if must_yield or not self._outboxes.is_leader else limit)
             # Probe another log before any message is collected, so that messages for a log that is down can be
             # cancelled. If a delivery failed instead, we could not know whether it had been executed.

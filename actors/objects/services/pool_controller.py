@@ -7,7 +7,6 @@ sees how much RAM the previous one has left. There are no locks: the two jobs sh
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Callable
 
 import msgspec
@@ -38,6 +37,7 @@ from rayrdma.replication.pools.pool_machine import (
     START_MOVE,
     Chores,
 )
+from rayrdma.steady_clock import monotonic
 from rayrdma.storage.journal import Moved
 
 MAINTENANCE_INTERVAL_S = 0.25
@@ -85,7 +85,7 @@ class PoolController:
     ) -> None:
         self._directory, self._stop_pool = directory, stop_pool
         self._pool = pool_of(ActorRef(name, spec, directory_name))
-        self._is_active, self._close_at = is_active, time.monotonic() + NEW_POOL_LINGER_S
+        self._is_active, self._close_at = is_active, monotonic() + NEW_POOL_LINGER_S
         # By actor id: the time of the next attempt to move it, and the backoff after that.
         self._move_retries: dict[str, tuple[float, float]] = {}
         self._outgrown: set[str] = set()  # the members that were to be moved, but took calls, in the last round
@@ -99,18 +99,18 @@ class PoolController:
     def _run_round(self) -> float:
         """Run one maintenance round, and return the seconds until the next."""
         with contextlib.suppress(*POOL_ENDED_ERRORS):
-            maintenance, is_due = self._maintenance, time.monotonic() >= self._maintenance_due_at
+            maintenance, is_due = self._maintenance, monotonic() >= self._maintenance_due_at
             if self._is_active() or maintenance is None or maintenance.asked or is_due:
                 self._maintenance = None  # if the read below fails, None makes the next round repeat it
                 self._maintenance = maintenance = _decode_maintenance(self._pool.call(GET_MAINTENANCE))
-                self._maintenance_due_at = time.monotonic() + maintenance.seconds
+                self._maintenance_due_at = monotonic() + maintenance.seconds
             if self._maintain(maintenance):
                 return 0
         return MAINTENANCE_INTERVAL_S
 
     def _maintain(self, maintenance: Chores) -> bool:
         """Do the maintenance that the pool has listed. Return True if the next round should start immediately."""
-        pool, now, ended = self._pool, time.monotonic(), []
+        pool, now, ended = self._pool, monotonic(), []
         if maintenance.moved and now > self._moved_checked_at + MOVED_CHECK_INTERVAL_S:
             self._moved_checked_at, running = now, actor_names()
             ended = [actor_id for actor_id, name in maintenance.moved.items() if name not in running]
@@ -138,7 +138,7 @@ class PoolController:
         return removed == MAX_EXPIRED_PER_COMMAND
 
     def _due_move(self) -> str | None:
-        retries, now = self._move_retries.copy(), time.monotonic()
+        retries, now = self._move_retries.copy(), monotonic()
         return next((actor_id for actor_id, (retry_at, _) in retries.items() if retry_at <= now), None)
 
     def _move_next(self) -> None:
@@ -162,7 +162,7 @@ class PoolController:
             with contextlib.suppress(RayError, RayrdmaError):  # the next attempt repeats this
                 if self._on_move_failed(actor_id, reason, is_outgrown):
                     backoff = MIN_MOVE_BACKOFF_S
-        self._move_retries[actor_id] = time.monotonic() + backoff, min(2 * backoff, MAX_MOVE_BACKOFF_S)
+        self._move_retries[actor_id] = monotonic() + backoff, min(2 * backoff, MAX_MOVE_BACKOFF_S)
 
     def _on_move_failed(self, actor_id: str, reason: str, is_outgrown: bool) -> bool:
         """Give an error to a frozen member's callers. If only diverted ones wait, freeze it and return True."""

@@ -31,6 +31,7 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.process_state import per_process
 from rayrdma.replication.serde.values import dump, load
 from rayrdma.replication.state_machine.outbox_records import Message, Receipt, failure_receipt
+from rayrdma.steady_clock import monotonic
 
 CANCEL_POLL_INTERVAL_S = 0.5
 CANCEL_GRACE_S = 5.0
@@ -99,8 +100,8 @@ def _entry_after_death(actor: Any, before: dict[str, Any]) -> dict[str, Any] | N
 
     Return None if that does not happen in time, because the process may then still be running.
     """
-    deadline = time.monotonic() + DEATH_NOTICE_TIMEOUT_S
-    while time.monotonic() < deadline:
+    deadline = monotonic() + DEATH_NOTICE_TIMEOUT_S
+    while monotonic() < deadline:
         entry = actor_entry(actor)
         if entry.get("State") == "DEAD" or entry.get("NumRestarts", 0) > before.get("NumRestarts", 0):
             return entry

@@ -13,6 +13,7 @@ from threading import get_ident
 from types import BuiltinFunctionType
 from typing import Any
 
+from rayrdma import steady_clock
 from rayrdma.actors.objects.common import core_sharing
 from rayrdma.actors.objects.determinism import clock as method_clock
 from rayrdma.actors.objects.replica import clock as replica_clock
@@ -90,6 +91,8 @@ def install(kernel: Kernel, linker: Linker) -> None:
     linker.replace(time, "clock_gettime", lambda clock: clock_gettime_ns(clock) / 1e9)
     linker.allow(time, "strftime", "gmtime", "localtime")
     linker.substitute(replica_clock.elapsed_ns, monotonic_ns)
+    linker.substitute(steady_clock.monotonic, monotonic)
+    linker.substitute(steady_clock.monotonic_ns, monotonic_ns)
     linker.replace(os, "sched_yield", partial(kernel.sleep, YIELD_S))
     linker.substitute(packets.yield_cpu, partial(kernel.sleep, YIELD_S))
     linker.substitute(core_sharing.context_switches, lambda: (0, 0))  # simulated threads have no cores to share

@@ -64,7 +64,7 @@ class FakeCluster:
 def fake(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     """Return a cluster in which the storage of the first pool is full."""
     cluster = FakeCluster()
-    monkeypatch.setattr(pool_registry, "time", SimpleNamespace(monotonic=lambda: cluster.now))
+    monkeypatch.setattr(pool_registry, "monotonic", lambda: cluster.now)
     monkeypatch.setattr(pool_registry, "gateways_of", lambda name: {name: cluster.actors[name]})
     monkeypatch.setattr(
         pool_registry, "collect_failures", lambda found: [each for pool in found for each in pool.failures]
