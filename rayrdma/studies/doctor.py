@@ -96,7 +96,7 @@ def _verbs() -> Finding:
             device.close()
     except EnvironmentProblem as error:
         return Finding("transport verbs", False, str(error))
-    return Finding("transport verbs", True, f"{device}; write permission is revoked by {Revocation.of(device).value}")
+    return Finding("transport verbs", True, f"{device}; write permission is revoked by {Revocation.REGISTRATION.value}")
 
 
 def _actors() -> Finding:

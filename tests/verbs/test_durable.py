@@ -236,6 +236,19 @@ def test_the_connection_test_reports_a_wrong_secret(stage):
         assert "belongs to another run" in client.test(f"{stage.server.address}|guessed", 30)
 
 
+def test_the_connection_test_can_be_repeated(stage):
+    for process in 2, 1, 2:
+        with closing(VerbsClient(process, N, None)) as client:
+            assert client.test(f"{stage.server.address}|secret", 30) == ""
+
+
+def test_the_connection_test_rejects_a_device_that_accepts_a_revoked_write(stage, monkeypatch):
+    monkeypatch.setattr(server.VerbsMemory, "_revoke", lambda memory, writing, part: setattr(writing, "allowed", False))
+    with closing(VerbsClient(2, N, None)) as client:
+        problem = client.test(f"{stage.server.address}|secret", 30)
+    assert problem == "the device has accepted a write after its permission was revoked"
+
+
 def test_each_write_is_noticed_on_the_memorys_node(stage):
     watch, seen = WriteWatch(stage.prefix, REGIONS, LOG), set()
     for register in 0, 0, REGISTERS - 1:

@@ -10,7 +10,7 @@ import os
 import pytest
 
 from rayrdma.transports.verbs.agent import Part, Revocation, VerbsMemory, Writing
-from rayrdma.transports.verbs.device import Device, DeviceMemory
+from rayrdma.transports.verbs.device import DeviceMemory
 from tests.verbs.revocations import Account, Taker
 
 pytestmark = pytest.mark.verbs
@@ -31,12 +31,9 @@ def race(revocation: Revocation, races: int, memory_type: type[VerbsMemory] = Ve
 
 @pytest.mark.parametrize("races", [1_000, 100_000])
 def test_no_write_lands_after_its_revocation(races: int) -> None:
-    """Revoked as this device needs it. On one in software flags alone are no barrier: it looks at them before it
+    """On a device in software, flags alone are no barrier: it looks at them before it
     copies, and where the processors are busy one race in some hundreds is lost."""
-    device = Device()
-    revocation = Revocation.of(device)
-    device.close()
-    account = race(revocation, races)
+    account = race(Revocation.REGISTRATION, races)
     assert account.races == races
     assert not account.late
     assert not account.torn, "a packet is written as a whole, or not at all"

@@ -62,22 +62,17 @@ class Forgotten(EnvironmentProblem):
 class Revocation(Enum):
     """The mechanism that revokes a process's write permission.
 
-    ``FLAGS`` changes the access flags of the process's queue pair, which stays usable. That takes one command to the
-    device, and is the fast path of Mu (section 5.2). It is a barrier only if the device finishes the operations that it
-    has started before it reports the change.
-
     ``REGISTRATION`` removes the process's memory registration, and creates a new one when the process regains the
-    permission. It is a barrier on every device. The kernel's software devices need it: they check the flags when a
-    packet arrives and copy the data later, and a change of the flags does not wait for that copy.
+    permission. It is a barrier on every device, so every memory uses it unless an experiment asks for the other.
+
+    ``FLAGS`` changes the access flags of the process's queue pair, which stays usable. That takes one command to the
+    device, and is the fast path of Mu (section 5.2). It is unsafe in general. The drivers irdma, and bnxt_re before
+    Linux 6.13, ignore the change. The kernel's software devices check the flags when a packet arrives and copy the data
+    later, and a change of the flags does not wait for that copy.
     """
 
     FLAGS = "queue-pair access flags"
     REGISTRATION = "deregistration"
-
-    @classmethod
-    def of(cls, device: Device) -> Revocation:
-        """Return the fastest mechanism that is a barrier on this device: no revoked write takes effect after it."""
-        return cls.REGISTRATION if device.soft else cls.FLAGS
 
 
 @dataclass
@@ -138,7 +133,7 @@ class VerbsMemory:
         host: the address on which the agent listens. With None it has no thread, and the caller must call `handle`.
         regions: the memory's regions. A view that covers other regions gets no storage.
         secrets: maps each authorised process's secret to its id. The agent identifies requesters by their secrets.
-        revocation: the mechanism that revokes write permission; None selects it by the device.
+        revocation: the mechanism that revokes write permission; None selects the safe one.
         n: the number of processes in the run; None derives it from the highest id in ``secrets``.
 
     Attributes:
@@ -167,7 +162,7 @@ class VerbsMemory:
             raise EnvironmentProblem(
                 f"over verbs a memory supports at most {MAX_PROCESSES} processes, not {n}; use another transport"
             )
-        self.revocation = revocation or Revocation.of(device)
+        self.revocation = revocation or Revocation.REGISTRATION
         self._parts = {region.name: self._new_part(region, n) for region in regions if not region.covers}
         self._completions = device.completions()
         self._reading = {process: Reading(device.domain()) for process in self._processes}

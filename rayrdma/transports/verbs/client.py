@@ -9,11 +9,13 @@ import contextlib
 import secrets
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.model.operations import READ, WRITE
+from rayrdma.model.operations import CHANGE_PERMISSION, READ, WRITE
 from rayrdma.model.outcomes import ACK
+from rayrdma.model.permissions import Permission
 from rayrdma.model.process import COUNTS_PER_INCARNATION
 from rayrdma.model.regions import Region
 from rayrdma.transports.connection import PENDING, Call, Pending
@@ -22,9 +24,10 @@ from rayrdma.transports.direct import Direct
 from .connection import VerbsConnection
 from .device import PyverbsError
 from .exchange import Steps
+from .handshake import ChangeAccess
 from .here import open_device
-from .layout import MIN_HEAP_BYTES
-from .lines import Line, Port
+from .layout import MIN_HEAP_BYTES, WORD_BYTES
+from .lines import DONE, Line, Port
 from .server import PROBE, credentials, probe_region
 from .spilled import SpilledOperations
 
@@ -106,6 +109,20 @@ class ServerConnection(VerbsConnection):
                 self.connect_problem = ""
                 return
 
+    def write_after_revocation(self, region: str) -> Any | Pending:
+        """Give up write permission, and then write with the old key. The response is whether the device accepted."""
+
+        def steps() -> Steps:
+            side = self._sides[region]
+            old_key = side.keys.write
+            yield from self.ask(ChangeAccess(region, [self._process], [], []))
+            self.hand_over(side.line, side.put(self.local(0, WORD_BYTES), 0, old_key))
+            outcome = yield
+            side.line.broken = True
+            return outcome == DONE
+
+        return self._attempt_safely(self.begin, steps())
+
     @property
     def has_news(self) -> bool:
         """Whether `poll` would make progress."""
@@ -166,14 +183,23 @@ class VerbsClient:
                 raise EnvironmentProblem(f"an RDMA connection was lost: {connection.lost}")
 
     def test(self, server: str, timeout_s: float) -> str:
-        """Write to a server's `PROBE` memory and read the value back. Return what failed; empty if nothing did."""
+        """Check that a server's `PROBE` memory accepts a write, but not a revoked one. Return what failed."""
         connection, deadline = self.connect(server, PROBE, [probe_region(self._n)]), time.monotonic() + timeout_s
-        value = secrets.token_hex(8)
-        for kind, expected in (WRITE, ACK), (READ, value):
-            response = connection.post(Direct(kind, value, PROBE, self._process))
+        value, process = secrets.token_hex(8), self._process
+        steps: list[tuple[Callable[[], Any], Any]] = [
+            # An earlier test with this id has left the permission revoked.
+            (partial(connection.post, Direct(CHANGE_PERMISSION, Permission(readwrite=[process]), PROBE, 0)), None),
+            (partial(connection.post, Direct(WRITE, value, PROBE, process)), ACK),
+            (partial(connection.post, Direct(READ, value, PROBE, process)), value),
+            (partial(connection.write_after_revocation, PROBE), False),
+        ]
+        for start, expected in steps:
+            response = start()
             while response is PENDING and connection.lost is None and time.monotonic() < deadline:
                 time.sleep(TEST_POLL_INTERVAL_S)
                 response = connection.poll()
+            if response is True:
+                return "the device has accepted a write after its permission was revoked"
             if response != expected:
                 return connection.lost or connection.connect_problem or f"no response within {timeout_s:g} s"
         return ""

@@ -28,12 +28,12 @@ CHECK_INTERVAL_S = 1.0
 """How often the device is checked, and memories whose files are gone are released."""
 DEVICE_JOB, REQUEST_JOB = f"{RDMA_JOB} device", f"{RDMA_JOB} access"
 PROBE = "probe"
-"""The name of a small memory that every server has, for connection tests."""
+"""The name of a small memory that every server has for each process, for connection tests."""
 
 
 def probe_region(n: int) -> Region:
     """Return the only region of the memory `PROBE`."""
-    return Region(PROBE, registers=n, of=str, permission=everyone(n), register_bytes=64)
+    return Region(PROBE, registers=n, of=str, permission=everyone(n), legal_change=lambda *_: True, register_bytes=64)
 
 
 def credentials(secret: str, memory: str, process: int) -> str:
@@ -107,11 +107,13 @@ class VerbsServer:
 
     def _handle(self, to: bytes, process: int, request: HandshakeRequest) -> None:
         name = request.secret.split("/")[1]
+        if name == PROBE:  # several nodes test at once, and each changes the permission
+            name = f"{PROBE}/{process}"
         if self._device is None:
             return
         try:
             if (memory := self._memories.get(name)) is None:
-                memory = self._memories[name] = self._open(self._device, name)
+                memory = self._memories[name] = self._open(self._device, name, process)
             memory.handle(self._requests, to, process, request)
         except FileNotFoundError:  # the memory does not exist yet, or no longer
             pass
@@ -122,10 +124,10 @@ class VerbsServer:
         else:
             self._report(f"{REQUEST_JOB} to {name}", None)
 
-    def _open(self, device: Device, name: str) -> VerbsMemory:
-        if name != PROBE:
+    def _open(self, device: Device, name: str, process: int) -> VerbsMemory:
+        if name != f"{PROBE}/{process}":
             return DurableMemory(device, *self._locate(name), self._n)
-        memory = VerbsMemory(device, None, [probe_region(self._n)], {str(each): each for each in range(self._n)})
+        memory = VerbsMemory(device, None, [probe_region(self._n)], {str(process): process}, n=self._n)
         memory.reset(0)
         return memory
 
