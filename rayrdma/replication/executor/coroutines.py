@@ -17,14 +17,15 @@ from rayrdma.replication.consensus.sessions import OWN_SESSION
 from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.planner import STATE_NEEDED, Planner
-from rayrdma.replication.coroutines.protocol import StateNotCopyable, Tick, read_tick
+from rayrdma.replication.coroutines.protocol import CallSuspended, StateNotCopyable, Tick, read_tick
 from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.executor.auditor import SUSPECT_SEPARATOR, Host
 from rayrdma.replication.executor.commands import MAX_AUTOMATIC_STATE_BYTES, Actors, MethodInfo, Replaced, refusal
+from rayrdma.replication.executor.follower import LOST_RESULT
 from rayrdma.replication.executor.stand_alone import ITSELF, SavedState, StandAloneExecutor
 from rayrdma.replication.executor.trial import reproduces
-from rayrdma.replication.serde.calls import error_in, pack_exception
+from rayrdma.replication.serde.calls import error_in, pack_exception, raised_in
 from rayrdma.replication.serde.instance import load_state, pack_state
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
@@ -61,9 +62,19 @@ class CoroutineExecutor(StandAloneExecutor):
 
     def _on_new_state(self) -> None:
         """Record whether the replay of the state's tail has differed, and give a new event loop a planner."""
-        self.verifier.differences = self.take_rollback_differences() | self.verifier.differences
+        differences = self.take_rollback_differences()
+        self.verifier.differences = differences | self.verifier.differences
+        if differences and self.must_verify(("",)):
+            self._lose_cached_results()
         if self.planner is None and self.machine.scheduler is not None:
             self.planner, self.is_held, self.has_own_commands = Planner(self.machine), self._is_held, True
+
+    def _lose_cached_results(self) -> None:
+        """Keep a retry from acknowledging a call of a tail that this replica has not reproduced."""
+        for session in self._open.values():
+            for number, result in session.answers.items():
+                if not raised_in(result, CallSuspended):  # a ticket acknowledges nothing
+                    session.answers[number] = LOST_RESULT
 
     def take_rollback_differences(self) -> dict[str, Difference]:
         """Suspect every command of a tail that was not reproduced, because only its final digest is known."""

@@ -3,10 +3,13 @@
 import asyncio
 from itertools import count
 
-from rayrdma.replication.consensus.entries import MemorySet
+from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
 from rayrdma.replication.consensus.interface import Moment
+from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT
 from rayrdma.replication.coroutines.machine import CoroutineMachine
+from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.factory import create_sessions
+from rayrdma.replication.executor.follower import LOST_RESULT
 from rayrdma.replication.serde.calls import NO_ARGUMENTS
 
 OUTSIDE = count(1)
@@ -25,8 +28,10 @@ class Unrepeatable:
         self.total += next(OUTSIDE)
 
 
-def new_sessions():
-    return create_sessions(CoroutineMachine(Unrepeatable()), 9, MemorySet(0, (0,)), 1 << 20, 1 << 20)
+def new_sessions(verify=False):
+    return create_sessions(
+        CoroutineMachine(Unrepeatable()), 9, MemorySet(0, (0,)), 1 << 20, 1 << 20, Host(verify=verify)
+    )
 
 
 def test_the_methods_of_the_tail_are_suspected_and_not_the_event_loop():
@@ -37,3 +42,13 @@ def test_the_methods_of_the_tail_are_suspected_and_not_the_event_loop():
     difference = follower.verifier.differences[""]
     assert difference.suspects == (("Unrepeatable.block_snapshots",), ("Unrepeatable.draw",))
     assert difference.text.startswith("replaying Unrepeatable.block_snapshots or Unrepeatable.draw produces")
+
+
+def test_with_verify_a_result_from_the_snapshot_is_not_served_unless_its_tail_is_reproduced():
+    leader, follower = new_sessions(verify=True), new_sessions(verify=True)
+    methods = enumerate(["block_snapshots", "draw"], 1)
+    commands = [Command(POSITIONS_PER_SLOT, number, 1, method, NO_ARGUMENTS) for number, method in methods]
+    leader.apply(1, Batch(3, 0, (Open("a"), *commands), 0))
+    follower.restore(leader.snapshot())
+    ticket, result = follower.apply(2, Batch(4, 0, tuple(commands), 0))
+    assert (ticket, result) == (leader.cached_result(commands[0]), LOST_RESULT)
