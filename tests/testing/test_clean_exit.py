@@ -21,9 +21,12 @@ class Clock:
     def read(self):
         return time.time(), datetime.datetime.now().timestamp(), rayrdma.now()
 
+bound_earlier = datetime.datetime.now
+
 def patched_parts():
     # time-machine and the like rewrite built-in functions, and so need the real ones.
     builtins = time.time, time.gmtime, time.strftime, os.urandom, print, datetime.datetime.now, datetime.date.today
+    builtins += (bound_earlier,)
     others = uuid.uuid1.__code__, logging.Handler.handle, random.choice.__func__, vars(random._inst).copy()
     return [type(each.__self__) for each in builtins], others
 

@@ -168,7 +168,7 @@ def redirect_lookup(instance: object, name: str, wrap: Wrap) -> Iterator[Patch]:
 
 
 def redirect_class_method(cls: type, name: str, wrap: Callable[[type, Any], Callable[..., Any]]) -> Iterator[Patch]:
-    """Yield the patch that redirects a class method of a built-in class. It cannot be undone for bound methods.
+    """Yield the patch that redirects a class method of a built-in class, also where it is already bound.
 
     Args:
         wrap: returns the replacement, given the class or a subclass, and the original method bound to it.
@@ -178,14 +178,16 @@ def redirect_class_method(cls: type, name: str, wrap: Callable[[type, Any], Call
         return
     bound: dict[type, Any] = {}
     stand_ins: dict[type, Any] = {}
-    real_methods: dict[type, Any] = {}  # the replacements call these, so they must never be redirected
+    real_methods: dict[object, Any] = {}  # the replacements call these, so they must never be redirected
+    bound_patches: list[Patch] = []
 
     def redirected(method: Any) -> Any:
         owner = method.__self__
         if owner not in stand_ins:
             real_methods[owner] = original.__get__(None, owner)
             stand_ins[owner] = _stand_in(owner, wrap(owner, real_methods[owner]))
-        _calling(method, definition, stand_ins[owner]).apply()
+        bound_patches.append(_calling(method, definition, stand_ins[owner]))
+        bound_patches[-1].apply()
         return method
 
     class Descriptor:
@@ -197,6 +199,8 @@ def redirect_class_method(cls: type, name: str, wrap: Callable[[type, Any], Call
     def apply() -> None:
         nonlocal module_count
         _set_member(cls, name, Descriptor())
+        for patch in bound_patches:
+            patch.apply()
         # Only a simulation applies this twice. It loads the user's code again, so only new libraries need a search.
         if module_count == len(sys.modules):
             return
@@ -210,7 +214,12 @@ def redirect_class_method(cls: type, name: str, wrap: Callable[[type, Any], Call
             if _fields_of(method)[0] == address and method is not real_methods.get(method.__self__):
                 redirected(method)
 
-    yield Patch(apply, partial(_set_member, cls, name, original))
+    def undo() -> None:
+        _set_member(cls, name, original)
+        for patch in bound_patches:
+            patch.undo()
+
+    yield Patch(apply, undo)
 
 
 def redirect_code(function: FunctionType, code_of: Any, wrap: Wrap) -> Iterator[Patch]:
