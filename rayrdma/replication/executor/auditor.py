@@ -88,6 +88,7 @@ class Host(NamedTuple):
         fork: starts a function on a frozen copy of this process, with a timeout in seconds. It returns None if it
             cannot.
         initial_state: the snapshot from which every replica starts; empty if it is unknown.
+        watch_writes: returns a function that tells, once, whether this thread has written to a file since then.
     """
 
     key: bytes = b"\0"
@@ -98,6 +99,7 @@ class Host(NamedTuple):
     warn: Callable[[str], None] = lambda message: None
     fork: Callable[[Callable[[], Sequence[Piece]], float], BackgroundCall | None] | None = None
     initial_state: bytes = b""
+    watch_writes: Callable[[], Callable[[], bool]] = lambda: bool
 
 
 class Auditor(Follower):
@@ -130,6 +132,7 @@ class Auditor(Follower):
         self._snapshot_slot = 0  # the slot of the last snapshot that was taken for the followers
         self._snapshot_deadline_ns = 0  # the log time at which it counts as failed
         self._warned: set[tuple[str, bool]] = set()
+        self._warned_of_varying: set[MethodNames] = set()
         # What `Host.on_diverged` has raised. A nested call makes it the method's result, so it is raised again.
         self._step_down_error: Exception | None = None
 
@@ -184,7 +187,10 @@ class Auditor(Follower):
         if self._probation and (left := self._probation.pop(actors[0], 0)):
             self._probation |= {actors[0]: left - 1} if left > 1 else {}
             is_sampled = True
-        if must_verify or (is_sampled and self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES)):
+        if info.names in self.verifier.varying:
+            self._warn_of_varying_result(info, actors)
+            digest = known or state_digest(lambda: self.state_digest(actors, is_transaction))
+        elif must_verify or (is_sampled and self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES)):
             digest = known or state_digest(lambda: self.state_digest(actors, is_transaction))
         elif time >= self._call_digests.available_ns and info.is_user_code:
             with self._call_digests.spending(time):
@@ -204,6 +210,14 @@ class Auditor(Follower):
                     COMMANDS_PER_LARGE_AUDIT if is_transaction else 1
                 )
         return digest
+
+    def _warn_of_varying_result(self, info: MethodInfo, actors: Actors) -> None:
+        if info.names not in self._warned_of_varying and not self.is_below(actors, MAX_CALL_DIGEST_BYTES):
+            self._warned_of_varying.add(info.names)
+            self._host.warn(
+                f"{' or '.join(info.names)} returns another result on each replica, so each call waits for a digest of "
+                "the state; mark the method @rayrdma.read if it changes nothing, or return a result that does not vary"
+            )
 
     def _may_digest_call(self, info: MethodInfo, actors: Actors) -> bool:
         if self.is_below(actors, MAX_CALL_DIGEST_BYTES):

@@ -30,6 +30,8 @@ LOST_RESULT = pack_exception(
     )
 )
 """What a follower caches if its own result differs from one that the leader did not log."""
+HAVE_DIGESTS: MethodNames = ("have digests",)
+"""Ends a snapshot's list of varying methods, unless it is from a release that gave their calls no digests."""
 LACKS_STATE = "the snapshot of the state that accept_state chose is missing"
 
 
@@ -179,7 +181,7 @@ class Follower(Sessions, ABC):
             call = self.describe(f"{method}@{actor}" if actor else method, b"")
             if not method:
                 found.setdefault(actor, Difference("the fork with the state for a rollback has failed", self._slot, ()))
-            elif call is not None and call[0].names not in self.verifier.varying:
+            elif call is not None and call[0].names not in self.verifier.exempt:
                 text = f"replaying {self.call_label(*call)} in a rollback gives another result than it did originally"
                 found.setdefault(actor, Difference(text, self._slot, (call[0].names,)))
         return found
@@ -320,13 +322,15 @@ class Follower(Sessions, ABC):
         self._slot, self._needs_snapshot = slot, None
 
     def extra_state(self) -> bytes:
-        return ENCODE((self.clock_ns, self.findings, self.verifier.differences, [*self.verifier.varying]))
+        varying = [*self.verifier.varying, HAVE_DIGESTS] if self.verifier.varying else []
+        return ENCODE((self.clock_ns, self.findings, self.verifier.differences, varying))
 
     def restore_extra_state(self, data: bytes) -> None:
         self.verifier, self.unverified, self._unchecked = Verifier(), {}, set()
         self._deferred_digest = None
         self.clock_ns, self.findings, self.verifier.differences, varying = _decode(data) if data else (0, {}, {}, [])
-        self.verifier.varying = dict.fromkeys(varying)
+        self.verifier.varying = {names: None for names in varying if names != HAVE_DIGESTS}
+        self.verifier.exempt = set() if HAVE_DIGESTS in varying else {*varying}
 
 
 read_report: Callable[[bytes], Report] = msgspec.msgpack.Decoder(Report).decode

@@ -1,8 +1,8 @@
 """Compares replayed commands with their outcomes, on a follower or in a restore (rule E4).
 
 Only the state matters in the end. If a digest shows that it equals the leader's, earlier differences are dropped. If
-that same command's result differed, its method returns something that varies, such as a process id, and its later
-results are not compared.
+that same command's result differed, its method returns something that varies, such as a process id. That excuses no
+other call, so the leader gives each later call of that method a digest of its own.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from rayrdma.model.regions import Record
 from rayrdma.replication.consensus.entries import Outcome
-from rayrdma.replication.state_machine.outcomes import StateDigester, compare_results, first_error, state_digest
+from rayrdma.replication.state_machine.outcomes import StateDigester, compare_results, first_error, has_digest
 from rayrdma.version import FORMAT
 
 MethodNames: TypeAlias = tuple[str, ...]
@@ -45,12 +45,15 @@ class Verifier:
 
     Attributes:
         differences: the actors whose state may differ from the leader's, by actor id.
-        varying: the methods whose results are not compared.
+        varying: the methods whose results have differed although the states were equal.
+        exempt: those that release b1d32aa9 has listed in a snapshot. It gave their calls no digests, so their results
+            are not compared.
     """
 
     def __init__(self) -> None:
         self.differences: dict[str, Difference] = {}
         self.varying: dict[MethodNames, None] = {}
+        self.exempt: set[MethodNames] = set()
         self._undigested: dict[str, dict[MethodNames, None]] = {}
 
     def record_call(self, actors: Sequence[str], names: MethodNames) -> None:
@@ -91,12 +94,12 @@ class Verifier:
         self.record_call(actors, names)
         found = result_differs = compare_results(method, stored, result)
         has_returned = not (found and (stored.error or first_error(method, result)))
-        if has_returned and names in self.varying:
+        if has_returned and names in self.exempt:
             found = ""
         if is_comparable and stored.sent is not None and sent != stored.sent:
             found, has_returned = found or "sends different messages than it did originally", False
         if is_comparable and stored.state:
-            if state_digest(state) != stored.state:
+            if not has_digest(state, stored.state):
                 found, has_returned = found or "produces a different state than it did originally", False
             else:
                 if found and has_returned:
@@ -111,7 +114,7 @@ class Verifier:
         """Compare an actor's state with the digest that an `Audit` has logged."""
         if stored.format != FORMAT:
             return None
-        if state_digest(state) == stored.state:
+        if has_digest(state, stored.state):
             return self._confirm((actor,))
         suspects = " or ".join([*dict.fromkeys(name for each in self._undigested.get(actor, ()) for name in each)][:5])
         self._add(f"replaying {suspects or 'a call'} produces a different state than it did originally", slot, (actor,))

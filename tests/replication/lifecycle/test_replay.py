@@ -6,6 +6,7 @@ from pathlib import Path
 from types import ModuleType, SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
@@ -85,7 +86,7 @@ CASES = [
     ([KEEP, SHOW], gone, gone, True, None),
     ([SHOW], lambda: {1, 9}, lambda: {9, 1}, False, None),
     ([SHOW, SHOW], int, str, True, None),
-    ([SHOW, ("grow",), SHOW], int, str, True, None),
+    ([SHOW, ("grow",), SHOW], int, str, True, "Ledger.show returns '', but it returned 0"),
     ([("grow",), SHOW], int, str, True, "Ledger.show returns '', but it returned 0"),
 ]
 
@@ -179,3 +180,48 @@ def test_a_batch_without_outcomes_is_replayed_and_its_errors_are_listed():
     batch = Batch(1, 0, (Open("a"), Command(POSITIONS_PER_SLOT, 1, 1, "keep", pack())))
     replayed.apply(1, replay.read_stored_batch(ENCODE(batch))[0])
     assert (replayed.differences(), replayed.unverified) == ({}, {"Ledger.keep": "AttributeError: gone"})
+
+
+class Frontier:
+    """Hands out any of its pages, in an order that differs between processes."""
+
+    def __init__(self):
+        self.pages = {"a", "b", "c", "d"}
+
+    def take(self, count):
+        taken = sorted(self.pages, key=LIBRARY.function)[:count]
+        self.pages -= {*taken}
+        return taken
+
+
+def test_a_result_that_once_varied_harmlessly_excuses_no_later_call():
+    def sessions():
+        return factory.create_sessions(ActorMachine(Frontier()), 8, MemorySet(0, ()), 1 << 20, 1 << 20)
+
+    LIBRARY.function = "abcd".index
+    opened, both, one = executed(sessions(), [("take", 2), ("take", 1)])
+    without_digest = replace(one, outcomes=(replace(one.outcomes[0], state=0),))
+    LIBRARY.function, replayed = "badc".index, replay.Replay(sessions())
+    for slot, batch in enumerate((opened, both), 1):
+        replayed.apply(slot, batch)
+    assert not replayed.differences()
+    replayed.apply(3, without_digest)
+    assert replayed.differences() == {"": "replaying Frontier.take returns ['d'], but it returned ['c'] originally"}
+
+
+def test_each_call_of_a_varying_method_gets_a_digest_at_any_size():
+    warnings = []
+    LIBRARY.function, leader = int, started(host=Host(warn=warnings.append))
+    leader.verifier.varying[("Ledger.show",)] = None
+    batches = executed(leader, [("grow",), *[("show",)] * 6])
+    assert all(batch.outcomes[0].state for batch in batches[2:])
+    assert [line.partition(",")[0] for line in warnings] == ["Ledger.show returns another result on each replica"]
+
+
+@pytest.mark.parametrize("is_released", [True, False])
+def test_only_a_released_snapshot_exempts_a_varying_method(is_released):
+    writer, reader = started(), started()
+    writer.verifier.varying[("Ledger.show",)] = None
+    reader.restore_extra_state(ENCODE((0, {}, {}, [("Ledger.show",)])) if is_released else writer.extra_state())
+    assert reader.verifier.varying == writer.verifier.varying
+    assert reader.verifier.exempt == ({("Ledger.show",)} if is_released else set())
