@@ -1,6 +1,7 @@
 """Records in `Execution.effect` that a command has reached outside its process, using the interpreter's audit events.
 
-No event is raised for a file or socket that is already open, or for what compiled code does by itself.
+No event is raised for a file or socket that is already open, or for what compiled code does by itself. `written_bytes`
+finds the writes among those, in the calls that a leader checks.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import Any
 
 from rayrdma.actors.objects.determinism.callers import PER_PROCESS_WORK, CallerRule
 from rayrdma.actors.objects.determinism.patches import Patch
+from rayrdma.actors.objects.determinism.written_bytes import COUNTERS_PATH
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.state_machine.context import current_context
@@ -32,7 +34,7 @@ EFFECTS = {
 }
 """The effect that each audit event stands for."""
 _CALLERS = CallerRule((*PER_PROCESS_WORK, "traceback", "zoneinfo"))
-_HARMLESS_PATHS = "/dev/null", ":memory:", "/etc/localtime", "/etc/timezone"
+_HARMLESS_PATHS = "/dev/null", ":memory:", "/etc/localtime", "/etc/timezone", COUNTERS_PATH
 _TIME_ZONE_DIRECTORY = "/zoneinfo"
 """Part of the path of the system's time zones, and of the copies in tzdata, pytz and dateutil."""
 

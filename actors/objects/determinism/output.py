@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 import warnings
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from functools import wraps
 from io import StringIO
 from logging import FileHandler, Handler, StreamHandler
@@ -19,6 +20,7 @@ from rayrdma.actors.objects.determinism.callers import CallerRule
 from rayrdma.actors.objects.determinism.in_place import find_builtin, redirect
 from rayrdma.actors.objects.determinism.patches import Patch, replace_attribute
 from rayrdma.actors.objects.determinism.sources import sources_of
+from rayrdma.actors.objects.determinism.written_bytes import as_output
 from rayrdma.replication.state_machine.context import current_context
 
 _CALLERS = CallerRule()
@@ -51,7 +53,9 @@ def _print(real: Callable[..., None]) -> Callable[..., None]:
             stream = sys.stdout if kwargs.get("file") is None else kwargs["file"]
             if _is_process_stream(stream) and _is_silenced(stream):
                 kwargs["file"] = StringIO()  # the arguments are still converted, which may raise
-        real(*args, **kwargs)
+        is_output = any(kwargs.get("file") is each for each in (None, sys.stdout, sys.stderr))
+        with as_output() if is_output else nullcontext():
+            real(*args, **kwargs)
 
     return print_once
 
@@ -87,7 +91,8 @@ def logging_patches(logging: ModuleType) -> Iterator[Patch]:
 
     @wraps(handle)
     def handle_once(self: Handler, record: Any) -> Any:
-        return False if _is_silenced(self) else handle(self, record)
+        with as_output():
+            return False if _is_silenced(self) else handle(self, record)
 
     @wraps(add_handler)
     def add_and_record(self: Any, hdlr: Handler) -> None:
@@ -106,7 +111,8 @@ def warning_patches(module: ModuleType) -> Iterator[Patch]:
     @wraps(show)
     def show_once(message: warnings.WarningMessage) -> None:
         if message.filename == seeded.__file__ or not _is_silenced(warnings.catch_warnings):
-            show(message)
+            with as_output():
+                show(message)
 
     @wraps(enter)
     def enter_and_record(self: Any) -> Any:
@@ -127,6 +133,7 @@ def metric_patches(metrics: ModuleType) -> Iterator[Patch]:
         if _is_silenced(self):
             attributes, self = vars(self), object.__new__(type(self))
             vars(self).update(attributes, _metric=discarding)
-        record(self, *args, **kwargs)
+        with as_output():
+            record(self, *args, **kwargs)
 
     yield replace_attribute(metrics.Metric, "_record", record_once)

@@ -15,7 +15,6 @@ import contextlib
 import logging
 import os
 import threading
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any, ClassVar, cast
@@ -24,6 +23,7 @@ import msgspec
 
 from rayrdma.actors.objects.code.importer import USER_PROCESS_MODULES, Modules
 from rayrdma.actors.objects.common.forked_call import fork_call
+from rayrdma.actors.objects.determinism.written_bytes import start_measuring
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.objects.node.segments import VERBS_LOG, Segments
@@ -57,6 +57,7 @@ from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.interruption import find_interruption
 from rayrdma.replication.state_machine.verifier import Difference
+from rayrdma.steady_clock import monotonic, monotonic_ns
 from rayrdma.transports.connection import Connection
 from rayrdma.transports.local_socket import LocalSocket
 from rayrdma.transports.message_stream import decode_message
@@ -151,7 +152,7 @@ class ReplicaProcess(LiveProcess):
 
     def _await_change(self, watch: Watch, change: Change) -> None:
         if self._omega.idle:
-            self._pollers.append((time.monotonic() + IDLE_FOLLOWER_POLL_S, change, self.current.depth))
+            self._pollers.append((monotonic() + IDLE_FOLLOWER_POLL_S, change, self.current.depth))
         else:
             super()._await_change(watch, change)
 
@@ -197,13 +198,14 @@ class ReplicaProtocol(Protocol):
         self.machine = loaded.pop() if loaded else build_machine(self.spec, self.modules, on_main_thread, self.notes)
         host = Host(
             os.urandom(KEY_BYTES),
-            time.monotonic_ns,
+            monotonic_ns,
             self.notes,
             self.spec.verify,
             self._diverged,
             logger.warning,
             None if self.modules is USER_PROCESS_MODULES else fork_call,  # a user's program may not survive a fork
             self.spec.first,
+            start_measuring,
         )
         self.replica = Replica(
             process,
@@ -509,8 +511,8 @@ class Incarnation:
         Returns:
             Whether the log's local memories have been written to since the previous call.
         """
-        deadline, seen = time.monotonic() + seconds, self._changes_at_last_wait
-        while (remaining_s := deadline - time.monotonic()) > 0:
+        deadline, seen = monotonic() + seconds, self._changes_at_last_wait
+        while (remaining_s := deadline - monotonic()) > 0:
             self.clock.alive()
             if self.socket.is_ready(min(remaining_s, LOG_CHANGE_POLL_S)) or self._count_local_changes() != seen:
                 break

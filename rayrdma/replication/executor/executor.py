@@ -205,7 +205,10 @@ class Executor(Auditor):
         by_state = by_state and self.may_log_state(info)
         began = self._host.clock() if (savepoint := self.savepoint(info, addressed, command, by_state)) else 0
         execution.effect, execution.clock_ns, self._needs_state = "is replicated by state" if by_state else "", 0, False
+        has_written = self._host.watch_writes() if savepoint is not None and info.is_user_code else None
         result = self.run(command)
+        if has_written is not None and has_written() and not execution.effect:
+            execution.effect = "writes to a file"
         if self._step_down_error is not None:
             raise self._step_down_error
         if execution.unreproduced and (error := self._abandon_rollback()):
