@@ -12,7 +12,7 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY
 from rayrdma.replication.serde.calls import pack_exception
-from rayrdma.replication.serde.values import load
+from rayrdma.replication.serde.values import load_received
 from rayrdma.replication.state_machine.methods import async_method
 
 MAX_SUSPENDED_CALLS = 10_000
@@ -115,9 +115,9 @@ class CallOrigin:
 
     def start(self) -> Coroutine[Any, Any, Any]:
         """Call the method, and return its coroutine."""
-        (args, kwargs), self._loaded = self._loaded or load(self.record.arguments), None
-        kwargs.pop(THROUGH_RAY, None)
         cls: type = type(self._value)
+        (args, kwargs), self._loaded = self._loaded or load_received(self.record.arguments, cls), None
+        kwargs.pop(THROUGH_RAY, None)
         if (function := async_method(cls, self.record.method)) is None:
             raise AttributeError(f"{cls.__name__} has no async method {self.record.method!r}")
         method = function.__get__(self._value, cls)

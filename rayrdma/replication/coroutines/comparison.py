@@ -12,9 +12,10 @@ import gc
 import sys
 from array import array
 from collections import defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Iterator, KeysView
 from contextlib import suppress
 from datetime import date, time, timedelta, tzinfo
+from decimal import Context as DecimalContext
 from decimal import Decimal
 from hashlib import blake2b
 from marshal import dumps
@@ -35,7 +36,9 @@ from rayrdma.replication.serde.awaitables import (
     outer_future,
     user_variables,
 )
+from rayrdma.replication.serde.decimal_settings import settings_of
 from rayrdma.replication.serde.digest import MARSHAL_TYPES, MARSHAL_VERSION, decompose_part, digest
+from rayrdma.replication.serde.python_versions import as_in_oldest_python
 
 MAX_QUICK_COST, PART_COST = 50_000, 20
 """The work up to which callers can wait for a comparison. A value costs 1, and a container or instance this much."""
@@ -79,6 +82,22 @@ def fingerprint(value: Any, loop: ReplicatedLoop) -> Fingerprint:
     return Fingerprint(hashes.pop(0), hashes)
 
 
+def tasks_holding(parts: list[Any], value: Any, loop: ReplicatedLoop) -> set[int]:
+    """Return the numbers of the tasks that refer to a mutable value inside ``parts``, which the state has given up."""
+    walker, numbers = _Walker(loop), set()
+    contents = dict(_contents(value, loop))
+    walker.walk(contents.pop(0), 0)
+    given_up = _Walker(loop)
+    given_up.walk(parts, 0)
+    unreached = given_up.opened_ids - walker.opened_ids
+    for number, content in contents.items():
+        walker.walk(content, number)
+        if not unreached.isdisjoint(walker.opened_ids):
+            numbers.add(number)
+            unreached -= walker.opened_ids
+    return numbers
+
+
 def is_quick_to_compare(value: Any, loop: ReplicatedLoop) -> bool:
     """Return whether a `fingerprint` would cost at most `MAX_QUICK_COST`. Counting stops at that limit."""
     walker, budget = _Walker(loop), MAX_QUICK_COST
@@ -101,7 +120,10 @@ def _contents(value: Any, loop: ReplicatedLoop) -> Iterator[tuple[int, list[Any]
 
 def _task_content(task: Any, timers: list[Timer]) -> list[Any]:
     flags = task.get_name(), task.cancelling(), task._must_cancel, task.restarts, task.is_doomed, task.gate is None
-    variables = sorted(user_variables(task.context).items(), key=itemgetter(0))
+    # The flags of a decimal context record which operations this replica has executed, reads included.
+    named = user_variables(task.context).items()
+    values = ((name, settings_of(value) if type(value) is DecimalContext else value) for name, value in named)
+    variables = sorted(values, key=itemgetter(0))
     return [*flags, task.coroutine, task._fut_waiter, _callbacks(task), timers, attributes_of(task), *variables]
 
 
@@ -122,6 +144,11 @@ class _Walker:
         numpy = sys.modules.get("numpy")
         self._immutable = *_IMMUTABLE_TYPES, *((numpy.dtype, numpy.generic) if numpy else ())
         self._array_type: Any = numpy.ndarray if numpy else None
+
+    @property
+    def opened_ids(self) -> KeysView[int]:
+        """The ids of the mutable parts that the walks so far have covered."""
+        return self._opened.keys()
 
     def walk(self, root: list[Any], label: int) -> bytes | None:
         hashed, found = blake2b(digest_size=16), [(root, label)]
@@ -212,6 +239,7 @@ def _open_awaitable(part: Any) -> tuple[str, list[Any]]:
     state = part.__getstate__()
     if type(state) is not dict:
         return type(part).__name__, [state]
+    state = as_in_oldest_python(part, (None, (), state))[2]
     unused = ("_loop",) if state.get("_waiters") else ("_loop", "_waiters")
     return type(part).__name__, [item for item in state.items() if item[0] not in unused]
 

@@ -138,8 +138,12 @@ def run_again(machine: ActorMachine, scheduler: Scheduler, record: LoopRecord) -
     scheduler.table = record.table.copy()
 
 
-def undo_changes(value: Any, original: Any) -> None:
-    """Give an instance the attributes of ``original`` back, except those that its coroutines may be waiting for."""
+def undo_changes(value: Any, original: Any) -> list[Any]:
+    """Give an instance the attributes of ``original`` back, except those that its coroutines may be waiting for.
+
+    Returns:
+        The values that the instance has given up.
+    """
     attributes, originals = getattr(value, "__dict__", {}), getattr(original, "__dict__", {})
     kept = {name: each for name, each in attributes.items() if _plain_digest(each, value) is None}
     restored = {}
@@ -150,8 +154,11 @@ def undo_changes(value: Any, original: Any) -> None:
             restored[name] = each
         elif name in attributes:
             restored[name] = attributes[name]
+    final = restored | kept
+    given_up = [each for name, each in attributes.items() if final.get(name) is not each]
     attributes.clear()
-    attributes.update(restored | kept)
+    attributes.update(final)
+    return given_up
 
 
 def _plain_digest(attribute: Any, actor: Any) -> int | None:

@@ -31,7 +31,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Piece
 from rayrdma.replication.consensus.interface import CLASS_VERSION, READ_MOMENT, REFUSE, TICK, UPGRADE, Call, Moment
 from rayrdma.replication.coroutines.call_table import CallOrigin, CallTable
-from rayrdma.replication.coroutines.comparison import is_quick_to_compare
+from rayrdma.replication.coroutines.comparison import fingerprint, is_quick_to_compare, tasks_holding
 from rayrdma.replication.coroutines.image import (
     Image,
     LoopRecord,
@@ -42,6 +42,7 @@ from rayrdma.replication.coroutines.image import (
     with_origins,
 )
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY, Tick, read_tick
+from rayrdma.replication.coroutines.resumption import tasks_with_other_timers
 from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
 from rayrdma.replication.coroutines.tail import Tail
 from rayrdma.replication.coroutines.validation import can_restart, validate
@@ -64,6 +65,7 @@ from rayrdma.replication.state_machine.dry_run import dry_run_read, pack_refusal
 from rayrdma.replication.state_machine.methods import async_method, offers_async_methods, uses_event_loop
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import Message, Receipt
+from rayrdma.replication.state_machine.outcomes import has_digest
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot
 from rayrdma.replication.state_machine.upgrade import convert_state
 
@@ -409,7 +411,7 @@ class CoroutineMachine(ActorMachine):
         for command in image.tail:
             with self.execution.replaying():
                 self._record(command)
-        if image.digest and image.digest != self.digest():
+        if image.digest and not has_digest(self.digest, image.digest):
             self.execution.unreproduced.append(("", TICK))
 
     # Upgrades
@@ -439,23 +441,39 @@ class CoroutineMachine(ActorMachine):
         if trial and roots:
             try:
                 self._load_version(version)
-                return target._try_roots(value, {task.number: scheduler.name(task) for task in roots})
+                return target._try_roots(value, scheduler)
             finally:
                 target.close()
                 self._load_version(self.version)
         return value
 
-    def _try_roots(self, value: Any, names: dict[int, str]) -> Any:
-        """Run the roots on an upgraded state. Check that they wait again, and return a copy of the state."""
-        state = pack_state(value)
+    def _try_roots(self, value: Any, old: Scheduler) -> Any:
+        """Run the roots of ``old`` on an upgraded state. Check that they wait as before, and return its copy."""
+        families, state = old.roots(), pack_state(value)
         self._set_state(value, b"")
-        undo_changes(value, original := load_state(state, type(value)))
         assert self.scheduler is not None
-        for number in names.keys() - self.scheduler.loop.tasks.keys():
-            raise _not_upgraded(names[number])
-        if digest(value) != digest(original):
-            raise _not_upgraded(next(iter(names.values())))
+        loop, original = self.scheduler.loop, load_state(state, type(value))
+        wrong = (families.keys() - loop.tasks.keys()) | tasks_with_other_timers(old.loop, loop)
+        if not wrong and digest(value) != digest(original):
+            wrong = self._undo_and_find_dependent_tasks(state)
+            wrong = wrong if digest(value) == digest(original) else {*families}
+        if wrong:
+            # No family has the task if only the new code has created it.
+            blamed = [family for family in families.values() if any(task.number in wrong for task in family)]
+            raise _not_upgraded(old.name([*blamed, *families.values()][0][0]))
         return original
+
+    def _undo_and_find_dependent_tasks(self, state: bytes) -> set[int]:
+        """Return to a pickled state, which the roots have changed. Return the tasks that depend on those changes."""
+        assert self.scheduler is not None
+        loop, cls = self.scheduler.loop, type(self.value)
+        changed = self._capture([family[0] for family in self.scheduler.roots().values()])
+        given_up = undo_changes(self.value, load_state(state, cls))
+        # A variable that is derived from a change, such as a new ticket number, differs if the roots run once more.
+        with self._restored_copy(changed) as (copy, copys_loop):
+            undo_changes(copy, load_state(state, cls))
+            differing = fingerprint(self.value, loop).differing_tasks(fingerprint(copy, copys_loop))
+        return differing | tasks_holding(given_up, self.value, loop)
 
     def _upgrade(self, version: bytes) -> None:
         if self.scheduler is None or self.scheduler.loop.is_idle:

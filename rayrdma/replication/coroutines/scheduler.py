@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
+from decimal import setcontext
 from typing import Any
 from weakref import proxy
 
@@ -59,6 +60,9 @@ class Scheduler:
         self.calls: dict[int, Task] = {}
         self.with_effect: list[Task] = []
         self.semaphores = {group: asyncio.Semaphore(limit) for group, limit in table.limits.items()}
+        if not machine.decimals.is_default:  # otherwise each task creates its own, as under asyncio
+            for context in loop.context, *(task.context for task in loop.tasks.values()):
+                context.run(setcontext, machine.decimals.context)
 
     def call_sync(self, method: Callable[..., Any], args: Any, kwargs: Any) -> bytes:
         """Execute an ordinary method while the loop is running, and then whatever it has woken."""

@@ -51,10 +51,12 @@ class Timer(asyncio.TimerHandle):
     Attributes:
         number: orders timers with the same deadline.
         owner: the number of the task that has created the timer; 0 if a callback has.
+        delay: for how many seconds the code has asked to wait. A restored timer has its stored deadline instead.
     """
 
     number: int
     owner: int
+    delay: float
 
 
 class DelayedCall:
@@ -226,6 +228,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
     def add_timer(self, when: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Timer:
         """Schedule a callback. Unlike a `DelayedCall`, it lasts only as long as the task that waits for it."""
         owner = 0 if self.current is None else self.current.number
+        delay = when - self._now(is_reading=False)
         if stored := self.stored_timers.get(owner):
             when, number = stored.popleft()
             if isinstance(timeout := getattr(callback, "__self__", None), asyncio.Timeout):
@@ -233,7 +236,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         else:
             when, number = 0.0 if math.isnan(when) else float(when), self.take_number()
         timer = self.timers[number] = Timer(when, callback, args, self, self._within_actor(context))
-        timer.number, timer.owner = number, owner
+        timer.number, timer.owner, timer.delay = number, owner, delay
         if len(self._deadlines) > 2 * len(self.timers):
             self._deadlines = [(each.when(), each.number) for each in self.timers.values()]
             heapify(self._deadlines)

@@ -120,7 +120,7 @@ class _Driver(Coroutine[Any, Any, Any]):
     """The coroutine that asyncio sees. It passes each step on to the task's own, and reports the end to the loop."""
 
     # `Task.get_coro` returns this object while the task has no coroutine, and libraries inspect what it returns.
-    cr_frame = cr_await = None  # type: ignore[assignment]
+    cr_frame = cr_await = None
     cr_running = cr_suspended = False
 
     def __init__(self, task: Task, loop: Any) -> None:

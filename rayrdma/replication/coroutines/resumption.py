@@ -1,0 +1,59 @@
+"""Checks that an upgrade's new code waits as the old code does, when it runs a task again from its first line.
+
+A snapshot can compare such a task with the live one. An upgrade cannot, because the code differs, so it looks for the
+two ways in which the task could continue wrongly: with a deadline that belongs to another wait, or with variables that
+depend on changes to the state, which the upgrade undoes.
+"""
+
+from __future__ import annotations
+
+import dis
+import math
+from collections import defaultdict
+from typing import Any
+
+from rayrdma.replication.event_loop.loop import ReplicatedLoop, Timer
+
+DELAY_TOLERANCE_S = 0.001
+"""Delays are differences between readings of the clock, so equal ones may differ slightly."""
+
+
+def tasks_with_other_timers(old: ReplicatedLoop, new: ReplicatedLoop) -> set[int]:
+    """Return the numbers of the tasks in which a timer of the new code has got the deadline of another wait.
+
+    A different delay alone is no such case, unless the code has also gained or lost an ``await``. The running wait then
+    keeps its deadline, and the new delay applies from the next one.
+    """
+    old_timers, numbers = _timers_by_task(old), set()
+    for number, timers in _timers_by_task(new).items():
+        if number not in old.tasks or number not in new.tasks:
+            continue
+        has_same_waits = _await_counts(old.tasks[number].coroutine) == _await_counts(new.tasks[number].coroutine)
+        for timer in timers.values():
+            if (earlier := old_timers[number].get(timer.number)) is None:
+                continue
+            has_same_delay = math.isclose(earlier.delay, timer.delay, abs_tol=DELAY_TOLERANCE_S)
+            if _purpose(earlier) != _purpose(timer) or not (has_same_delay or has_same_waits):
+                numbers.add(number)
+    return numbers
+
+
+def _timers_by_task(loop: ReplicatedLoop) -> dict[int, dict[int, Timer]]:
+    timers: dict[int, dict[int, Timer]] = defaultdict(dict)
+    for number, timer in loop.timers.items():
+        timers[timer.owner][number] = timer
+    return timers
+
+
+def _purpose(timer: Any) -> str:
+    """Return the name of a timer's callback, which distinguishes a sleep from a timeout."""
+    return str(getattr(timer._callback, "__qualname__", ""))
+
+
+def _await_counts(coroutine: Any) -> list[int]:
+    """Return how many places can wait in a suspended coroutine's function, and in each function that it awaits."""
+    counts = []
+    while (code := getattr(coroutine, "cr_code", None)) is not None:
+        counts.append(sum(step.opname == "SEND" for step in dis.get_instructions(code)))
+        coroutine = coroutine.cr_await
+    return counts

@@ -1,0 +1,85 @@
+"""An upgrade resumes a waiting task correctly, or is refused and changes nothing."""
+
+import asyncio
+
+import pytest
+
+import rayrdma
+from tests.replication.coroutines.driver import Driven
+from tests.replication.coroutines.test_machine import upgrade
+
+
+def version(body):
+    """Return a class whose background task has this body, and then marks its job as done."""
+    source = """
+class Jobs:
+    def __init__(self):
+        self.jobs, self.tickets, self.go = {"a": {"state": "waiting", "tries": 0}}, 0, asyncio.Event()
+
+    async def begin(self):
+        self.task = asyncio.create_task(self.run())
+
+    async def approve(self):
+        self.go.set()
+
+    async def run(self):
+        job = self.jobs["a"]
+        BODY
+        job["state"] = "done"
+"""
+    namespace = {"asyncio": asyncio, "__name__": __name__}
+    exec(source.replace("BODY", "\n        ".join(body.split(" | "))), namespace)
+    return namespace["Jobs"]
+
+
+def waiting(old, new):
+    actor = Driven(version(old), versions={b"new": version(new)})
+    actor.call("begin")
+    actor.sleep(5)
+    return actor
+
+
+def check_ends_after(actor, seconds):
+    actor.sleep(seconds - 0.5)
+    assert actor.value.jobs["a"]["state"] == "waiting"
+    actor.call("approve")
+    actor.sleep(1)
+    assert (actor.value.jobs["a"]["state"], actor.value.tickets) == ("done", 0)
+
+
+WAIT, SLEEP, LIMITED = "await self.go.wait()", "await asyncio.sleep(12)", "await asyncio.wait_for(self.go.wait(), 3600)"
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        pytest.param(WAIT, f"job['tries'] += 1 | {WAIT}", id="a counter in the variable"),
+        pytest.param(WAIT, f"self.jobs['b'] = None | {WAIT}", id="a change beside the variable"),
+        pytest.param(WAIT, f"self.tickets += 1 | mine = self.tickets | {WAIT} | job['tries'] = mine", id="a ticket"),
+        pytest.param(SLEEP, f"async with asyncio.timeout(3600): {SLEEP}", id="a limit around a sleep"),
+        pytest.param(LIMITED, f"await asyncio.sleep(0.1) | {LIMITED}", id="a pause before a limit"),
+        pytest.param(SLEEP, f"await asyncio.sleep(0.1) | {SLEEP}", id="a pause before a sleep"),
+    ],
+)
+def test_an_upgrade_that_changes_what_a_task_does_before_its_wait_is_refused(old, new):
+    actor = waiting(old, new)
+    with pytest.raises(rayrdma.UsageError, match=r"^nothing was upgraded, because the background task run is waiting"):
+        upgrade(actor)
+    check_ends_after(actor, 7)
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        pytest.param(SLEEP, "await asyncio.sleep(60)", id="another delay"),
+        pytest.param(SLEEP, f"{SLEEP} | await asyncio.sleep(0.1)", id="a pause after the wait"),
+        pytest.param(WAIT, f"await asyncio.sleep(0.1) | {WAIT}", id="a pause that has passed"),
+        pytest.param(WAIT, f"self.tickets += 1 | {WAIT}", id="a counter that no variable depends on"),
+        pytest.param(LIMITED, WAIT, id="no limit any more"),
+    ],
+)
+def test_any_other_upgrade_resumes_the_task(old, new):
+    actor = waiting(old, new)
+    upgrade(actor)
+    actor.restore()
+    check_ends_after(actor, 7)
