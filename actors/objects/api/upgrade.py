@@ -9,13 +9,12 @@ from __future__ import annotations
 
 import contextlib
 import copy
-import time
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
 import ray
-from ray.exceptions import RayError
+from ray.exceptions import GetTimeoutError, RayError
 
 from rayrdma.actors.objects.code.bundle import bundle_upgrade, read_code
 from rayrdma.actors.objects.code.class_inspection import check_supports_event_loop, methods_of
@@ -32,7 +31,11 @@ from rayrdma.replication.pools.member_record import PooledClass
 from rayrdma.replication.pools.pool_machine import MAX_POOL_MEMBERS
 from rayrdma.replication.serde.calls import unpack
 from rayrdma.replication.serde.values import load
+from rayrdma.steady_clock import monotonic
 from rayrdma.version import VERSION
+
+LIVENESS_INTERVAL_S = 1.0
+"""How often a dry run checks that the gateway for which it waits still responds."""
 
 
 def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
@@ -82,17 +85,26 @@ def _upgrade_class(cls: type, methods: dict[str, bool], timeout: float, router: 
         version = ENCODE(PooledClass(version, code.version, methods, returns=code.returns))
     else:
         gateways = gateways_of(ref.name)
-        state = next(filter(None, (_dry_run_step(gateway.snapshot.remote()) for gateway in gateways.values())), None)
+        snapshots = (_dry_run_step(name, each, each.snapshot.remote(), timeout) for name, each in gateways.items())
+        state = next(filter(None, snapshots), None)
         if state is None:
             raise EnvironmentProblem("nothing was upgraded, because no replica is running at the moment; try again")
         dry_run_on_gateways(gateways, state, version, timeout)
     router.call_once(UPGRADE, (version,), {}, None, False)
 
 
-def _dry_run_step(call: ray.ObjectRef) -> Any:
-    """Return a gateway's response, or raise EnvironmentProblem if the gateway or its node has failed."""
+def _dry_run_step(name: str, gateway: Any, call: ray.ObjectRef, timeout: float) -> Any:
+    """Return a gateway's response. Raise EnvironmentProblem if it has failed, or is unresponsive for ``timeout``."""
     try:
+        # The call may rightly take longer, for a large state, so only a second request shows that the process hangs.
+        while not ray.wait([call], timeout=LIVENESS_INTERVAL_S)[0]:
+            get_result(gateway.versions.remote(), timeout)
         return get_result(call)
+    except GetTimeoutError:
+        raise EnvironmentProblem(
+            f"nothing was upgraded, because {name!r} has not responded for {timeout:g} s; resume or kill that "
+            "process, and try again"
+        ) from None
     except (RayError, EnvironmentProblem, OSError) as error:
         raise EnvironmentProblem(
             f"nothing was upgraded, because a process of the dry run failed ({describe(error)}); try again"
@@ -114,7 +126,7 @@ def dry_run_on_gateways(gateways: Mapping[str, Any], state: bytes, version: byte
         UsageError: the gateways produced different states.
     """
     pending = {name: gateway.try_upgrade.remote(version, state, timeout) for name, gateway in gateways.items()}
-    outcomes = {name: _dry_run_step(call) for name, call in pending.items()}
+    outcomes = {name: _dry_run_step(name, gateways[name], call, timeout) for name, call in pending.items()}
     # An outcome is the new state's digest (int), an encoded exception (bytes), or why there is neither (str).
     if all(isinstance(outcome, bytes) for outcome in outcomes.values()):
         unpack(next(iter(outcomes.values())))
@@ -145,8 +157,8 @@ def rolling_restart(gateways: Mapping[str, Any], timeout: float) -> None:
         old_pid, running, installed = ray.get(gateway.versions.remote(), timeout=timeout)
         if running != installed == VERSION:
             ray.kill(gateway, no_restart=False)
-            pid, deadline = old_pid, time.monotonic() + timeout
-            while pid == old_pid and time.monotonic() < deadline:
+            pid, deadline = old_pid, monotonic() + timeout
+            while pid == old_pid and monotonic() < deadline:
                 pid, running, _ = ray.get(gateway.versions.remote(), timeout=timeout)
         if running != VERSION:
             raise EnvironmentProblem(f"{name!r} still runs rayrdma {running}. Install {VERSION} on its node too.")
