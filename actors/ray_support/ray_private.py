@@ -61,6 +61,8 @@ AUTO_INIT = "ray._private.auto_init_hook.auto_init_ray", "ray._private.client_mo
 """If Ray lacks these names, a watch or a lease renewal that runs during ``ray.shutdown()`` may start a new Ray."""
 REMOTE_DECORATOR = "ray._private.worker._make_remote"
 """If Ray lacks this name, ``@ray.remote`` above ``@rayrdma.replicated`` raises Ray's own, less helpful TypeError."""
+KILL = "ray._private.worker.kill"
+"""If Ray lacks this name, ``ray.kill`` rejects a replicated actor's handle, and ends only the proxy of a named one."""
 HAS_WARNED_OF_BLOCKING = "ray._private.worker.blocking_get_inside_async_warned"
 """If Ray lacks this name, it warns once that a waiter or a proxy blocks its event loop, when another thread waits."""
 
@@ -136,6 +138,21 @@ def holds_cpu_while_blocked() -> bool:
         return False
     context = ray.get_runtime_context()
     return context.worker.mode == ray.WORKER_MODE and context.get_actor_id() is None
+
+
+def is_worker() -> bool:
+    """Return whether Ray has started this process to run tasks or an actor."""
+    return bool(getattr(_global_worker(), "mode", None) == ray.WORKER_MODE)
+
+
+def current_task_id() -> object:
+    """Return the id of the task or the actor's call that is running in this thread or coroutine; None in a driver."""
+    return _global_worker().current_task_id if is_worker() else None
+
+
+@cache
+def _global_worker() -> Any:
+    return find(GLOBAL_WORKER)
 
 
 def never_start_ray() -> None:

@@ -10,7 +10,6 @@ import logging
 import math
 import os
 import threading
-import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -20,6 +19,7 @@ from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.waiter_actor import item_of
 from rayrdma.replication.serde.calls import error_in, make_portable, may_have_raised
+from rayrdma.steady_clock import monotonic
 
 WAIT_SLICE_S = 0.1
 """The longest uninterrupted wait. Ray cancels a task by an exception that a thread notices only between waits."""
@@ -38,12 +38,13 @@ class DirectCall:
         is_seen: whether anybody has fetched the outcome. If nobody does, an exception of the method is logged.
         is_sent: whether the leader may have received the call.
         is_cancelled: whether the caller has asked to cancel the call.
+        parent_task: the id of the Ray task that has made the call; None if a driver has.
         ticket: identifies the call in the actor, once it has been suspended there.
     """
 
     __slots__ = (
         *("__weakref__", "_callbacks", "arguments", "dependencies", "is_cancelled", "is_read", "is_seen", "is_sent"),
-        *("method", "outcome", "ref", "ticket"),
+        *("method", "outcome", "parent_task", "ref", "ticket"),
     )
 
     def __init__(self, ref: ActorRef, method: str = "", arguments: bytes = b"", is_read: bool = False) -> None:
@@ -52,6 +53,7 @@ class DirectCall:
         self.ref, self.method, self.arguments, self.is_read = ref, method, arguments, is_read
         self.dependencies: dict[int | str | None, ray.ObjectRef] | None = None
         self.ticket: int | None = None
+        self.parent_task: object = None
         self._callbacks: list[Callable[[], object]] = []
 
     def finish(self, outcome: bytes | BaseException) -> None:
@@ -142,8 +144,8 @@ def wait_for_any(calls: Sequence[DirectCall], timeout: float) -> None:
 
 def wait_for(call: DirectCall, timeout: float | None) -> None:
     """Block until a call has finished, and raise GetTimeoutError after ``timeout`` seconds."""
-    deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+    deadline = monotonic() + (math.inf if timeout is None else timeout)
     while call.outcome is None:
-        if (left := deadline - time.monotonic()) <= 0:
+        if (left := deadline - monotonic()) <= 0:
             raise GetTimeoutError(f"the actor did not respond within {timeout} seconds")
         wait_for_any((call,), min(left, WAIT_SLICE_S))

@@ -26,6 +26,7 @@ from rayrdma.actors.objects.direct.channel import Channel
 from rayrdma.actors.objects.direct.sender import sender
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.ray_calls import has_object_refs
+from rayrdma.actors.ray_support.ray_private import current_task_id
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.coroutines.protocol import CallCancelled, CallSuspended
 from rayrdma.replication.coroutines.scheduler import TOO_MANY_CALLS
@@ -90,6 +91,7 @@ class HandleQueue:
             dependencies[None], arguments = ray.put(arguments), b""
         call = DirectCall(ref, method, arguments, ref.spec.skips_log(method))
         call.dependencies = dependencies or None
+        call.parent_task = current_task_id()
         return self._post(call, recover)
 
     def barrier(self, ref: ActorRef, recover: Recover) -> DirectCall:

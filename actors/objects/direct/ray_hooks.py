@@ -53,6 +53,13 @@ def _deserialize(real: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
     return forwarded.get(ref.binary(), ref) if forwarded else ref
 
 
+def _on_task_cancelled(real: Callable[..., None], error: Any, *args: Any, **kwargs: Any) -> None:
+    """Cancel the calls of a cancelled task. Ray creates this error in the task's process, with the task's id."""
+    real(error, *args, **kwargs)
+    if error.task_id is not None:
+        sender.cancel_calls_of(error.task_id)
+
+
 def _disconnect(real: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
     try:
         sender.disconnect()
@@ -67,6 +74,7 @@ HOOKS: dict[str, Callable[..., Any]] = {
     "ray._private.worker.wait": waiting.wait,
     "ray._private.worker.cancel": waiting.cancel,
     "ray._private.worker.disconnect": _disconnect,
+    "ray.exceptions.TaskCancelledError.__init__": _on_task_cancelled,
     "ray._private.serialization._object_ref_deserializer": _deserialize,
     "ray._common.signature.flatten_args": _with_real_arguments,
     "ray.cross_language._format_args": _with_real_arguments,

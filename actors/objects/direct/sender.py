@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import time
 from collections.abc import Coroutine
 from typing import Any
@@ -21,13 +22,15 @@ from rayrdma.actors.objects.direct.channel import Channel
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.waiter_actor import collect_result, submit_tick
-from rayrdma.actors.ray_support.ray_private import never_start_ray
+from rayrdma.actors.ray_support.ray_private import is_worker, never_start_ray
 from rayrdma.process_state import per_process
 from rayrdma.replication.coroutines.protocol import CallCancelled
 from rayrdma.replication.serde.calls import raised_in
+from rayrdma.steady_clock import monotonic
 
 EXIT_TIMEOUT_S, UNSENT_EXIT_TIMEOUT_S, EXIT_POLL_S = 2.0, 10.0, 0.002
-"""How long a process that disconnects from Ray waits for the next response: if it has sent all calls, and if not."""
+"""How long a driver that disconnects from Ray waits for the next response: if it has sent all calls, and if not."""
+DRAIN_POLL_S = 0.02
 CANCEL_RETRY_S = 0.5
 """The pause before a cancellation that the actor has refused is sent again."""
 MIN_PRUNE_THRESHOLD = 16
@@ -94,6 +97,13 @@ class Sender(LoopThread):
         """Cancel a call if it has not been sent or is suspended. Otherwise it keeps its result. Any thread may call."""
         self.post(self._cancel, call)
 
+    def cancel_calls_of(self, task_id: object) -> None:
+        """Cancel the calls that a Ray task has made, as `cancel` does. Any thread may call this."""
+        if self.channels:
+            for call in (*self._unanswered(), *self._suspended.copy()):
+                if call.parent_task == task_id:
+                    self.cancel(call)
+
     def _cancel(self, call: DirectCall) -> None:
         if call.outcome is None and not call.is_cancelled:
             call.is_cancelled = True
@@ -113,16 +123,29 @@ class Sender(LoopThread):
         """Send the remaining calls, and fail those that do not finish. Call this before Ray disconnects."""
         if not self.channels or self.is_current:
             return
+        if is_worker():
+            self._drain()
+        else:
+            self._wait_while_responses_arrive()
+        self.run(self._fail_unfinished()).result()
+
+    def _drain(self) -> None:
+        """Wait for all calls, as a worker does for its tasks. They may belong to a task that has already succeeded."""
+        # If it has lost its parent, Ray has ended on this node, and nobody would stop this process.
+        parent = os.getppid()
+        while (self._unanswered() or self._suspended) and os.getppid() == parent:
+            time.sleep(DRAIN_POLL_S)
+
+    def _wait_while_responses_arrive(self) -> None:
         remaining, answered_at = -1, 0.0
         while count := sum(len(channel.unanswered) for channel in self.channels.copy().values()):
             if count < remaining or remaining < 0:
-                remaining, answered_at = count, time.monotonic()
-            elif (silent_s := time.monotonic() - answered_at) > EXIT_TIMEOUT_S and (
+                remaining, answered_at = count, monotonic()
+            elif (silent_s := monotonic() - answered_at) > EXIT_TIMEOUT_S and (
                 silent_s > UNSENT_EXIT_TIMEOUT_S or all(call.is_sent for call in self._unanswered())
             ):
                 break
             time.sleep(EXIT_POLL_S)
-        self.run(self._fail_unfinished()).result()
 
     def _unanswered(self) -> list[DirectCall]:
         calls = (call for channel in self.channels.copy().values() for call in channel.unanswered.copy())
