@@ -1,6 +1,9 @@
 """Rejects values that a replicated actor cannot keep: ObjectRefs, and handles of Ray actors if it is stored.
 
 Ray frees the value of an ObjectRef when the process that owns it exits, and no Ray actor outlives its cluster.
+
+Ray does not count a handle that a replicated actor holds. The process that passes one therefore keeps it, as it does
+with any handle that ``ray.cloudpickle`` has serialized outside a task's arguments.
 """
 
 from __future__ import annotations
@@ -12,9 +15,13 @@ import ray
 from ray.actor import ActorHandle
 
 from rayrdma.model.errors import UsageError
+from rayrdma.process_state import per_process
 from rayrdma.replication.serde.payloads import mentions
 from rayrdma.replication.serde.pickling import CloudPickler
 from rayrdma.replication.serde.state import state_pieces
+from rayrdma.replication.state_machine.context import in_replicated_method
+
+_passed_handles: set[Any] = per_process(set)
 
 
 def check_no_transient_refs(value: Any, data: bytes, where: str, stored: bool = False, hint: str = "") -> None:
@@ -29,7 +36,7 @@ def check_no_transient_refs(value: Any, data: bytes, where: str, stored: bool = 
         UsageError: the value contains an ObjectRef, or is stored and contains an actor handle.
     """
     # Searching the pickle for these class names is fast, and spares most values the slower traversal.
-    if mentions(data, b"ObjectRef") or (stored and mentions(data, b"ActorHandle")):
+    if mentions(data, b"ObjectRef") or mentions(data, b"ActorHandle"):
         state_pieces(value, partial(ReferenceChecker, where, stored, hint))
 
 
@@ -52,4 +59,7 @@ class ReferenceChecker(CloudPickler):
                 f"{self._where} contains the handle of a Ray actor, which would not survive a restart of the cluster; "
                 "pass the actor's name instead"
             )
+        # A replica only passes on what a caller has given it, and its copy of a handle keeps nothing alive.
+        if isinstance(part, ActorHandle) and not in_replicated_method():
+            _passed_handles.add(part)
         return super().reducer_override(part)
