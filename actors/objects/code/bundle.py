@@ -15,14 +15,13 @@ import re
 import sys
 import time
 import zlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from enum import Enum
 from functools import cache
 from hashlib import blake2b
-from importlib.machinery import ExtensionFileLoader, ModuleSpec, PathFinder
+from importlib.machinery import ExtensionFileLoader
 from importlib.util import resolve_name
 from inspect import getattr_static, getclosurevars, unwrap
-from pkgutil import get_importer
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
@@ -31,16 +30,15 @@ import msgspec
 
 from rayrdma.actors.objects.code.captured_values import captured_digest, dumps_current, with_content_class_id
 from rayrdma.actors.objects.code.class_inspection import Returns, async_methods_of, returns_of
-from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.actors.objects.code.packages import bundled_package, find_spec, is_user_module, package_of
+from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.interface import CodeUnavailable
+from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.pickling import is_importable
 from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.serde.values import MSGPACK_TYPES
 
-INSTALL_DIRECTORIES = ("site-packages", "dist-packages")
-"""The directories of installed packages. A module in one is bundled only if the actor's class is in its package."""
 LARGE_PICKLE_BYTES = 1 << 14
 """The pickle size from which it is faster to filter out installed modules first than to search for every name."""
 
@@ -101,7 +99,7 @@ _read_modules = msgspec.msgpack.Decoder(dict[str, ModuleSource]).decode
 
 
 def bundle_class(
-    cls: type, methods: Mapping[str, bool], value: Any = None, others: Iterable[str] = (), current: bool = False
+    cls: type, methods: Mapping[str, bool], value: Any = None, others: Collection[str] = (), current: bool = False
 ) -> ClassCode:
     """Bundle a class as this process has loaded it, together with the user's modules that it needs.
 
@@ -113,7 +111,7 @@ def bundle_class(
     Raises:
         EnvironmentProblem: a module's file was changed after this process imported it.
     """
-    own, written = _package(cls.__module__), _ScriptSource(cls)
+    own, written = bundled_package(cls, others), _ScriptSource(cls)
     for name in (cls.__module__, *written.imports):
         if _loaded_without_source(name, own):
             cloudpickle.register_pickle_by_value(sys.modules[name])
@@ -121,6 +119,8 @@ def bundle_class(
     packed = dumps_current(cls) if current else dump_with_code(cls)
     _collect_sources([*_modules_named_in(packed, own), cls.__module__, *written.imports], own, modules)
     meaning = {name: _ast_digest(_parse_without_docstrings(source.text)) for name, source in sorted(modules.items())}
+    if not own and (source := _read_source(cls.__module__)) is not None:  # an upgrade must notice another version
+        meaning[cls.__module__] = _ast_digest(_parse_without_docstrings(source.text))
     _collect_sources([*_modules_named_in(dump_with_code(value), own), *others], own, modules)
     version = blake2b(ENCODE((cls.__qualname__, meaning, written.digests)), digest_size=8).hexdigest()
     sources, captured = zlib.compress(ENCODE(modules)), captured_digest(cls, packed, current)
@@ -140,9 +140,15 @@ def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) ->
 
     Raises:
         EnvironmentProblem: a module's file was changed after this process imported it.
+        UsageError: the class is another version of a library's class.
     """
     old = before.modules
     code = bundle_class(cls, methods, others=old, current=True)
+    if not bundled_package(cls, old) and code.kind == before.kind and code.version != before.version:
+        raise UsageError(
+            f"{cls.__name__} is part of the library {package_of(cls.__module__)}, which is not shipped with an actor; "
+            "install the new version on all nodes, and move the actor to a new cluster"
+        )
     if code.version != before.version or before.migration not in (None, code.migration):
         return code
     texts = [(old[name].text, source.text) for name, source in code.modules.items() if name in old]
@@ -174,7 +180,7 @@ def user_modules_in(pickled: bytes, cls: type) -> tuple[str, ...]:
     words = set(re.findall(rb"[\w.]+", pickled))
     # In a pickle, the byte before a name holds its length and may look like a letter, so also try without it.
     named = {name.decode() for word in words for name in (word, word[1:])} & sys.modules.keys()
-    return tuple(sorted(name for name in named if _is_user_module(name, _package(cls.__module__))))
+    return tuple(sorted(name for name in named if is_user_module(name, bundled_package(cls))))
 
 
 def check_same_modules(code: ClassCode) -> None:
@@ -205,63 +211,18 @@ def _modules_named_in(pickled: bytes, own: str) -> Iterator[str]:
     """Yield the loaded modules whose names occur in a pickle. For a large pickle, yield only the user's."""
     if len(pickled) < LARGE_PICKLE_BYTES:
         return (name for name in sorted(sys.modules) if name.encode() in pickled)
-    return (name for name in sorted(sys.modules) if _is_user_module(name, own) and name.encode() in pickled)
+    return (name for name in sorted(sys.modules) if is_user_module(name, own) and name.encode() in pickled)
 
 
 def _collect_sources(names: list[str], own: str, modules: dict[str, ModuleSource]) -> None:
     """Add to ``modules`` the sources of the user's modules among ``names``, and of those that they import in turn."""
     for name in names:  # the loop appends each module's parent package and imports to the list
-        if name not in modules and _is_user_module(name, own) and (source := _read_source(name)) is not None:
+        if name not in modules and is_user_module(name, own) and (source := _read_source(name)) is not None:
             modules[name] = source
             names += [
                 name.rpartition(".")[0],
                 *_imports(_parse_without_docstrings(source.text), name, source.folders is not None),
             ]
-
-
-def _package(module: str) -> str:
-    return module.partition(".")[0]
-
-
-def _is_user_module(name: str, own: str) -> bool:
-    """Return whether a module is the user's, and so is bundled: not part of Python, rayrdma or an installed package.
-
-    Args:
-        own: the top-level package of the actor's class, which is bundled even if it is installed.
-    """
-    package = _package(name)
-    if package in ("", "__main__", "__mp_main__", "rayrdma") or package in sys.stdlib_module_names:
-        return False
-    spec = _find_spec(name)
-    paths = [spec.origin or "", *(spec.submodule_search_locations or ())] if spec else []
-    return spec is not None and (
-        package == own or not any(folder in path for folder in INSTALL_DIRECTORIES for path in paths)
-    )
-
-
-def _find_spec(name: str) -> ModuleSpec | None:
-    """Return a module's import spec without importing anything, or None if the module cannot be found."""
-    if (module := sys.modules.get(name)) is not None:
-        return getattr(module, "__spec__", None)
-    parent = name.rpartition(".")[0]
-    if not parent:
-        return PathFinder.find_spec(name)
-    parent_spec = _find_spec(parent)
-    folders = parent_spec.submodule_search_locations if parent_spec else None
-    return None if folders is None else _find_in_folders(name, folders)
-
-
-def _find_in_folders(name: str, folders: Iterable[str]) -> ModuleSpec | None:
-    """Return a submodule's spec. `PathFinder` fails for a namespace package whose parent has not been imported."""
-    portions: list[str] = []
-    for finder in filter(None, map(get_importer, folders)):
-        if (spec := finder.find_spec(name)) is not None:
-            if spec.loader is not None:
-                return spec
-            portions += spec.submodule_search_locations or ()
-    namespace = ModuleSpec(name, None)
-    namespace.submodule_search_locations = portions
-    return namespace if portions else None
 
 
 def _read_source(name: str) -> ModuleSource | None:
@@ -270,7 +231,7 @@ def _read_source(name: str) -> ModuleSource | None:
     Raises:
         EnvironmentProblem: the module's file was changed after this process imported it.
     """
-    spec = _find_spec(name)
+    spec = find_spec(name)
     if spec is None:
         return None
     folders = None if spec.submodule_search_locations is None else tuple(spec.submodule_search_locations)
@@ -294,14 +255,12 @@ def _read_source(name: str) -> ModuleSource | None:
 def _loaded_without_source(name: str, own: str) -> bool:
     """Return whether a module exists only in this process's memory, so that it must be pickled by value."""
     module = sys.modules.get(name)
-    if module is None or _package(name) in ("__main__", "rayrdma") or _package(name) in sys.stdlib_module_names:
+    if module is None or package_of(name) in ("__main__", "rayrdma") or package_of(name) in sys.stdlib_module_names:
         return False
     spec = getattr(module, "__spec__", None)
     if spec is None:
         return True
-    return (
-        _is_user_module(name, own) and not isinstance(spec.loader, ExtensionFileLoader) and _read_source(name) is None
-    )
+    return is_user_module(name, own) and not isinstance(spec.loader, ExtensionFileLoader) and _read_source(name) is None
 
 
 def _modified_since_start(file: str) -> bool:
@@ -441,7 +400,7 @@ class _ScriptSource:
         self.imports: list[str] = []
         if unwritten := _values_without_source(cls):
             self.digests[""] = digest(unwritten).to_bytes(8, "big")
-        if _package(cls.__module__) not in ("__main__", "__mp_main__"):
+        if package_of(cls.__module__) not in ("__main__", "__mp_main__"):
             return
         methods = [unwrap(value) for value in vars(cls).values() if callable(value)]
         files = {value.__code__.co_filename for value in methods if isinstance(value, FunctionType)}
