@@ -11,7 +11,7 @@ from typing import Any, TypeAlias
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.call_table import MAX_SUSPENDED_CALLS
 from rayrdma.replication.serde.awaitables import PRIMITIVE_TYPES
-from rayrdma.replication.serde.values import used_globals
+from rayrdma.replication.serde.definitions import used_globals
 from rayrdma.replication.state_machine.methods import (
     async_method,
     function_of,

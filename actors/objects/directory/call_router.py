@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import time
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
@@ -50,7 +49,13 @@ from rayrdma.replication.consensus.interface import CLASS_VERSION, TICK
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallSuspended, Tick
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.context import call_within_pool, forbid_call_in_method, in_replicated_method
+from rayrdma.replication.state_machine.context import (
+    call_within_pool,
+    current_context,
+    forbid_call_in_method,
+    in_replicated_method,
+)
+from rayrdma.steady_clock import monotonic
 
 T = TypeVar("T")
 VERSION_READ_TIMEOUT_S = 2.0
@@ -108,7 +113,8 @@ class CallRouter:
             repeatable: whether the method is safe to execute twice even though it is a command.
         """
         if in_replicated_method():
-            return unpack(call_within_pool(self.ref.name, self.ref.method_suffix[1:], method, pack(args, kwargs)))
+            packed = call_within_pool(self.ref.name, self.ref.method_suffix[1:], method, pack(args, kwargs))
+            return unpack(packed, type(current_context().value))
         router, failed, first_ref = self, None, self.ref
         if sender.channels and not stale:
             timeout = self._wait_for_sender(timeout)
@@ -146,7 +152,7 @@ class CallRouter:
         callers, spec = ref.callers, ref.spec
         if ray_calls.pending and not stale:
             timeout = ray_calls.wait(spec.origin, timeout, self)
-        deadline = None if timeout is None else time.monotonic() + timeout
+        deadline = None if timeout is None else monotonic() + timeout
         try:
             if callers is None or has_object_refs(args, kwargs) or self.remote_calls.any_in_flight:
                 return self._call_through_ray(method, args, kwargs, deadline)
@@ -298,7 +304,7 @@ class CallRouter:
         """Wait for the direct ``.remote()`` calls that another call must not overtake. Return the remaining timeout."""
         if not (sender.channels and self._queue.is_busy(ref := self.ref) and ref.callers is not None):
             return timeout
-        deadline = None if timeout is None else time.monotonic() + timeout
+        deadline = None if timeout is None else monotonic() + timeout
         self._queue.wait(ref, self._find_again, timeout)
         return seconds_until(deadline)
 
@@ -434,9 +440,9 @@ class CallRouter:
         """
         if self.ref.spec.storage is None:
             return
-        if time.monotonic() > self._last_used + PROBE_AFTER_IDLE_S and not self.remote_calls.any_in_flight:
+        if monotonic() > self._last_used + PROBE_AFTER_IDLE_S and not self.remote_calls.any_in_flight:
             self.with_recovery(lambda router: probe(router.ref, timeout), True, timeout)
-        self._last_used = time.monotonic()
+        self._last_used = monotonic()
 
     async def _probe_if_idle_async(self, repeatable: bool) -> None:
         """Run `probe_if_idle` for an event loop. Later calls wait for the probe, so that they keep their order."""
@@ -444,8 +450,8 @@ class CallRouter:
         if not order.probing:
             if repeatable:
                 return
-            if time.monotonic() <= self._last_used + PROBE_AFTER_IDLE_S:
-                self._last_used = time.monotonic()
+            if monotonic() <= self._last_used + PROBE_AFTER_IDLE_S:
+                self._last_used = monotonic()
                 return
         order.probing += 1
         try:
@@ -456,6 +462,6 @@ class CallRouter:
 
     async def _probe_in_thread(self, repeatable: bool) -> None:
         is_needed = not repeatable and self.ref.spec.storage is not None
-        while is_needed and time.monotonic() > self._last_used + PROBE_AFTER_IDLE_S:
+        while is_needed and monotonic() > self._last_used + PROBE_AFTER_IDLE_S:
             with contextlib.suppress(GetTimeoutError):
                 return await in_new_thread(self.probe_if_idle, ASYNC_PROBE_TIMEOUT_S)

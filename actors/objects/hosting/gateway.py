@@ -72,7 +72,7 @@ from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.serde.calls import make_portable
+from rayrdma.replication.serde.calls import make_portable, portable_value
 from rayrdma.replication.state_machine.interruption import expect_exit_from_methods
 from rayrdma.transports.service import FrameHandler
 from rayrdma.transports.tcp import TcpServer
@@ -527,7 +527,7 @@ def portable_result(response: Any, is_packed: bool = False) -> Any:
     if is_packed and isinstance(response, bytes):
         return response
     try:
-        return result(response)
+        return portable_value(result(response), response if isinstance(response, bytes) else None)
     except Exception as error:
         make_portable(error, response)
         raise

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pickle
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from traceback import walk_tb
 from types import FrameType
@@ -18,8 +18,9 @@ from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.model.source_location import protocol_source_location
 from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
-from rayrdma.replication.serde.payloads import ranges_without_payloads
-from rayrdma.replication.serde.values import MSGPACK_TYPES, PICKLE_PREFIX, dump, load
+from rayrdma.replication.serde.payloads import mentions, ranges_without_payloads
+from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE
+from rayrdma.replication.serde.values import MSGPACK_TYPES, PICKLE_PREFIX, dump, load, load_received
 
 NO_ARGUMENTS = ENCODE(((), {}))
 """The packed form of an empty argument list. All arguments that are packed as MessagePack share its first byte."""
@@ -83,26 +84,29 @@ def largest_number(arguments: bytes) -> int:
     )
 
 
-def unpack(answer: bytes) -> Any:
+def unpack(answer: bytes, kind: type | None = None) -> Any:
     """Return the value in a packed result, or raise the exception in it.
 
     Equal results need not have equal bytes. For example, a set is packed in the order that it has in that process.
+
+    Args:
+        kind: as in `load_received`.
     """
     try:
-        value = load(answer)
+        value = load_received(answer, kind)
     except Exception as error:
         raise load_error_type(error)(
             f"the call was executed, but this process cannot load its result: {error}; install the result's classes "
             "here, or make the method return plain values"
         ) from None
     if isinstance(value, Raised):
-        raise _exception(value)
+        raise _exception(value, kind)
     return value
 
 
-def _exception(record: Raised) -> Exception:
+def _exception(record: Raised, kind: type | None = None) -> Exception:
     try:
-        error = pickle.loads(record.error)
+        error = load_received(record.error, kind)
     except Exception:  # many exceptions can be pickled but not unpickled
         error = None
     return error if isinstance(error, Exception) else MethodError(record.text)
@@ -121,7 +125,34 @@ def make_portable(error: BaseException, answer: object = None) -> None:
         return
     with suppress(UsageError):  # if we cannot pickle it either, let Ray report the problem
         data = dump(error, "it")
-        vars(error)["__reduce_ex__"] = lambda protocol: (load, (data,))
+        vars(error)["__reduce_ex__"] = lambda protocol: (unpack, (data,))
+
+
+class PortableResult:
+    """A packed result that only the caller unpacks. Ray's pickler would give its classes other identities.
+
+    Ray iterates over it if the call has ``num_returns``.
+    """
+
+    def __init__(self, packed: bytes) -> None:
+        self._packed = packed
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return unpack, (self._packed,)
+
+    def __len__(self) -> int:
+        return len(unpack(self._packed))
+
+    def __iter__(self) -> Iterator[PortableResult]:
+        return (PortableResult(dump(item, "the result")) for item in unpack(self._packed))
+
+
+def portable_value(value: Any, packed: bytes | None = None) -> Any:
+    """Return what a Ray actor returns in place of a method's result, given that result and, if known, its pickle."""
+    if type(value) in MSGPACK_TYPES:
+        return value
+    packed = packed or dump(value, "the result")
+    return PortableResult(packed) if mentions(packed, CLASS_BY_VALUE) else value
 
 
 def may_import(data: bytes) -> bool:
@@ -134,10 +165,10 @@ def small_object_bytes(data: bytes) -> int:
     return sum(stop - start for start, stop in ranges_without_payloads(data)) if data[:1] == PICKLE_PREFIX else 0
 
 
-def pack_with_result(arguments: tuple[Sequence[Any], dict[str, Any]], result: Any) -> bytes:
+def pack_with_result(arguments: tuple[Sequence[Any], dict[str, Any]], result: Any, kind: type) -> bytes:
     """Pack the arguments of a message's ``then`` callback, adding the message's result or exception as the last one."""
     args, kwargs = arguments
-    return pack((*args, _exception(result) if isinstance(result, Raised) else result), kwargs)
+    return pack((*args, _exception(result, kind) if isinstance(result, Raised) else result), kwargs)
 
 
 def may_have_raised(answer: bytes) -> bool:

@@ -18,7 +18,9 @@ from weakref import WeakSet
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.event_loop.origins import name_of
-from rayrdma.replication.serde.pickling import CloudPickler, is_importable
+from rayrdma.replication.serde.definitions import is_importable
+from rayrdma.replication.serde.pickling import CloudPickler
+from rayrdma.replication.serde.script_classes import successor_of
 from rayrdma.replication.serde.state import state_pieces
 
 
@@ -87,7 +89,8 @@ def _read(data: bytes, kind: type, others: list[type]) -> Any:
             refer to.
     """
     named = dict(_referenced_names(kind))
-    token = _CLASSES.set([kind, *(_counterpart(named, each) for each in others)])
+    successors = [(successor_of(each, kind), each) for each in others]
+    token = _CLASSES.set([kind, *(_counterpart(named, old) if new is None else new for new, old in successors)])
     try:
         return pickle.loads(data)
     finally:

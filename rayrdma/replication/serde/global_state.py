@@ -13,9 +13,10 @@ from random import Random
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
+from rayrdma.replication.serde.definitions import global_names
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.refusals import warn_safely
-from rayrdma.replication.serde.values import MSGPACK_TYPES, global_names
+from rayrdma.replication.serde.values import MSGPACK_TYPES
 
 MAX_COMPARED_ITEMS = 1000
 """How many items of a container are compared. A global may be a large table, and checks are frequent."""

@@ -11,8 +11,8 @@ from typing import Any
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde import pickling
 from rayrdma.replication.serde.collector import without_collections
+from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.pickling import is_importable
 from rayrdma.replication.serde.state import PICKLERS
 from rayrdma.replication.serde.values import check_copyable, dump_state, load, load_own
 

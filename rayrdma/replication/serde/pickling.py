@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import copyreg
 import pickle
-import sys
 from collections.abc import Callable, Container, Mapping
 from io import BytesIO
 from types import FunctionType
@@ -18,6 +17,7 @@ from typing import Any, ClassVar, TypeAlias
 import cloudpickle
 
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
+from rayrdma.replication.serde.script_classes import assign_id
 
 Reducers: TypeAlias = Mapping[type, Callable[[Any], Any] | None]
 
@@ -85,6 +85,8 @@ class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
             return reduced
         if type(part) in METHOD_TYPES:
             return reduce_generator_function(part)
+        if issubclass(type(part), type):
+            assign_id(part)
         return _reduce_exception(part) if isinstance(part, BaseException) else super().reducer_override(part)
 
 
@@ -92,14 +94,6 @@ def is_ordinary(kind: type) -> bool:
     """Return whether these picklers leave a type's instances to pickle, unless it has one of their ``reducers``."""
     is_proxy = any("__class__" in vars(base) for base in kind.__mro__[:-1])
     return not (is_proxy or kind in METHOD_TYPES or issubclass(kind, type | FunctionType | BaseException))
-
-
-def is_importable(kind: type | FunctionType) -> bool:
-    """Return whether a class or function can be imported by its name, so that it need not be pickled by value."""
-    found: Any = sys.modules.get(kind.__module__) if kind.__module__ != "__main__" else None
-    for name in kind.__qualname__.split("."):
-        found = getattr(found, name, None)
-    return found is kind
 
 
 def dumps(value: Any, new_pickler: Any = CloudPickler, reducers: Reducers | None = None) -> bytes:

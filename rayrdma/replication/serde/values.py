@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import copyreg
-import dis
 import pickle
 import sys
 from collections.abc import Callable, Sequence
 from functools import _lru_cache_wrapper, cached_property, lru_cache
 from itertools import islice
-from types import CodeType, FunctionType
+from types import FunctionType
 from typing import Any, NamedTuple
 
 import cloudpickle
@@ -18,6 +17,7 @@ import msgspec
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Piece
 from rayrdma.replication.serde.collector import without_collections
+from rayrdma.replication.serde.definitions import is_importable, used_globals
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.frames import is_pandas
 from rayrdma.replication.serde.paths import named_parts
@@ -26,12 +26,12 @@ from rayrdma.replication.serde.pickling import (
     Pickler,
     Reducers,
     dumps,
-    is_importable,
     load_keeping_classes,
     load_repairing,
     recreate_exception,
 )
 from rayrdma.replication.serde.refusals import CannotKeep
+from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, ReceivingUnpickler
 from rayrdma.replication.serde.state import PICKLERS, NewPickler, portable_pieces
 from rayrdma.replication.serde.state_parts import reducer_for
 
@@ -102,6 +102,17 @@ def load(data: bytes) -> Any:
     return pickle.loads(data) if data[:1] == PICKLE_PREFIX else _decode(data)
 
 
+def load_received(data: bytes, kind: type | None = None) -> Any:
+    """Load arguments or a result, with the receiver's own versions of a script's classes.
+
+    Args:
+        kind: the class of the actor that receives the value; None if a caller does.
+    """
+    if data[:1] != PICKLE_PREFIX:
+        return _decode(data)
+    return ReceivingUnpickler(data, kind).load() if mentions(data, CLASS_BY_VALUE) else pickle.loads(data)
+
+
 def load_own(data: bytes) -> Any:
     """Load what this process has just dumped. `load` would give a script's classes methods with frozen globals."""
     return load_keeping_classes(data) if data[:1] == PICKLE_PREFIX else _decode(data)
@@ -162,7 +173,8 @@ def find_copy_problem(value: Any, is_strict: bool = False) -> CopyProblem | None
     seen = {id(value)}
     for name, part, problem in found:  # breadth-first: the loop appends to the list
         kind: type = type(part)
-        is_opaque = reducer_for(kind) or is_pandas(kind)  # the private attributes of those explain nothing
+        # The private attributes of these explain nothing.
+        is_opaque = reducer_for(kind) or is_pandas(kind) or hasattr(kind, "__array_interface__")
         parts = () if is_opaque else named_parts(name, part)
         problems = ((*inner, _copy_error(inner[1], is_strict)) for inner in parts)
         failing = [*islice(((path, inner, why) for path, inner, why in problems if why), MAX_INSPECTED_PARTS)]
@@ -191,18 +203,6 @@ def check_globals(cls: type) -> None:
                     f"{function.__qualname__} uses the global {name}, which cannot be copied to other replicas: "
                     f"{problem.cause}; create it in the method, or move it to another module and write module.{name}"
                 )
-
-
-def used_globals(function: FunctionType) -> dict[str, Any]:
-    """Return the globals that a function refers to, sorted by name."""
-    namespace = function.__globals__
-    return {name: namespace[name] for name in sorted(global_names(function.__code__) & namespace.keys())}
-
-
-def global_names(code: CodeType) -> set[str]:
-    """Return the names of the globals that some code, including nested functions, reads or sets."""
-    names = {step.argval for step in dis.get_instructions(code) if step.opname.endswith(("_GLOBAL", "LOAD_NAME"))}
-    return names.union(*(global_names(inner) for inner in code.co_consts if isinstance(inner, CodeType)))
 
 
 def _copy_error(value: Any, is_strict: bool = False) -> CopyProblem | None:

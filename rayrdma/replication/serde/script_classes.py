@@ -1,0 +1,198 @@
+"""Keeps the identity of the classes that a script or a notebook defines, across processes and across its runs.
+
+cloudpickle ships such a class by value, under a random id. In the script's next run it would be another class, so that
+equal enum members and dataclasses would compare unequal. Two rules prevent that:
+
+* A class's id consists of a hash of its name and a hash of its definition. Equal definitions thus load as one class.
+* An argument or a result uses the receiver's class of the same name, as it would if the class were in a module. An
+  actor has the classes that its code refers to. A caller has those of its own script.
+"""
+
+from __future__ import annotations
+
+import pickle
+import secrets
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from enum import Enum
+from functools import lru_cache, partial
+from hashlib import blake2b
+from inspect import getattr_static
+from io import BytesIO
+from types import FunctionType
+from typing import Any, TypeAlias
+
+from cloudpickle import cloudpickle
+
+from rayrdma.replication.serde.definitions import decompose_definition, defined_attributes, is_by_value
+from rayrdma.replication.serde.digest import digest
+
+CLASS_BY_VALUE = b"_make_skeleton_"
+"""Occurs in every pickle that contains a class."""
+SCRIPT_MODULES = "__main__", "__mp_main__"
+ID_PREFIX = "script"
+NAME_KEY_CHARS = len(ID_PREFIX) + 10
+"""The length of a *name key*: the start of an id, which depends only on the class's qualified name."""
+_CACHES = frozenset({"__annotations__", "__annotations_cache__", "__annotate_func__", "__msgspec_cache__"})
+"""The attributes that a class gets or loses while it is used or copied."""
+Table: TypeAlias = dict[str, list[type]]
+"""The classes of a receiver by their name keys. The preferred one comes last."""
+
+
+def _is_of_script(cls: type) -> bool:
+    # Each call of a function creates another class, which its name does not identify.
+    return cls.__module__ in SCRIPT_MODULES and "<locals>" not in cls.__qualname__
+
+
+def assign_id(cls: type) -> None:
+    """Give a script's class its id, unless it has one. Call this before cloudpickle would choose a random one."""
+    if _is_of_script(cls) and cls not in cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS:
+        try:
+            definition = digest(cls, _decompose)
+        except Exception:  # it refers to a value that only cloudpickle can traverse; its name still identifies it
+            definition = secrets.randbits(64)
+        class_id = f"{_key_of_name(cls.__qualname__)}{definition:016x}"
+        with cloudpickle._DYNAMIC_CLASS_TRACKER_LOCK:
+            cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS[cls] = class_id
+            cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID[class_id] = cls
+
+
+def _decompose(part: Any) -> tuple[str, Any]:
+    """Return the parts of a definition that do not change while a class is used, or when Ray copies it."""
+    if not (isinstance(part, type) and is_by_value(part)):
+        return decompose_definition(part)
+    attributes = {name: value for name, value in defined_attributes(part).items() if name not in _CACHES}
+    if issubclass(part, Enum):  # its private tables grow with each combination of flags
+        members = {name: member.value for name, member in part.__members__.items()}
+        attributes = members | {name: value for name, value in attributes.items() if type(value) is FunctionType}
+        attributes.pop("_generate_next_value_", None)
+    return "class", [part.__name__, type(part), part.__bases__, attributes]
+
+
+@lru_cache(maxsize=1024)
+def _key_of_name(qualified_name: str) -> str:
+    return f"{ID_PREFIX}{blake2b(qualified_name.encode()).hexdigest()}"[:NAME_KEY_CHARS]
+
+
+def _id_of(cls: type) -> str:
+    return cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS.get(cls, "")  # type: ignore[no-any-return]
+
+
+def _name_key(cls: type) -> str:
+    """Return a class's name key. A copy of a nested class has lost its qualified name, but not its id."""
+    class_id = _id_of(cls)
+    return class_id[:NAME_KEY_CHARS] if class_id.startswith(ID_PREFIX) else _key_of_name(cls.__qualname__)
+
+
+def _table(classes: Iterable[type]) -> Table:
+    table: Table = {}
+    for cls in filter(_is_of_script, classes):
+        table.setdefault(_name_key(cls), []).append(cls)
+    return table
+
+
+@lru_cache(maxsize=256)
+def _classes_of_actor(kind: type) -> Table:
+    """Return the script's classes that are shipped with an actor's class."""
+    found: list[type] = []
+
+    def visit(part: Any) -> tuple[str, Any]:
+        if isinstance(part, type):
+            found.append(part)
+        content: list[Any] = []
+        with suppress(Exception):  # such a value refers to no class that matters
+            content += decompose_definition(part)[1]
+            content += part.__annotations__.values() if type(part) is FunctionType and is_by_value(part) else ()
+        return "", content
+
+    digest(kind, visit)  # only for its traversal
+    return _table(reversed(found))
+
+
+def _classes_of_caller() -> Table:
+    """Return the classes of this process's script. In a task or an actor, Ray has loaded them."""
+    from_ray = getattr(sys.modules.get("ray.cloudpickle.cloudpickle"), "_DYNAMIC_CLASS_TRACKER_BY_CLASS", {})
+    return _table([*from_ray]) | _table(_defined_in(sys.modules["__main__"], ""))
+
+
+def _defined_in(owner: Any, prefix: str) -> Iterator[type]:
+    for name, value in [*vars(owner).items()]:
+        cls = value if issubclass(type(value), type) else _decorated_class(value)
+        if cls is not None and cls.__qualname__ == f"{prefix}{name}" and _is_of_script(cls):
+            yield cls
+            yield from _defined_in(cls, f"{cls.__qualname__}.")
+
+
+def _decorated_class(value: Any) -> type | None:
+    """Return the class that a value stands for, if the value is what ``@rayrdma.replicated`` has made of it."""
+    kind = getattr_static(value, "_kind", None)
+    return kind if issubclass(type(kind), type) else None
+
+
+def successor_of(cls: type, kind: type) -> type | None:
+    """Return the class of the same name that is shipped with the actor's class ``kind``, if there is one."""
+    candidates = _classes_of_actor(kind).get(_name_key(cls), []) if _is_of_script(cls) else []
+    # Upgrades that a release has stored must replay as they ran, and their classes have random ids.
+    return next((each for each in reversed(candidates) if _id_of(each).startswith(ID_PREFIX)), None)
+
+
+class ReceivingUnpickler(pickle.Unpickler):
+    """Loads arguments or a result with the receiver's classes, whose code it leaves unchanged.
+
+    Args:
+        kind: the class of the actor that receives the value; None if a caller does.
+    """
+
+    def __init__(self, data: bytes, kind: type | None) -> None:
+        super().__init__(BytesIO(data))
+        self._is_caller = kind is None
+        self._table = _classes_of_caller() if kind is None else _classes_of_actor(kind)
+        self._own: set[type] = set()
+
+    def find_class(self, module: str, name: str) -> Any:
+        found = super().find_class(module, name)
+        wrappers: dict[str, Callable[..., Any]] = {
+            "_make_skeleton_class": self._make_class,
+            "_make_skeleton_enum": self._make_enum,
+            "_class_setstate": self._fill_class,
+        }
+        return partial(wrappers[name], found) if module == cloudpickle.__name__ and name in wrappers else found
+
+    def _make_class(self, make: Callable[..., type], *args: Any) -> type:
+        _, name, bases, members, class_id, *_ = args
+        own = self._find_own(class_id, members.get("__module__"), name, bases)
+        return make(*args) if own is None else own
+
+    def _make_enum(self, make: Callable[..., type], *args: Any) -> type:
+        bases, _, qualified_name, _, module, class_id, *_ = args
+        own = self._find_own(class_id, module, qualified_name, bases)
+        return make(*args) if own is None else own
+
+    def _fill_class(self, fill: Callable[[type, Any], type], cls: type, state: Any) -> type:
+        return cls if cls in self._own else fill(cls, state)
+
+    def _find_own(self, class_id: str, module: str, name: str, bases: tuple[Any, ...]) -> type | None:
+        if class_id.startswith(ID_PREFIX):
+            key = class_id[:NAME_KEY_CHARS]
+        # A release has pickled this class. An actor must replay such a call as it ran, but a caller need not.
+        elif self._is_caller and module in SCRIPT_MODULES and class_id not in cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID:
+            key = _key_of_name(name)
+        else:
+            return None
+        # Another script may use the name for something else.
+        alike = [cls for cls in self._table.get(key, ()) if _base_names(cls) == _names(bases)]
+        if not alike:
+            return None
+        same = [cls for cls in alike if _id_of(cls) == class_id]
+        own = (same or alike)[-1]
+        self._own.add(own)
+        return own
+
+
+def _base_names(cls: type) -> list[str]:
+    return _names(cloudpickle._get_bases(cls))
+
+
+def _names(bases: Iterable[Any]) -> list[str]:
+    return [str(getattr(base, "__name__", "")) for base in bases]

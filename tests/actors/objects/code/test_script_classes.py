@@ -1,0 +1,125 @@
+"""A script's classes keep their identity in its later runs, in edited versions, and in a notebook."""
+
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+# Executing the cell again is what a second run or a notebook does: it defines equal classes that are other objects.
+PROGRAM = """
+import linecache, sys
+import rayrdma
+from rayrdma.testing import SimulatedCluster
+
+CELL = '''
+import dataclasses, enum
+
+class Stage(enum.Enum):
+    OPEN = 1
+    PAID = 2
+    # more stages
+
+@dataclasses.dataclass(frozen=True)
+class Key:
+    shop: str
+
+class Refused(Exception):
+    pass
+
+class Invoice:
+    class Stage(enum.Enum):
+        DRAFT = 1
+
+def is_paid(stage):
+    return stage is Stage.PAID
+
+class Orders:
+    def __init__(self):
+        self.stages = {Key("first"): Invoice.Stage.DRAFT}
+
+    def mark(self, key, stage):
+        self.stages[key] = stage
+        return len(self.stages), sum(is_paid(each) for each in self.stages.values())
+
+    def stage_of(self, key):
+        return self.stages[key]
+
+    def refuse(self):
+        raise Refused
+'''
+
+def run_cell(source):
+    file = f"<cell {len(linecache.cache)}>"
+    linecache.cache[file] = len(source), None, source.splitlines(True), file
+    exec(compile(source, file, "exec"), globals())
+
+def check(count):
+    assert orders.mark(Key("a"), Stage.PAID) == count
+    assert orders.stage_of(Key("a")) is Stage.PAID
+    assert orders.stage_of(Key("first")) is Invoice.Stage.DRAFT
+    try:
+        orders.refuse()
+    except Refused:
+        pass
+
+with SimulatedCluster() as cluster:
+    run_cell(CELL)
+    orders = rayrdma.replicated(Orders).options(name="orders", pool=sys.argv[1] or None).remote()
+    table = rayrdma.Dict("table")
+    table[Key("a")] = table[Stage.OPEN] = Stage.OPEN
+    check((2, 1))
+
+    run_cell(CELL)
+    check((2, 1))
+    cluster.restart()
+    check((2, 1))
+    table[Key("a")] = table[Stage.OPEN] = Stage.PAID
+    assert len(table) == 2 and table[Key("a")] is Stage.PAID
+
+    run_cell(CELL.replace("# more stages", "SENT = 3").replace("shop: str", "shop: str\\n    def f(self): ..."))
+    check((2, 1))
+    orders.upgrade(Orders)
+    assert orders.mark(Key("b"), Stage.SENT) == (3, 1)
+    cluster.restart()
+    check((3, 1))
+    assert not orders.status().nondeterministic
+"""
+ON_RAY = """
+import enum
+import ray, rayrdma
+
+class Stage(enum.Enum):
+    PAID = 1
+
+@rayrdma.replicated
+class Echo:
+    def echo(self, stage):
+        return stage is Stage.PAID, Stage.PAID
+
+@ray.remote
+def in_a_task(echo):
+    return echo.echo(Stage.PAID) == (True, Stage.PAID)
+
+ray.init()
+echo = Echo.options(name="echo").remote()
+try:
+    assert ray.get(in_a_task.remote(echo))
+    assert ray.get(echo.echo.remote(ray.put(Stage.PAID))) == (True, Stage.PAID)
+    assert ray.get(echo.echo.options(num_returns=2).remote(ray.put(Stage.PAID))) == [True, Stage.PAID]
+    assert ray.get(ray.get_actor("echo").echo.remote(Stage.PAID)) == (True, Stage.PAID)
+finally:
+    echo.stop()
+"""
+
+
+@pytest.mark.parametrize("pool", ["", "pool"])
+def test_a_class_is_the_same_after_its_definition_has_run_again(pool):
+    subprocess.run([sys.executable, "-c", PROGRAM, pool], check=True)
+
+
+@pytest.mark.live
+@pytest.mark.versions
+def test_a_class_is_the_same_on_every_path_through_ray(on_ray):
+    subprocess.run([sys.executable, "-c", ON_RAY], check=True)
