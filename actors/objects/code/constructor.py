@@ -17,6 +17,7 @@ from types import FrameType, FunctionType, ModuleType
 from typing import Any
 
 from rayrdma.actors.objects.code.logging_check import warn_if_logging_is_configured
+from rayrdma.actors.objects.code.settings_check import watching_settings
 from rayrdma.actors.objects.determinism.install import constructing
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.construction import ConstructionLoop
@@ -69,8 +70,16 @@ def construct(
     """
     before = running_threads()
     running = nullcontext() if loop is None or not uses_event_loop(cls) else loop.running(loop)
-    with warn_if_logging_is_configured(cls), _environment(env_vars or {}), constructing() as instances, running:
-        instances.append(value := cls(*args, **kwargs))
+    with (
+        warn_if_logging_is_configured(cls),
+        _environment(env_vars or {}),
+        watching_settings(cls) as configured,
+        constructing() as seeded,
+        running,
+    ):
+        value = cls(*args, **kwargs)
+        configured.append(value)
+        seeded.append(value)
     for thread in running_threads():
         if thread not in before and _refers_to(thread, _mutable_parts(value)):
             raise UsageError(

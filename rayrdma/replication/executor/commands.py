@@ -9,6 +9,8 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import REFUSE
 from rayrdma.replication.serde.class_state import check_class_attributes_unchanged, copy_class_attributes
 from rayrdma.replication.serde.global_state import read_globals, warn_if_globals_changed
+from rayrdma.replication.serde.process_settings import changed_settings, read_settings
+from rayrdma.replication.serde.refusals import warn_safely
 from rayrdma.replication.state_machine.dry_run import pack_refusal
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.replication.state_machine.verifier import MethodNames
@@ -105,10 +107,13 @@ def not_executed(cls: type, method: str, error: UsageError) -> UsageError:
 
 def watch_class(cls: type, info: MethodInfo) -> Callable[[], None]:
     """Return a function that warns if a global has changed since, and raises UsageError if a class attribute has."""
-    attributes, global_values = copy_class_attributes(cls), read_globals(cls)
+    attributes, global_values, settings = copy_class_attributes(cls), read_globals(cls), read_settings()
 
     def check() -> None:
         info.changes_globals = warn_if_globals_changed(cls, global_values)
+        for name, setting in changed_settings(settings).items():
+            info.changes_globals = True
+            warn_safely(f"a method of {cls.__name__} changes {name}, which is not replicated; {setting.remedy}")
         check_class_attributes_unchanged(attributes)
 
     return check

@@ -41,9 +41,11 @@ from rayrdma.replication.serde.calls import (
     pack_with_result,
     unpack,
 )
+from rayrdma.replication.serde.decimal_settings import ActorDecimals
 from rayrdma.replication.serde.digest import cached_property_names, decompose_part, digest
-from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES
-from rayrdma.replication.serde.values import check_copyable, dump, load, load_snapshot
+from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES, mentions
+from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE
+from rayrdma.replication.serde.values import check_copyable, dump, load, load_received, load_snapshot
 from rayrdma.replication.state_machine.background_copy import Fork
 from rayrdma.replication.state_machine.context import enter_context, forbidden_call_error, leave_context
 from rayrdma.replication.state_machine.dry_run import dry_run_read, pack_refusal
@@ -91,6 +93,7 @@ class ActorMachine:
         execution: what the running call has done so far, and whether it is a replay.
         outbox: the actor's outbox.
         pending_at_start: the number of messages that were in the outbox when the running method started.
+        decimals: the decimal context in which the methods run.
         outgoing: the messages that the running method has sent or cancelled so far.
         fork: lets a subclass copy the state in the background; None if this process never forks.
     Raises:
@@ -121,6 +124,7 @@ class ActorMachine:
 
     def _set_state(self, value: Any, version: bytes) -> None:
         self.value, self.version = value, version
+        self.decimals = ActorDecimals(value)
         # The class version and converted state of the last upgrade dry run, which the real upgrade reuses.
         self._prepared_upgrade: tuple[bytes, Any] | None = None
         cls: type = type(value)
@@ -233,6 +237,7 @@ class ActorMachine:
                 arguments = pack_with_result(
                     self._load_arguments(arguments, self.arguments_checked),
                     self._load_arguments(message.answer, self.arguments_checked),
+                    type(self.value),
                 )
         except Exception as error:
             if isinstance(error, CodeUnavailable) or (self.is_interruptible() and find_interruption(error)):
@@ -261,17 +266,26 @@ class ActorMachine:
         args, kwargs = self._load_arguments(arguments, self.arguments_checked and self.moment is not READ_MOMENT)
         if self.version and self.moment is READ_MOMENT:
             check_read_only(self.value, method)
-        if self._run_on_loop is not None and (result := self._run_on_loop(method, arguments, args, kwargs)) is not None:
-            return result
-        return dump((self._methods.get(method) or self._bind_method(method))(*args, **kwargs), "the result")
+        # An upgrade replaces both during the call.
+        value, decimals = self.value, self.decimals
+        outer_context = decimals.enter()
+        try:
+            result = None if self._run_on_loop is None else self._run_on_loop(method, arguments, args, kwargs)
+            if result is not None:
+                return result
+            return dump((self._methods.get(method) or self._bind_method(method))(*args, **kwargs), "the result")
+        finally:
+            decimals.leave(outer_context, value, self.moment is not READ_MOMENT)
 
-    def _load_arguments(self, arguments: bytes, vetted: bool, load: Callable[[bytes], Any] = load) -> Any:
+    def _load_arguments(
+        self, arguments: bytes, vetted: bool, load: Callable[[bytes, type], Any] = load_received
+    ) -> Any:
         if (tried := self._tried) is not None:
             self._tried = None
             if tried[0] is arguments:
                 return tried[1]
         try:
-            return load(arguments)
+            return load(arguments, type(self.value))
         except Exception as error:
             # The leader could load these arguments, so other replicas execute the call and may have acknowledged it.
             # Returning an error here would make this replica diverge.
@@ -293,14 +307,15 @@ class ActorMachine:
         for data in filter(may_import, packed):
             try:
                 with self.method_context(READ_MOMENT):
-                    self._load_arguments(data, False, load if len(data) < MIN_PAYLOAD_BYTES else self._load_and_keep)
+                    is_kept = len(data) >= MIN_PAYLOAD_BYTES and not mentions(data, CLASS_BY_VALUE)
+                    self._load_arguments(data, False, self._load_and_keep if is_kept else load_received)
             except MISSING_CODE_ERRORS as error:
                 return pack_refusal(error)
             except (Exception, SystemExit):
                 pass  # any other error occurs on every replica, and becomes the call's result
         return b""
 
-    def _load_and_keep(self, arguments: bytes) -> None:
+    def _load_and_keep(self, arguments: bytes, _: type) -> None:
         """Load large arguments, and keep them for the call unless their loading may depend on the call's moment."""
         value = (unpickler := DataUnpickler(arguments)).load()
         self._tried = (arguments, value) if unpickler.is_plain_data else None
