@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import logging
 import re
-import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -49,8 +48,10 @@ from rayrdma.replication.consensus.outages import downtime_ns
 from rayrdma.replication.lifecycle.replay import Replay
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass
 from rayrdma.replication.pools.pool_machine import EMPTY_POOL_SNAPSHOT, Pool
+from rayrdma.replication.serde.outside_resources import tolerating_resources
 from rayrdma.replication.state_machine.outcomes import ReplayDiffers, replay_remedy
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot
+from rayrdma.steady_clock import monotonic
 from rayrdma.storage.files import open_storage_files, run_storage_steps
 from rayrdma.storage.journal import SignOfLife, StoredState
 from rayrdma.storage.journal_reader import read_latest_state
@@ -115,6 +116,7 @@ def _pool_name(path: str) -> str:
     return POOL_NAME_PREFIX + "".join(_POOL_DIRECTORY.findall(display_path(path).rpartition("/")[2]))
 
 
+@tolerating_resources()
 def _with_pool(function: Callable[[Pool], T], stored: StoredState, name: str, verify: bool) -> tuple[T]:
     pool, _ = _replay_and_verify(stored, name) if verify else _replay_batches(stored)
     begin_step(LOADING_STEP, STEP_TIMEOUT_S)
@@ -145,9 +147,9 @@ def cached_member_classes(path: str) -> dict[str, str]:
     epochs, heartbeat = sorted(files.execute(Epochs())), read_last_heartbeat(files)
     if path in _member_name_cache:
         (known_epochs, known_heartbeat), read_at, names = _member_name_cache[path]
-        if known_epochs == epochs and (known_heartbeat == heartbeat or time.monotonic() < read_at + NAME_CACHE_TTL_S):
+        if known_epochs == epochs and (known_heartbeat == heartbeat or monotonic() < read_at + NAME_CACHE_TTL_S):
             return names
-    _member_name_cache[path] = (epochs, heartbeat), time.monotonic(), (names := read_member_classes(path))
+    _member_name_cache[path] = (epochs, heartbeat), monotonic(), (names := read_member_classes(path))
     return names
 
 
@@ -200,6 +202,7 @@ def replay_in_subprocess(
     return result
 
 
+@tolerating_resources()
 def replay_pool(
     stored: StoredState, name: str, accept: str = "", without: Sequence[str] = (), packs: bool = True
 ) -> Snapshot:

@@ -28,6 +28,8 @@ from rayrdma.replication.coroutines.protocol import Tick
 from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.lifecycle.replay import Replay, read_stored_batch
 from rayrdma.replication.pools.pool_machine import Pool
+from rayrdma.replication.serde.decimal_settings import ActorDecimals
+from rayrdma.replication.serde.outside_resources import tolerating_resources
 from rayrdma.replication.serde.values import check_copyable, check_loads, find_copy_problem, load_snapshot
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
@@ -45,6 +47,7 @@ BATCH_TIMEOUT_S, MAX_BATCH_SLOWDOWN = 120.0, 30
 logger = logging.getLogger(__name__)
 
 
+@tolerating_resources()
 def replay(shape: LogShape, stored: StoredState, name: str, accept: bool = False) -> Snapshot:
     """Replay an actor's stored state, and return the result as the snapshot from which the next cluster starts.
 
@@ -106,7 +109,7 @@ def _initial_machine(modules: BundleImporter, snapshot: Snapshot) -> ActorMachin
         machine.restore(snapshot.first)
     else:  # do not pass the value to the constructor, which checks that it can be copied; that is slow if it is large
         machine.value = load_snapshot(first) if first else object.__new__(cloudpickle.loads(snapshot.code.kind))
-        machine.outbox = Outbox(outbox)
+        machine.outbox, machine.decimals = Outbox(outbox), ActorDecimals(machine.value)
     # A snapshot without an actor id comes from an old release, which logged calls without checking that their arguments
     # can be loaded. A load error is then the call's result, not a sign that this host lacks a module.
     machine.arguments_checked = bool(snapshot.origin)

@@ -15,6 +15,7 @@ from importlib import import_module
 from itertools import combinations
 from types import SimpleNamespace
 from typing import Any
+from zlib import crc32
 
 from rayrdma.replication.serde.frames import arrays_inside
 
@@ -64,6 +65,13 @@ def new_view(content: Any, offset: int, dtype: Any, shape: Any, strides: Any, is
     view = import_module("numpy").ndarray(shape, dtype, content, offset, strides)
     view.flags.writeable = is_writable
     return view
+
+
+def checksum_of(array: Any) -> int:
+    """Return a checksum of an array's elements."""
+    if array.flags.forc:
+        return crc32(bytes_at(array.__array_interface__["data"][0], array.nbytes, array))
+    return crc32(array.tobytes())
 
 
 def _bounds(array: Any) -> tuple[int, int]:

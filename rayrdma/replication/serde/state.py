@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 import pickle
 import sys
+import weakref
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -18,8 +19,22 @@ from typing import Any
 from rayrdma.model.regions import Piece
 from rayrdma.replication.serde.awaitables import WithTasks
 from rayrdma.replication.serde.collector import without_collections
+from rayrdma.replication.serde.extra_attributes import (
+    VIEW_TYPES,
+    may_omit_attributes,
+    reduce_view,
+    reduce_with_omitted,
+    refuse_writable_memoryview,
+    with_attributes,
+)
 from rayrdma.replication.serde.frames import is_frame, is_pandas
 from rayrdma.replication.serde.linked import Flattened
+from rayrdma.replication.serde.outside_resources import (
+    check_finalizer,
+    check_not_mapped,
+    deletes_files_when_collected,
+    refuse_owner,
+)
 from rayrdma.replication.serde.paths import path_to
 from rayrdma.replication.serde.pickling import CloudPickler, Pickler, is_ordinary
 from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, warn_safely
@@ -30,7 +45,7 @@ from rayrdma.replication.serde.sentinels import (
     names_by_id,
     reduce_sentinel,
 )
-from rayrdma.replication.serde.shared_arrays import Blocks
+from rayrdma.replication.serde.shared_arrays import Blocks, checksum_of
 from rayrdma.replication.serde.state_parts import (
     Reducer,
     drops_attributes,
@@ -61,6 +76,8 @@ class _Pass(dict[type, Reducer | None]):
         actor_class: the class whose sentinels are pickled by name.
         ordinary: the types that this pass has met and that need no reducer.
         arrays, pandas_objects: those that this pass has met.
+        checksums: each array of a block, with a checksum of what it contained when this pass met it.
+        copies_arrays: whether to copy each array as soon as it is met.
         losses: for each way in which a copy will differ, with its remedy, the first part that is affected.
     """
 
@@ -70,6 +87,8 @@ class _Pass(dict[type, Reducer | None]):
         self.arrays: list[Any] = []
         self._storages: dict[tuple[int, int], TensorStorage] = {}
         self.pandas_objects: list[Any] = []
+        self.checksums: list[tuple[Any, int]] = []
+        self.copies_arrays = False
         self.losses: dict[str, Any] = {}
         self.actor_class: type = object
         self.instance: Any = None
@@ -81,6 +100,14 @@ class _Pass(dict[type, Reducer | None]):
         reducer = reducer_for(kind)
         if reducer is not None:
             reducer = partial(self._reduce_part, reducer)
+        elif kind in VIEW_TYPES:
+            reducer = reduce_view
+        elif kind is memoryview:
+            reducer = partial(self._reduce_part, refuse_writable_memoryview)
+        elif kind is weakref.finalize:
+            reducer = partial(self._reduce_part, check_finalizer)
+        elif deletes_files_when_collected(kind):
+            reducer = partial(self._reduce_part, refuse_owner)
         elif kind is TensorStorage:
             reducer = self._reduce_storage
         elif issubclass(kind, getattr(numpy, "ndarray", ())):
@@ -95,6 +122,8 @@ class _Pass(dict[type, Reducer | None]):
             reducer = reduce_renamed_method
         elif drops_attributes(kind):
             reducer = reduce_with_attributes
+        elif is_ordinary(kind) and may_omit_attributes(kind):
+            reducer = partial(self._reduce_part, reduce_with_omitted)
         elif kind is not self.actor_class and may_be_sentinel(kind):
             reducer = self._reduce_sentinel
         elif is_ordinary(kind):
@@ -110,7 +139,7 @@ class _Pass(dict[type, Reducer | None]):
                 raise
             self.losses.setdefault(f"{loss}; {loss.advice}", part)
             return NotImplemented
-        storage = None if reduced is NotImplemented else next(iter(reduced[1]), None)
+        storage = next(iter(reduced[1]), None) if type(reduced) is tuple else None
         if type(storage) is not TensorStorage or not storage.array.size:
             return reduced
         # Tensors with the same storage must refer to one object, which pickle then writes only once.
@@ -145,19 +174,33 @@ class _Pass(dict[type, Reducer | None]):
         return new_storage, (storage.array, self._blocks is not None and self._blocks.find(storage.array) is not None)
 
     def _reduce_array(self, array: Any) -> Any:
+        if array.base is not None:
+            self._reduce_part(check_not_mapped, array)
+        if self.copies_arrays:
+            array = array.copy(order="K")
         self.arrays.append(array)
-        if self._blocks is None or (block := self._blocks.find(array)) is None:
-            return NotImplemented
-        if (reduced := block.reduce(array)) is NotImplemented:
+        if self._blocks is not None and (block := self._blocks.find(array)) is not None:
+            self.checksums.append((array, checksum_of(array)))
+            if (reduced := block.reduce(array)) is not NotImplemented:
+                return reduced
             _warn_separated(f"an array ({type(array).__name__}, dtype {array.dtype})")
-        return reduced
+        if getattr(array, "__dict__", None) and not isinstance(array, sys.modules["numpy"].memmap):
+            return self._reduce_part(partial(reduce_with_omitted, is_array=True), array)
+        return array.__reduce_ex__(pickle.HIGHEST_PROTOCOL) if self.copies_arrays else NotImplemented
 
     def _reduce_pandas(self, part: Any) -> Any:
         self.pandas_objects.append(part)
         if not is_frame(type(part)):
-            return NotImplemented
+            return self._reduce_frame_subclass(part)
         self.pandas_objects.append(copied := part.copy(deep=True))
-        return copied.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+        added = {name: value for name, value in vars(part).items() if name not in vars(copied) and name[:1] != "_"}
+        return with_attributes(copied.__reduce_ex__(pickle.HIGHEST_PROTOCOL), added)
+
+    def _reduce_frame_subclass(self, part: Any) -> Any:
+        if not any(map(is_frame, type(part).__mro__)):
+            return NotImplemented
+        added = {name: value for name, value in vars(part).items() if name[:1] != "_"}
+        return with_attributes(part.__reduce_ex__(pickle.HIGHEST_PROTOCOL), added)
 
 
 def _warn_separated(what: str) -> None:
@@ -234,7 +277,14 @@ def state_pieces(
     if not blocks.blocks:
         return pieces
     pieces.clear()
-    return _write(flattened or value, new_pickler, _Pass(is_strict, flattened, blocks), max_bytes)
+    second = _Pass(is_strict, flattened, blocks)
+    pieces = _write(flattened or value, new_pickler, second, max_bytes)
+    if all(checksum_of(array) == checksum for array, checksum in second.checksums):
+        return pieces
+    # The arrays only seemed to share memory: each __getstate__ has filled the same scratch array and returned a view.
+    third = _Pass(is_strict, flattened)
+    third.copies_arrays = True
+    return _write(flattened or value, new_pickler, third, max_bytes)
 
 
 def portable_pieces(value: Any, picklers: Sequence[NewPickler] = PICKLERS, is_strict: bool = False) -> list[Piece]:

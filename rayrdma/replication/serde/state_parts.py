@@ -16,6 +16,7 @@ from typing import Any
 from rayrdma.replication.event_loop.origins import name_of
 from rayrdma.replication.serde.awaitables import awaitable_reducer, new_future
 from rayrdma.replication.serde.frames import is_pandas, pandas_content
+from rayrdma.replication.serde.python_versions import as_in_oldest_python
 from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail
 from rayrdma.replication.serde.tensors import new_tensor, storage_content, tensor_content, torch_reducer
 
@@ -123,4 +124,7 @@ def kept_content(part: Any) -> list[Any] | None:
         return None
     if reduced[0] is new_future:  # a task's number depends on the version of asyncio
         return [*reduced[2]]
-    return tensor_content(part, reduced) if reduced[0] is new_tensor else [*reduced[1], *reduced[2:3]]
+    if reduced[0] is new_tensor:
+        return tensor_content(part, reduced)
+    reduced = as_in_oldest_python(part, reduced)
+    return [*reduced[1], *reduced[2:3]]

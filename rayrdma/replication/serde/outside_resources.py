@@ -1,0 +1,77 @@
+"""Refuses the parts of a state that are tied to something outside the process.
+
+A copy of a writable memory map is ordinary memory, so writes to it never arrive. An object that deletes a file when it
+is collected would do so as soon as its first copy is discarded.
+"""
+
+from __future__ import annotations
+
+import mmap
+import weakref
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import cache
+from types import FunctionType
+from typing import Any
+
+from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail
+
+_DELETING_NAMES = {"rmtree"}, {"rmdir"}, {"unlink"}, {"os", "remove"}
+"""A destructor that uses all the names of one of these sets deletes a file."""
+_MAP_TYPES = (mmap.mmap,)  # a simulation substitutes the module's attribute, but not the items of a tuple
+_OWNER_ADVICE = "store the path instead, as from tempfile.mkdtemp(), and delete it in a method"
+_is_tolerated = ContextVar("the state is being restored", default=False)
+
+
+@contextmanager
+def tolerating_resources() -> Iterator[None]:
+    """Only warn of such parts in the ``with`` block. Calls that a release has stored may create them."""
+    token = _is_tolerated.set(True)
+    try:
+        yield
+    finally:
+        _is_tolerated.reset(token)
+
+
+def _refusal(cause: str, advice: str) -> CannotKeep:
+    return (LosesDetail if _is_tolerated.get() else CannotKeep)(cause, advice)
+
+
+def check_not_mapped(array: Any) -> Any:
+    """Raise `CannotKeep` if writes to an array reach a file or shared memory. Otherwise return NotImplemented."""
+    owner = array
+    while (base := owner.obj if type(owner) is memoryview else getattr(owner, "base", None)) is not None:
+        if getattr(owner, "mode", None) == "c":  # a copy-on-write numpy.memmap
+            return NotImplemented
+        owner = base
+    if isinstance(owner, _MAP_TYPES) and array.flags.writeable:
+        raise _refusal(
+            "it is a writable array on a file or on shared memory, which writes to its copies would not reach",
+            "store numpy.array(it), or store the path and open it in a method with @rayrdma.by_state",
+        )
+    return NotImplemented
+
+
+def check_finalizer(finalizer: weakref.finalize[Any, Any]) -> Any:
+    """Raise `CannotKeep` if a finalizer is still due. Otherwise return NotImplemented."""
+    if finalizer.alive:
+        raise _refusal("it releases a resource when the original of its owner is collected", _OWNER_ADVICE)
+    return NotImplemented
+
+
+@cache
+def deletes_files_when_collected(kind: type) -> bool:
+    """Return whether a class's destructor, or a method that it calls, deletes a file."""
+    names = ["__del__"]
+    for name in names:  # the loop appends to the list
+        for member in (vars(base).get(name) for base in kind.__mro__):
+            if isinstance(member, FunctionType):
+                names += [each for each in member.__code__.co_names if each not in names]
+    return any(each.issubset(names) for each in _DELETING_NAMES)
+
+
+def refuse_owner(part: Any) -> Any:
+    """Raise `LosesDetail` for an instance of a class for which `deletes_files_when_collected` is true."""
+    # Its copies are alike, so a running actor may hold one that a release has stored.
+    raise LosesDetail("its __del__ deletes a file whenever one of its copies is discarded", _OWNER_ADVICE)

@@ -1,0 +1,167 @@
+"""The copy of a state contains what the original does, or the value is refused with its attribute's name."""
+
+import gc
+import os
+import random
+import tempfile
+import types
+import warnings
+from multiprocessing.shared_memory import SharedMemory
+
+import numpy as np
+import pandas as pd
+import pytest
+
+import rayrdma
+from rayrdma.replication.serde.instance import load_state, pack_initial_state, pack_state
+from rayrdma.replication.serde.outside_resources import tolerating_resources
+from rayrdma.testing import SimulatedCluster
+
+
+class Holder:
+    def __init__(self, **attributes):
+        vars(self).update(attributes)
+
+    def map_file(self, path):
+        self.mapped = np.memmap(path, mode="w+", shape=4)
+
+    def make_directory(self):
+        self.directory = tempfile.TemporaryDirectory()
+
+    def names(self):
+        return [*vars(self)]
+
+
+def copied(**attributes):
+    return load_state(pack_initial_state(Holder(**attributes)), Holder)
+
+
+class Measured(np.ndarray):
+    unit = "m"
+
+
+class Dice(random.Random):
+    pass
+
+
+class Table(pd.DataFrame):
+    pass
+
+
+class Tally:
+    def __init__(self, name):
+        self.name, self.unit = name, None
+
+    def __reduce__(self):
+        return Tally, (self.name,)
+
+
+@pytest.mark.parametrize(
+    "create",
+    [
+        pytest.param(lambda: np.arange(3.0).view(Measured), id="array subclass"),
+        pytest.param(lambda: np.ma.array([1, 2], mask=[True, False]), id="masked array"),
+        pytest.param(lambda: pd.DataFrame({"x": [1]}), id="frame"),
+        pytest.param(lambda: pd.Series([1]), id="series"),
+        pytest.param(lambda: Table({"x": [1]}), id="frame subclass"),
+        pytest.param(lambda: Dice(1), id="subclass with an inherited __reduce__"),
+        pytest.param(lambda: Tally("a"), id="lossy __reduce__"),
+    ],
+)
+def test_an_added_attribute_is_kept(create):
+    value = create()
+    value.unit = "km"
+    copy = copied(value=value).value
+    assert (type(copy), copy.unit, str(copy).split(" at ")[0]) == (type(value), "km", str(value).split(" at ")[0])
+
+
+def test_a_hard_mask_stays_hard():
+    masked = copied(masked=np.ma.array([1, 2], mask=[True, False], hard_mask=True)).masked
+    masked[:] = 5
+    assert masked.tolist() == [None, 5]
+
+
+def test_a_view_stays_linked_to_its_dict():
+    table = {"a": 1}
+    copy = copied(table=table, views=[types.MappingProxyType(table), table.keys(), table.values(), table.items()])
+    copy.table["b"] = 2
+    assert [[*view] for view in copy.views] == [["a", "b"], ["a", "b"], [1, 2], [("a", 1), ("b", 2)]]
+
+
+class Scratch:
+    def __init__(self, path):
+        self.path = path
+
+    def __del__(self):
+        self.close()
+
+    def close(self):
+        if self.path:
+            os.remove(self.path)
+
+
+def test_what_is_tied_to_something_outside_is_refused(tmp_path):
+    shared = SharedMemory(create=True, size=8)
+    directory = tempfile.TemporaryDirectory()
+    with directory:
+        refused = {
+            "on a file": np.memmap(tmp_path / "file", mode="w+", shape=4)[1:],
+            "on shared memory": np.ndarray(8, "u1", shared.buf),
+            "releases a resource": directory,
+            "__del__ deletes a file": Scratch(None),
+            "writable memoryview": memoryview(bytearray(4)),
+        }
+        for cause, value in refused.items():
+            with pytest.raises(rayrdma.UsageError, match=rf"^Holder\.value.* cannot be copied .*{cause}.*; store "):
+                copied(value=value)
+    del refused, value
+    shared.unlink()
+
+
+@pytest.mark.parametrize("mode", ["r", "c"])
+def test_a_map_that_writes_nothing_is_copied(tmp_path, mode):
+    (tmp_path / "file").write_bytes(b"ab")
+    assert copied(value=np.memmap(tmp_path / "file", mode=mode)).value.tolist() == [97, 98]
+
+
+@pytest.mark.filterwarnings("ignore:Implicitly cleaning up:ResourceWarning")
+@pytest.mark.parametrize("pool", [None, "pool"])
+def test_a_call_that_leaves_such_a_value_is_rolled_back(tmp_path, pool):
+    with SimulatedCluster() as cluster:
+        holder = rayrdma.replicated(Holder).options(name="holder", pool=pool).remote(kept=1)
+        with pytest.raises(rayrdma.UsageError, match=r"Holder\.mapped cannot be copied"):
+            holder.map_file(str(tmp_path / "file"))
+        with pytest.raises(rayrdma.UsageError, match=r"Holder\.directory\._finalizer cannot be copied"):
+            holder.make_directory()
+        cluster.restart()
+        assert holder.names() == ["kept"]
+    gc.collect()  # the discarded directory warns when it is collected, which must not happen in a later test
+
+
+def test_a_restore_only_warns_of_a_map_that_a_stored_call_has_opened(tmp_path):
+    holder = Holder()
+    holder.map_file(tmp_path / "file")
+    with tolerating_resources(), warnings.catch_warnings(record=True, action="always") as caught:
+        assert load_state(pack_state(holder), Holder).mapped.tolist() == [0] * 4
+    assert str(caught[0].message).startswith("Holder.mapped is not copied faithfully")
+
+
+SCRATCH = np.zeros(100_000)
+
+
+class Packed:
+    def __init__(self, number, size):
+        self.number, self.size = number, size
+
+    def __getstate__(self):
+        SCRATCH[:] = self.number
+        return SCRATCH[: self.size]
+
+    def __setstate__(self, array):
+        self.number, self.size = array[0], len(array)
+
+
+@pytest.mark.parametrize("size", [3, 100_000])
+def test_states_that_are_views_of_one_scratch_array_stay_apart(size):
+    copy = load_state(pack_state(Holder(parts=[Packed(number, size) for number in range(3)])), Holder)
+    assert [part.number for part in copy.parts] == [0, 1, 2]
