@@ -1,6 +1,6 @@
 """Runs the tests marked ``versions`` at the two ends of what is offered, each in a virtual environment of its own.
 
-    python -m tests.versions                  the oldest Ray with the oldest Python, and the newest with the newest
+    python -m tests.versions                  the oldest Ray with the oldest Python, and the newest with the two newest
     python -m tests.versions 2.55.1/3.12 ...  these pairs of Ray and Python
 
 Every package but Ray has the version that requirements.lock pins.
@@ -25,8 +25,10 @@ ROOT = Path(__file__).resolve().parent.parent
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 (OLDEST_RAY,) = (each.removeprefix("ray>=") for each in PROJECT["dependencies"] if each.startswith("ray>="))
 OLDEST = f"{OLDEST_RAY}/{PROJECT['requires-python'].removeprefix('>=')}"
-NEWEST = "2.61.0/3.13"
+PREVIOUS, NEWEST = "2.61.0/3.13", "2.61.0/3.14"
 """Pinned, so that no release of Ray breaks CI by itself. Who raises it changes README.md, too."""
+OTHER_PYTHON = "RAYRDMA_TEST_OTHER_PYTHON"
+"""The variable that names the Python of .venv, for the tests that restore what it has stored."""
 UV = [sys.executable, "-m", "uv", "--quiet"]
 TOOLS = ["pytest", "pytest-timeout", "hypothesis"]
 
@@ -77,11 +79,12 @@ def passes(pair: str) -> bool:
         has = "import platform, ray; print(f'Ray {ray.__version__} with Python {platform.python_version()}')"
         what = subprocess.check_output([python, "-c", has], text=True).strip()
         options = ["-m", "versions", "-p", "no:cacheprovider", f"--basetemp={folder}/tmp"]
-        failed = subprocess.run([python, "-m", "pytest", *options, *files], cwd=ROOT).returncode
+        environment = os.environ | {OTHER_PYTHON: sys.executable}
+        failed = subprocess.run([python, "-m", "pytest", *options, *files], cwd=ROOT, env=environment).returncode
     print(f"versions: {what} {'FAILED' if failed else 'passed'} in {time.monotonic() - began:.0f} s", flush=True)
     return not failed
 
 
 if __name__ == "__main__":
-    results = [passes(pair) for pair in sys.argv[1:] or (OLDEST, NEWEST)]
+    results = [passes(pair) for pair in sys.argv[1:] or (OLDEST, PREVIOUS, NEWEST)]
     sys.exit(not all(results))

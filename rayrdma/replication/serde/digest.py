@@ -29,8 +29,11 @@ from types import FunctionType, ModuleType
 from typing import Any, TypeAlias
 
 from rayrdma.replication.serde.collector import without_collections
+from rayrdma.replication.serde.decimal_settings import DECIMAL_ATTRIBUTE
+from rayrdma.replication.serde.extra_attributes import VIEW_TYPES, reduce_view
 from rayrdma.replication.serde.frames import is_pandas
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
+from rayrdma.replication.serde.python_versions import as_in_oldest_python, differs_between_pythons
 from rayrdma.replication.serde.state_parts import kept_content, reducer_for
 
 MARSHAL_TYPES = frozenset({int, float, complex, str, bytes, bool, type(None)})
@@ -53,6 +56,7 @@ PICKLE_HOOKS = frozenset(
     | {"__class__", "__getattribute__"}
 )
 """The attributes with which a class changes what pickle sees of its instances."""
+_SPECIAL_ATTRIBUTES = PICKLE_HOOKS | {DECIMAL_ATTRIBUTE}
 
 Opener: TypeAlias = Callable[[Any], tuple[str, Any]]
 _Links: TypeAlias = tuple[int, list[int], bool]
@@ -163,7 +167,7 @@ def decompose_part(part: Any, kept_cached: frozenset[str] = frozenset()) -> tupl
         return "set", [*plain, *(each for each in part if type(each) not in MARSHAL_TYPES)]
     if (names := _names_if_plain(kind)) and kind not in dispatch_table:  # a shortcut to the result at the end
         attributes = part.__getstate__()
-        if type(attributes) is dict and PICKLE_HOOKS.isdisjoint(attributes):
+        if type(attributes) is dict and _SPECIAL_ATTRIBUTES.isdisjoint(attributes):
             return "object", [*names, *attributes, *attributes.values()]
     if isinstance(part, HASHED_BY_NAME_TYPES):
         return "name", [_stable_name(part)]
@@ -171,6 +175,8 @@ def decompose_part(part: Any, kept_cached: frozenset[str] = frozenset()) -> tupl
         return "name", [part.__name__]
     if kind in METHOD_TYPES and (named := reduce_generator_function(part)) is not NotImplemented:
         return "name", named[1]
+    if kind in VIEW_TYPES:
+        return "view", [VIEW_TYPES[kind], *reduce_view(part)[1]]
     numpy = sys.modules.get("numpy")
     if numpy and kind is numpy.ndarray:  # hash an array by its elements, because a copy may have another memory layout
         return "array", [part.dtype, part.shape, _elements(part)]
@@ -179,7 +185,9 @@ def decompose_part(part: Any, kept_cached: frozenset[str] = frozenset()) -> tupl
     reduced = dispatch_table[kind](part) if kind in dispatch_table else part.__reduce_ex__(4)
     if isinstance(reduced, str):
         return "name", [reduced]
-    function, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
+    function, arguments, state, items, pairs = (*as_in_oldest_python(part, reduced), None, None, None)[:5]
+    if type(state) is dict and DECIMAL_ATTRIBUTE in state:  # the digests that releases have stored lack it
+        state = {name: value for name, value in state.items() if name != DECIMAL_ATTRIBUTE} or None
     # Pickle turns a subclass of set into a list in hash order, which differs between processes, so hash it as a set.
     if isinstance(part, set | frozenset) and arguments == ([*part],):
         arguments = (frozenset(part),)
@@ -206,6 +214,8 @@ def _names_if_plain(kind: type) -> tuple[Any, ...]:
         each.__flags__ & HEAP_TYPE_FLAG and PICKLE_HOOKS.isdisjoint(vars(each)) for each in kind.__mro__[:-1]
     )
     if not is_plain or cached_property_names(kind) or reducer_for(kind) or is_pandas(kind):
+        return ()
+    if differs_between_pythons(kind):
         return ()
     return _stable_name(kind), "__newobj__"
 

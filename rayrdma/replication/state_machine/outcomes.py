@@ -19,6 +19,7 @@ from rayrdma.replication.consensus.entries import Finding, Outcome
 from rayrdma.replication.consensus.interface import TICK, UPGRADE, CodeUnavailable
 from rayrdma.replication.serde.calls import error_class_name, error_in
 from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.python_versions import HAS_OTHER_PICKLES, native_digests
 from rayrdma.replication.serde.values import PICKLE_PREFIX, load
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Receipt
 from rayrdma.version import FORMAT
@@ -93,6 +94,14 @@ def state_digest(state: StateDigester) -> int:
         return state()
     except Exception:  # the next snapshot fails too, and its error names the attribute at fault
         return 0
+
+
+def has_digest(state: StateDigester, expected: int) -> bool:
+    """Return whether a state has a digest, even one that an earlier release has computed."""
+    if state_digest(state) == expected:
+        return True
+    with native_digests():
+        return HAS_OTHER_PICKLES and state_digest(state) == expected
 
 
 def compare_results(method: str, stored: Outcome, result: bytes) -> str:
