@@ -43,7 +43,7 @@ def test_an_unsupported_ray_call_is_named(simulated_cluster):
         (ray.nodes, "^ray.nodes cannot"),
         (ray.init, "^ray.init cannot .*; pass ignore_reinit_error=True$"),
         (lambda: ray.get_actor("w"), "^ray.get_actor cannot .*; use rayrdma.get_actor$"),
-        (lambda: ray.kill(wallet), r"^ray.kill cannot .*; use handle.stop\(\)$"),
+        (lambda: ray.kill(object()), "^a plain Ray actor cannot "),
         (ray.remote(lambda: 1).remote, "^a Ray task cannot"),
         (ray.remote(type("Plain", (), {})).remote, "^a plain Ray actor cannot"),
         (lambda: ray.util.placement_group([{"CPU": 1}]), "^Ray's placement_group cannot"),

@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import copy
 import math
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, cast
@@ -26,8 +27,8 @@ from rayrdma.actors.objects.api.subscriptions import watch
 from rayrdma.actors.objects.api.upgrade import upgrade_actor
 from rayrdma.actors.objects.code.class_inspection import check_method_options
 from rayrdma.actors.objects.directory.call_router import CallRouter
-from rayrdma.actors.objects.directory.lookup import NamedActor, find_or_restore, stop_stand_alone_copy
-from rayrdma.actors.objects.directory.ray_proxy import publish_proxy, withdraw_proxy
+from rayrdma.actors.objects.directory.lookup import NamedActor, find_or_restore, receiver_of, stop_stand_alone_copy
+from rayrdma.actors.objects.directory.ray_proxy import hook_ray_kill, publish_proxy, withdraw_proxy
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, can_restore
 from rayrdma.actors.objects.node.shared_credentials import share_credentials
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
@@ -40,10 +41,13 @@ from rayrdma.actors.objects.spec.ray_options import check_call_options
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.state_machine.context import forbid_in_method, in_released_command, in_replicated_method
+from rayrdma.replication.state_machine.outbox_records import Receiver
+from rayrdma.steady_clock import monotonic
 from rayrdma.storage.journal import Moved
 
 LOCATE_BEFORE_STOP_TIMEOUT_S = 2.0
 """How long `Handle.stop` waits to find a stored actor that is leaving its pool or being restored."""
+LEADER_TIMEOUT_S, LEADER_POLL_S = 10.0, 0.05
 
 
 class Handle(Generic[T_co]):
@@ -60,6 +64,7 @@ class Handle(Generic[T_co]):
     """
 
     def __init__(self, info: ActorRef) -> None:
+        hook_ray_kill()
         self._router = CallRouter(info)
         self._origin = info.method_suffix[1:] or info.spec.origin  # the actor id; a pooled actor's spec is lazy
 
@@ -71,6 +76,11 @@ class Handle(Generic[T_co]):
     @property
     def _spec(self) -> ActorSpec:
         return self._router.ref.spec
+
+    @property
+    def _receiver(self) -> Receiver:
+        """What identifies the actor in a message."""
+        return receiver_of(self._info)
 
     @property
     def __ray_terminate__(self) -> Termination:
@@ -156,9 +166,18 @@ class Handle(Generic[T_co]):
 
     @unless_the_actor_has_it
     def status(self) -> Status:
-        """Return the actor's `Status`: its leader, each replica's progress, and the nodes that it runs on."""
-        status = self._router.with_recovery(lambda router: router.ref.status(), repeatable=True)
-        return status.with_local_failures(self._info.spec.origin)
+        """Return the actor's `Status`: its leader, each replica's progress, and the nodes that it runs on.
+
+        If no replica reports that it leads, this waits up to 10 seconds for one.
+        """
+        deadline = monotonic() + LEADER_TIMEOUT_S
+        while True:
+            status = self._router.with_recovery(lambda router: router.ref.status(), repeatable=True)
+            # A leader on a busy node may respond too late to be listed. One that has joined never is.
+            may_have_joined = bool(status.joined) and None not in status.replicas.values()
+            if status.leader is not None or may_have_joined or monotonic() > deadline:
+                return status.with_local_failures(self._info.spec.origin)
+            time.sleep(LEADER_POLL_S)
 
     @unless_the_actor_has_it
     def stop(self) -> None:
@@ -354,6 +373,7 @@ def get_actor(
     # An actor that is already running may need new storage credentials after a key rotation.
     share_credentials(storage_path)
     ref = find_or_restore(name, namespace, storage_path, take_over)
-    if ref.spec.namespace:  # otherwise every job would start a proxy, in its own anonymous namespace
+    # Without a namespace, every job would start a proxy in its own anonymous one.
+    if ref.spec.namespace and ref.spec.ray.is_detached:
         publish_proxy(ref)
     return Handle(ref)

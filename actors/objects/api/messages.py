@@ -23,7 +23,7 @@ from ray.remote_function import RemoteFunction
 from rayrdma.actors.objects.api.call_targets import resolve_call_target
 from rayrdma.actors.objects.api.handle import Method
 from rayrdma.actors.objects.code.reference_check import check_no_transient_refs
-from rayrdma.actors.objects.directory.lookup import NamedMethod, receiver_of
+from rayrdma.actors.objects.directory.lookup import NamedMethod
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.serde.calls import pack
@@ -174,7 +174,7 @@ def _build_message(
         receiver = ITSELF
         _check_signature(method, args, kwargs)
     elif isinstance(method, Method):
-        receiver, name = receiver_of(method._handle._info), method._name
+        receiver, name = method._handle._receiver, method._name
     elif isinstance(method, NamedMethod):
         receiver, name = Receiver(method.object), method.name
     elif isinstance(method, RemoteFunction):

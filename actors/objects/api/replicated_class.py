@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import inspect
 import logging
@@ -16,6 +17,7 @@ from typing import Any, NoReturn, overload
 import msgspec
 import ray
 from ray.actor import ActorClass
+from ray.exceptions import RayActorError
 
 from rayrdma.actors.objects.api.generics import T_co
 from rayrdma.actors.objects.api.handle import Handle
@@ -28,6 +30,7 @@ from rayrdma.actors.objects.api.options import (
     validated_ttl,
     validated_verify,
 )
+from rayrdma.actors.objects.api.own_handle import NewActor
 from rayrdma.actors.objects.api.stand_in import ClassStandIn, ray_remote_error
 from rayrdma.actors.objects.code.bundle import ClassCode, bundle_class, user_modules_in
 from rayrdma.actors.objects.code.class_inspection import (
@@ -53,7 +56,7 @@ from rayrdma.actors.objects.directory.ray_proxy import check_ray_name_is_free, p
 from rayrdma.actors.objects.node.shared_credentials import hide_credentials
 from rayrdma.actors.objects.node.transport import AUTO, Transport, validated_transport
 from rayrdma.actors.objects.persistence.storage_config import check_seconds_options, check_storage_path, resolve_storage
-from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.refs.actor_ref import ActorRef, find_running_actor
 from rayrdma.actors.objects.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS
 from rayrdma.actors.objects.refs.ray_calls import get_result
 from rayrdma.actors.objects.refs.waiter_actor import start_waiter
@@ -64,7 +67,7 @@ from rayrdma.actors.objects.spec.ray_options import NodeAffinity, apply_ray_opti
 from rayrdma.actors.objects.spec.settings import Settings
 from rayrdma.actors.ray_support.nodes import first_nodes
 from rayrdma.clusters.needs import NODE_ID_LABEL
-from rayrdma.model.errors import UsageError
+from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.interface import StateTooLarge
@@ -74,6 +77,7 @@ from rayrdma.replication.serde.instance import pack_initial_state
 from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.serde.values import check_copyable, check_globals
 from rayrdma.replication.state_machine.context import forbid_call_in_method
+from rayrdma.storage.paths import storage_path_of
 
 logger = logging.getLogger(__name__)
 
@@ -257,24 +261,45 @@ class ReplicatedClass(ClassStandIn[T_co]):
             ref = accept_existing(known, self.label, storage, self._get_if_exists)
             return self._make_handle(ref, _describe_for_pool(self._kind, b"", self.ready_made)[2])
         if self._settings.ray.is_detached and name and not self._shares:
-            check_ray_name_is_free(full_name(space or "", name))
+            check_ray_name_is_free(full_name(space or "", name), space)
         args, kwargs = tuple(map(_resolved, args)), {key: _resolved(each) for key, each in kwargs.items()}
+        origin = secrets.token_hex(POOLED_ACTOR_ID_DIGITS // 2) if self._shares else uuid.uuid4().hex
+        name = name or f"{self._kind.__name__}-{origin if self._shares else origin[:8]}"
+        new = NewActor(full_name(space or "", name), origin, "" if storage is None else storage_path_of(storage.place))
         with construction_loop(self._kind, self._settings.atomic) as loop:
-            value = construct(self._kind, args, kwargs, self._settings.ray.env_vars, loop)
-            if self._shares and (handle := self._create_in_pool(self._shares, value, space, name, storage)) is not None:
+            with new.constructing():
+                value = construct(self._kind, args, kwargs, self._settings.ray.env_vars, loop)
+            new.give_handle_to(value)
+            handle = self._create_in_pool(self._shares, value, space, name, origin, storage) if self._shares else None
+            if handle is not None:
                 return handle
             check_copyable(value, is_strict=True)
             limits = {} if loop is None else concurrency_limits(self._kind, dict(self._settings.ray.concurrency))
             first = dump_with_code(value) if loop is None else loop.first_snapshot(value, limits)
-        name = name or f"{self._kind.__name__}-{uuid.uuid4().hex[:8]}"
         first = self._validated_state(value, first, storage)
         code = bundle_class(self._kind, self._reads, value)
-        spec = self._build_spec(first, code, storage, space)
-        ref = run_in_cluster(create_stand_alone, name, spec, self._get_if_exists, self._storage_path == "")
+        ref = self._create_stand_alone(name, replace(self._build_spec(first, code, storage, space), origin=origin))
         if ref.spec.waits:  # otherwise the first `.remote()` call would wait for its process to start
             start_waiter(ref)
-        publish_proxy(ref)
         return self._make_handle(ref, code.version)
+
+    def _create_stand_alone(self, name: str, spec: ActorSpec) -> ActorRef:
+        """Create or find a stand-alone actor, and make ``ray.get_actor`` find it."""
+        try:
+            ref: ActorRef = run_in_cluster(
+                create_stand_alone, name, spec, self._get_if_exists, self._storage_path == ""
+            )
+        except ValueError:
+            # The caller has lost a race for the name, and may call ray.get_actor before the winner has its proxy.
+            with contextlib.suppress(ValueError, RayActorError, EnvironmentProblem):
+                self._publish(run_in_cluster(find_running_actor, full_name(spec.namespace or "", name)))
+            raise
+        self._publish(ref)
+        return ref
+
+    def _publish(self, ref: ActorRef) -> None:
+        if not self.ready_made:  # a primitive has no interface that a proxy could offer
+            publish_proxy(ref)
 
     def _build_spec(self, first: bytes, code: ClassCode, storage: Storage | None, space: str | None) -> ActorSpec:
         """Return the spec of a stand-alone actor, with the node of its ``scheduling_strategy`` first."""
@@ -307,7 +332,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
         return first
 
     def _create_in_pool(
-        self, pool: str, value: Any, space: str | None, name: str, storage: Storage | None
+        self, pool: str, value: Any, space: str | None, name: str, origin: str, storage: Storage | None
     ) -> Handle | None:
         """Create an actor with the initial state ``value`` in a pool, and return its handle.
 
@@ -316,8 +341,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
         state = self._validated_state(value, pack_initial_state(value), storage)
         if len(state) > MAX_MEMBER_BYTES:
             return None
-        origin, settings = secrets.token_hex(POOLED_ACTOR_ID_DIGITS // 2), self._settings
-        name = name or f"{self._kind.__name__}-{origin}"
+        settings = self._settings
         key, pooled, version = _describe_for_pool(self._kind, state, self.ready_made)
         record = MemberRecord(
             name=full_name(space or "", name),

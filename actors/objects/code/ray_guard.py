@@ -10,7 +10,6 @@ from threading import Thread
 from typing import Any
 
 import ray
-from ray.runtime_context import RuntimeContext
 
 from rayrdma.actors.ray_support import ray_private
 from rayrdma.replication.state_machine.context import forbid_call_in_method, forbid_in_method, in_replicated_method
@@ -31,8 +30,6 @@ def install_ray_guard() -> None:
         if submit := ray_private.find(path):
             ray_private.replace(path, _guarded(submit))
     ray.actor.exit_actor = _refused(ray.actor.exit_actor, "call ray.actor.exit_actor")
-    current_actor = _refused(vars(RuntimeContext)["current_actor"].fget, "use Ray's current_actor")
-    RuntimeContext.current_actor = property(current_actor)
     Thread.start = _with_context(Thread.start)  # type: ignore[assignment, method-assign]
 
 

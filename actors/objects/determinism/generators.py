@@ -150,7 +150,7 @@ def _redirect_hidden(module: ModuleType, name: str, function: Any, wrap: Wrap) -
 
 
 def fork_patches(_: ModuleType) -> Iterator[Patch]:
-    """Make every process that a method forks leave that method. There is nothing to undo: other forks are unaffected."""
+    """Make every process that a method forks leave that method. Other forks are unaffected."""
     os.register_at_fork(after_in_child=_leave_method)
     return iter(())
 

@@ -10,6 +10,7 @@ from typing import Any
 from rayrdma.actors.objects.determinism import (
     clock,
     completion_order,
+    current_actor,
     effects,
     entropy,
     generators,
@@ -24,6 +25,7 @@ _FOR_CONSTRUCTORS = PatchGroup({
     "time": clock.monotonic_patches,
     "random": generators.seeding_patches,
     "numpy.random": generators.seeding_patches,
+    "ray.runtime_context": current_actor.current_actor_patches,
 })  # fmt: skip
 _FOR_METHODS = PatchGroup({
     "time": clock.time_patches,

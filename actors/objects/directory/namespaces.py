@@ -23,7 +23,8 @@ def running_actor_names() -> list[str]:
 def resolve_namespace(name: str, namespace: str | None = None) -> tuple[str, str]:
     """Return the namespace in which to look up a name, and the name to look up there.
 
-    A full name (``vision::settings``) is returned unchanged, with an empty namespace.
+    A full name (``vision::settings``) is returned unchanged, with an empty namespace, unless a namespace is specified.
+    The separator is then an ordinary part of the name.
 
     Args:
         namespace: the namespace that the user specified. None means the current job's namespace; an empty string means
@@ -32,7 +33,7 @@ def resolve_namespace(name: str, namespace: str | None = None) -> tuple[str, str
     check_actor_name(name, namespace)
     forks.require_ray()
     head().wait_until_reachable()  # the lookup that follows would hang if Ray's head node were lost
-    if NAMESPACE_SEPARATOR in name:
+    if NAMESPACE_SEPARATOR in name and not namespace:
         return "", name
     if namespace is None:
         job_namespace = ray.get_runtime_context().namespace

@@ -20,7 +20,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import threading
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
@@ -82,6 +81,7 @@ from rayrdma.actors.ray_support.spread_record import forget_spread, record_sprea
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.quorums import majority
 from rayrdma.replication.consensus.entries import MemorySet
+from rayrdma.steady_clock import monotonic
 from rayrdma.storage.journal import Moved
 from rayrdma.transports.shm import NoRoom
 
@@ -376,12 +376,12 @@ class ActorManager(Gateway):
         with self._attempt("shared memory check"):
             if self._is_lost():
                 return self._release_lost_actor()
-        if time.monotonic() >= self._check_due_at or (self._is_large() and not self._was_large):
+        if monotonic() >= self._check_due_at or (self._is_large() and not self._was_large):
             self._check_health()
             self._plan_health_check()
 
     def _plan_health_check(self) -> None:
-        self._check_due_at, self._was_large = time.monotonic() + HEALTH_CHECK_INTERVAL_S, self._is_large()
+        self._check_due_at, self._was_large = monotonic() + HEALTH_CHECK_INTERVAL_S, self._is_large()
 
     def _is_large(self) -> bool:
         # The 25% margin gives the followers time to see a size above `LARGE_STATE_BYTES` too.
@@ -392,14 +392,14 @@ class ActorManager(Gateway):
         self._try_start_own_replica()
         with self._attempt("health check"):
             is_healthy = (status := self._last_status) is not None and status.whole and not status.failures
-            if self._activity.is_active() or not is_healthy or time.monotonic() > self._status_due_at:
+            if self._activity.is_active() or not is_healthy or monotonic() > self._status_due_at:
                 self._status_due_at = 0.0  # if this check fails, the next round repeats it
                 self._last_status = status = self.status()
                 if self._placement is None:
                     self._scale_replicas_to_state(status)
                 else:
                     self._rebalance_replicas(status)
-                self._status_due_at = time.monotonic() + IDLE_HEALTH_CHECK_INTERVAL_S
+                self._status_due_at = monotonic() + IDLE_HEALTH_CHECK_INTERVAL_S
         if self._last_status is not None:
             with self._attempt("metrics export"):
                 self._metrics = self._metrics or StatusMetrics()
@@ -526,6 +526,8 @@ class ActorManager(Gateway):
         self._clean_up_and_exit(self._release_resources)
 
     def _release_resources(self) -> None:
+        """Stop the actor's other Ray actors and remove its memories. `ActorRef.stop` calls this method by name."""
+        self._stopped = True
         if not self._log_directory.removed and self._log_directory.taken_over:
             publish_takeover(self._spec.birth)
         with self._creation_lock:

@@ -15,6 +15,7 @@ import time
 import uuid
 from collections.abc import Collection
 from dataclasses import replace
+from operator import methodcaller
 from typing import Any
 
 import msgspec
@@ -76,6 +77,7 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.state_machine.context import forbid_call_in_method
+from rayrdma.steady_clock import monotonic
 from rayrdma.transports.ownership import UntrustedPath
 from rayrdma.version import FORMAT
 
@@ -250,9 +252,9 @@ class ActorRef:
         """
         if self.callers is not None:
             return self.callers.wait(self.addressed(call), timeout)
-        deadline, response = time.monotonic() + timeout, None
+        deadline, response = monotonic() + timeout, None
         while response is None:  # None means that the gateway's long poll has timed out, so poll again
-            remaining = max(0.0, deadline - time.monotonic())
+            remaining = max(0.0, deadline - monotonic())
             response = get(self._wait_through_ray(call), remaining)
         return response
 
@@ -282,12 +284,20 @@ class ActorRef:
         except ActorDiedError:
             raise ActorStopped from None
 
-    def stop(self) -> None:
-        """Stop the actor permanently, for all of its callers. Do nothing if it has already been stopped."""
+    def stop(self, keeps_storage: bool = False) -> None:
+        """Stop the actor for all of its callers. Do nothing if it has already been stopped.
+
+        Args:
+            keeps_storage: whether a stored actor can be restored afterwards. Otherwise it is stopped permanently.
+        """
         try:
             manager = self.gateways.manager
             head().wait_until_reachable()
-            ray.get(manager.stop.remote(), timeout=SHUTDOWN_TIMEOUT_S)
+            if keeps_storage:  # the managers of this `FORMAT` have no remote method for it
+                stopped = manager.__ray_call__.remote(methodcaller("_release_resources"))
+            else:
+                stopped = manager.stop.remote()
+            ray.get(stopped, timeout=SHUTDOWN_TIMEOUT_S)
         except ActorStopped:
             return
         # The manager's node is busy or lost, and Ray may need a minute to restart the manager. Clean up from here.
@@ -298,7 +308,7 @@ class ActorRef:
                     return
             stop_helper_actors(self.name, manager)
             delete_spec(self.spec)
-            if (storage := self.gateways.spec.storage) is not None:
+            if (storage := self.gateways.spec.storage) is not None and not keeps_storage:
                 end_epoch(storage, self.spec.origin)
         except RayTaskError as error:  # raise the manager's one-line error without Ray's traceback
             raise error.cause from None
@@ -503,9 +513,9 @@ def _runtime_env_error(name: str, error: Exception) -> UsageError:
 
 def _wait_for_free_name(name: str, manager: Any) -> bool:
     """Wait until a failed manager has exited, and return whether its name is free."""
-    deadline = time.monotonic() + NAME_RELEASE_TIMEOUT_S
+    deadline = monotonic() + NAME_RELEASE_TIMEOUT_S
     try:
-        while ray.get_actor(name, namespace=NAMESPACE) == manager and time.monotonic() < deadline:
+        while ray.get_actor(name, namespace=NAMESPACE) == manager and monotonic() < deadline:
             time.sleep(NAME_RELEASE_POLL_S)
     except ValueError:
         return True

@@ -47,6 +47,7 @@ from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import FIND_MEMBER, LIST_MEMBERS, LOCATE_MEMBER, STOP_MEMBER, MemberFacts
 from rayrdma.replication.serde.calls import pack, raised_in
 from rayrdma.replication.state_machine.context import forbid_call_in_method
+from rayrdma.steady_clock import monotonic
 
 POOLED_ACTOR_ID_DIGITS = 16
 """The number of hexadecimal digits in the id of an actor that was created in a pool."""
@@ -115,8 +116,8 @@ class PoolRef:
     def remote_calls(self) -> RemoteCalls:
         """Return the session for calls through Ray. Members' handles share it, because a log limits its sessions."""
         shared = self._shared_calls
-        if shared is not None and time.monotonic() > self._shared_checked_at + SHARED_SESSION_CHECK_INTERVAL_S:
-            self._shared_checked_at = time.monotonic()
+        if shared is not None and monotonic() > self._shared_checked_at + SHARED_SESSION_CHECK_INTERVAL_S:
+            self._shared_checked_at = monotonic()
             # Replace the session if a slow call holds it up. Also replace it regularly if this process can reach the
             # pool only through Ray: calls to a member that has moved out are then forwarded in a session of its new
             # log, and nothing keeps that session from expiring.
@@ -124,7 +125,7 @@ class PoolRef:
                 shared = None
         if shared is None:
             shared = self._shared_calls = RemoteCalls(self.ref)
-            self._shared_checked_at = time.monotonic()
+            self._shared_checked_at = monotonic()
         return shared
 
     def retire(self, calls: RemoteCalls) -> None:
@@ -183,7 +184,7 @@ class PooledRef(ActorRef):
             MoveFailed: the actor has to leave its pool, but the move has failed so far.
             GetTimeoutError: the actor is still being moved after ``timeout`` seconds.
         """
-        deadline = (began := time.monotonic()) + (math.inf if timeout is None else timeout)
+        deadline = (began := monotonic()) + (math.inf if timeout is None else timeout)
         while "_moved" not in vars(self):
             location: bool | str | bytes = ""
             # NotHere means that the leader has moved or expired the actor instead of executing this request. Retry.
@@ -198,10 +199,10 @@ class PooledRef(ActorRef):
                 self._moved: ActorRef = pickle.loads(location)
             elif location:
                 raise MoveFailed(f"{self.name!r} cannot accept calls: {location}")
-            elif time.monotonic() > deadline:
+            elif monotonic() > deadline:
                 raise GetTimeoutError(f"{self.name!r} is still moving out of its pool, so the call was not executed")
             else:
-                time.sleep(min(FIRST_MOVE_POLL_S + (time.monotonic() - began) / 8, MOVE_POLL_INTERVAL_S))
+                time.sleep(min(FIRST_MOVE_POLL_S + (monotonic() - began) / 8, MOVE_POLL_INTERVAL_S))
         return self._moved
 
     def new_remote_calls(self) -> HandleCalls:
@@ -223,8 +224,9 @@ class PooledRef(ActorRef):
                 return current.status()
         return members[0]
 
-    def stop(self) -> None:
+    def stop(self, keeps_storage: bool = False) -> None:
         """Stop the actor permanently, for all of its callers, whether it is in its pool or has moved out."""
+        assert not keeps_storage
         with contextlib.suppress(ActorStopped):
             try:
                 self.pool.call(STOP_MEMBER, self.facts.origin)
@@ -330,12 +332,12 @@ class PooledCalls(HandleCalls):
         The pool is queried at most once per `LOCATION_CACHE_S`. In between, the result is False.
         """
         if (
-            time.monotonic() < self._location_checked_at + LOCATION_CACHE_S
+            monotonic() < self._location_checked_at + LOCATION_CACHE_S
             or self._ref.callers is None
             or self.any_in_flight
         ):
             return False
-        self._location_checked_at = time.monotonic()
+        self._location_checked_at = monotonic()
         with contextlib.suppress(GetTimeoutError, EnvironmentProblem):  # the call that follows will raise the error
             return self._ref.pool.find(self._ref.name, timeout=MOVE_CHECK_TIMEOUT_S)[1]
         return False

@@ -16,7 +16,7 @@ MAX_ACTOR_NAME_CHARS = 4_096
 
 
 def check_actor_name(name: str, namespace: str | None = None) -> None:
-    """Raise UsageError if the name or the namespace is invalid, or if both specify a namespace."""
+    """Raise UsageError if the name or the namespace is invalid."""
     if not isinstance(name, str):
         raise UsageError(f"an actor's name must be a str, not {name!r}")
     if len(name) > MAX_ACTOR_NAME_CHARS:
@@ -27,8 +27,6 @@ def check_actor_name(name: str, namespace: str | None = None) -> None:
         raise UsageError(f"the name {name!r} cannot be encoded as UTF-8, which Ray requires; use another name")
     if not isinstance(namespace, str | None):
         raise UsageError(f"a namespace must be a str, not {namespace!r}")
-    if namespace is not None and NAMESPACE_SEPARATOR in name:
-        raise UsageError(f"{name!r} already includes a namespace; remove namespace={namespace!r}")
 
 
 def full_name(namespace: str, name: str) -> str:

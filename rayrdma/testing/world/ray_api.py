@@ -21,7 +21,13 @@ from ray.util.client import ray as ray_client
 from rayrdma.actors.objects.code.ray_guard import install_ray_guard
 from rayrdma.actors.objects.direct import ray_hooks, waiting
 from rayrdma.actors.objects.direct import sender as sender_module
-from rayrdma.actors.objects.directory.ray_proxy import check_ray_name_is_free, publish_proxy, withdraw_proxy
+from rayrdma.actors.objects.directory.ray_proxy import (
+    check_ray_name_is_free,
+    hook_ray_kill,
+    kill_replicated,
+    publish_proxy,
+    withdraw_proxy,
+)
 from rayrdma.actors.objects.refs import early_cancel
 from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.ray_support.hash_seed import read_worker_seed
@@ -41,7 +47,7 @@ RAYLET_PORT = 6380
 UNLIMITED_AMOUNT = 2.0**60
 """How many CPUs, GPUs and bytes of memory a simulated node has, so that it can host any class."""
 REFUSED_FUNCTIONS = (
-    *("shutdown", "get_actor", "kill", "nodes", "cluster_resources", "available_resources"),
+    *("shutdown", "get_actor", "nodes", "cluster_resources", "available_resources"),
     "get_runtime_context",
 )
 """The functions of Ray that the user's code cannot call. Those that would start Ray implicitly are refused as well."""
@@ -50,7 +56,6 @@ SUBMISSIONS = "a Ray task", "a plain Ray actor", "a plain Ray actor"
 REMEDIES = {
     "ray.init": "pass ignore_reinit_error=True",
     "ray.get_actor": "use rayrdma.get_actor",
-    "ray.kill": "use handle.stop()",
 }
 
 
@@ -152,9 +157,9 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
         ray_private.REMOTE_DECORATOR: ray_private.find(ray_private.REMOTE_DECORATOR),
     }
     linker.substitute(ray_private.find, private_names.get)
-    # The user's code cannot call ray.get_actor here, so a detached actor needs no proxy.
+    # The user's code cannot call ray.get_actor here, so a named actor needs no proxy.
     for function in publish_proxy, withdraw_proxy, check_ray_name_is_free:
-        linker.substitute(function, lambda _: None)
+        linker.substitute(function, lambda *_: None)
     # These patch the real Ray once per interpreter, so they must not run now. The simulated functions have their
     # own guard and hook, and never start a cluster.
     linker.substitute(install_ray_guard, lambda: None)
@@ -163,6 +168,9 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
     linker.substitute(ray_private.nested_serialization, nullcontext)
     linker.substitute(ray_private.holds_cpu_while_blocked, lambda: False)
     linker.substitute(ray_private.never_start_ray, lambda: None)
+    linker.substitute(ray_private.current_task_id, lambda: None)
+    linker.substitute(ray_private.is_worker, lambda: False)
+    linker.substitute(hook_ray_kill, lambda: None)
     linker.substitute(run_on_nodes, lambda nodes, function, *args: [function(*args) for _ in nodes])
     linker.patch(ray_objects, "pickled", {})
 
@@ -197,6 +205,7 @@ def _install_for_user(kernel: Kernel, linker: Linker) -> None:
     for name in REFUSED_FUNCTIONS:
         linker.patch(ray, name, partial(_refuse, f"ray.{name}"))
     linker.patch(ray, "init", _init)
+    linker.patch(ray, "kill", partial(kill_replicated, partial(_refuse, "a plain Ray actor")))
     linker.patch(ray, "is_initialized", partial(is_connected, kernel))
     submitters = zip(ray_private.SUBMITTERS, (partial(_refuse, what) for what in SUBMISSIONS), strict=True)
     for path, refuse in (*submitters, *((path, _refuse_auto_init) for path in ray_private.AUTO_INIT)):

@@ -60,6 +60,10 @@ class SimulatedActorHandle:
             raise AttributeError(f"'ActorHandle' object has no attribute {name!r}")
         return SimulatedActorMethod(self._actor, name)
 
+    @property
+    def __ray_call__(self) -> SimulatedActorMethod:
+        return SimulatedActorMethod(self._actor, "__ray_call__")
+
     def __eq__(self, other: object) -> bool:
         return isinstance(other, SimulatedActorHandle) and other._actor is self._actor
 
@@ -88,7 +92,7 @@ class SimulatedActorMethod:
         actor, kernel = self._actor, self._actor.store.kernel
         kernel.checkpoint()
         current_worker(kernel)
-        function, retries = getattr(actor.definition.cls, self._name), self._max_task_retries
+        function, retries = getattr(actor.definition.cls, self._name, None), self._max_task_retries
         if retries is None:
             retries = getattr(function, "__ray_max_task_retries__", actor.definition.options.get("max_task_retries", 0))
         retried = getattr(function, "__ray_retry_exceptions__", None) or ()

@@ -152,7 +152,7 @@ class Executor:
             return
         task.running = task.sent_to is self or task.running
         try:
-            data = cloudpickle.dumps(task.arguments.call(getattr(self._instance, task.method)))
+            data = cloudpickle.dumps(task.arguments.call(_method_of(self._instance, task.method)))
         except SystemExit:
             self._kernel.kill(self.process)  # Ray ends the worker too
         except Exception as error:
@@ -170,7 +170,7 @@ class Executor:
         if task.sent_to is self and (current := asyncio.current_task()) is not None:
             task.running, task.interrupt = True, partial(current.get_loop().call_soon_threadsafe, current.cancel)
         try:
-            data = cloudpickle.dumps(await task.arguments.call(getattr(self._instance, task.method)))
+            data = cloudpickle.dumps(await task.arguments.call(_method_of(self._instance, task.method)))
         except asyncio.CancelledError:
             self._respond(self, task, cloudpickle.dumps(TaskCancelledError()), True)
         except Exception as error:
@@ -189,3 +189,8 @@ class Executor:
         return RayTaskError(
             function, traceback.format_exc(), cause, f"ray::{function}", process.pid, process.node.address
         )
+
+
+def _method_of(instance: Any, name: str) -> Any:
+    """Return an actor's method, including the one that Ray adds to every actor."""
+    return (lambda function: function(instance)) if name == "__ray_call__" else getattr(instance, name)

@@ -15,7 +15,7 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.replica import incarnation
+from rayrdma.actors.objects.replica import clock as replica_clock
 from rayrdma.replication.coroutines.protocol import StateNotCopyable
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.state_machine import context
@@ -146,7 +146,7 @@ class Stopwatch:
 
     def time_a_computation(self):
         started = time.time()
-        incarnation.time.sleep(0.005)  # the framework's own sleep takes time in a replay too, as a computation does
+        replica_clock.time.sleep(0.005)  # the framework's own sleep takes time in a replay too, as a computation does
         self.durations.append(time.time() - started)
         return self.durations
 
@@ -186,7 +186,7 @@ class LargeStopwatch:
     def time_a_file(self):
         with open("/dev/zero", "rb"):
             started = time.time()
-            incarnation.time.sleep(0.005)
+            replica_clock.time.sleep(0.005)
             self.durations.append(time.time() - started)
 
     def fail(self):

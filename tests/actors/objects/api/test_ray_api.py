@@ -261,7 +261,6 @@ DIFFERENCES = {
         True,
     ),
     "`ray.actor.exit_actor`": (lambda api, store: ray.get(store.leave.remote()), "ActorDiedError", "UsageError"),
-    "`ray.kill`": (lambda api, store: ray.kill(store), None, "ValueError"),
 }
 """Each intended difference, as the guide names it: a probe, and its outcomes under Ray and under rayrdma."""
 

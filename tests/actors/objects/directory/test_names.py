@@ -9,7 +9,6 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.objects.api import replicated_class
-from rayrdma.model.errors import UsageError
 from tests.cli.command import environment
 
 pytestmark = pytest.mark.live
@@ -44,7 +43,7 @@ def test_each_namespace_has_its_own_names(on_ray: str, monkeypatch: pytest.Monke
     for wrong in (lambda: rayrdma.get_actor("settings", "speech"), lambda: rayrdma.get_actor("theirs")):
         with pytest.raises(ValueError, match=r"^there is no replicated actor '.*'; there are older, settings, vis"):
             wrong()
-    with pytest.raises(UsageError, match=r"^'vision::settings' already includes a namespace; remove namespace='sp"):
-        rayrdma.Dict("vision::settings", namespace="speech")
-    for thing in shared, older, theirs:
+    nested = rayrdma.Dict("vision::settings", namespace="speech")
+    assert repr(nested) == "<rayrdma.Dict at 'speech::vision::settings': entries=0>"
+    for thing in shared, older, theirs, nested:
         thing.stop()

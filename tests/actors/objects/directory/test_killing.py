@@ -1,0 +1,62 @@
+"""``ray.kill`` ends an actor and frees its name, and never deletes stored data."""
+
+import pytest
+import ray
+from ray.exceptions import RayActorError
+
+import rayrdma
+from rayrdma.testing import SimulatedCluster
+
+
+@rayrdma.replicated
+class Tally:
+    total = 0
+
+    def add(self):
+        self.total += 1
+        return self.total
+
+
+@pytest.mark.parametrize("pool", [None, "pool"])
+def test_an_actor_without_storage_ends_and_frees_its_name(pool):
+    with SimulatedCluster(storage=False):
+        tally = Tally.options(name="tally", pool=pool).remote()
+        tally.add()
+        ray.kill(tally, no_restart=False)
+        assert tally.add() == 2
+        ray.kill(tally)
+        with pytest.raises(RayActorError):
+            tally.add()
+        successor = Tally.options(name="tally", pool=pool).remote()
+        ray.kill(tally)
+        assert successor.add() == 1
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("flush_seconds", [0, 60])
+def test_a_stored_actor_is_restored_by_its_next_use(nodes, flush_seconds):
+    with SimulatedCluster(nodes=nodes) as cluster:
+        first = Tally.options(name="tally", flush_seconds=flush_seconds).remote()
+        for total in 1, 2, 3:
+            assert rayrdma.get_actor("tally").add() == total
+            ray.kill(first)  # also if another handle has restored the actor
+            cluster.advance(1)
+            assert not cluster._world.ray.actor_processes()
+
+
+def test_an_actor_whose_calls_cannot_be_stored_keeps_running():
+    with SimulatedCluster() as cluster:
+        tally = Tally.options(name="tally", flush_seconds=60).remote()
+        tally.add()
+        cluster._world.disk.full = True
+        with pytest.raises(rayrdma.EnvironmentProblem, match=r"^'tally' was not killed"):
+            ray.kill(tally)
+        assert tally.add() == 2
+
+
+def test_an_actor_that_is_stored_in_a_pool_is_refused():
+    with SimulatedCluster():
+        tally = Tally.options(name="tally", pool="pool").remote()
+        with pytest.raises(rayrdma.UsageError, match=r"delete it with stop\(\)$"):
+            ray.kill(tally)
+        assert tally.add() == 1
