@@ -122,7 +122,7 @@ class _Pass(dict[type, Reducer | None]):
             reducer = reduce_renamed_method
         elif drops_attributes(kind):
             reducer = reduce_with_attributes
-        elif is_ordinary(kind) and may_omit_attributes(kind):
+        elif is_ordinary(kind) and may_omit_attributes(kind):  # type: ignore[arg-type]
             reducer = partial(self._reduce_part, reduce_with_omitted)
         elif kind is not self.actor_class and may_be_sentinel(kind):
             reducer = self._reduce_sentinel
