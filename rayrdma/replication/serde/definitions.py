@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dis
 import sys
+from functools import lru_cache
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, TypeVar
 
@@ -37,6 +38,17 @@ def global_names(code: CodeType) -> set[str]:
     """Return the names of the globals that some code, including nested functions, reads or sets."""
     names = {step.argval for step in dis.get_instructions(code) if step.opname.endswith(("_GLOBAL", "LOAD_NAME"))}
     return names.union(*(global_names(inner) for inner in code.co_consts if isinstance(inner, CodeType)))
+
+
+@lru_cache(maxsize=1024)
+def names_used_by(kind: type, *methods: str) -> frozenset[str]:
+    """Return the attributes and globals that some methods of a class name, including the methods that those call."""
+    names = [*methods]
+    for name in names:  # the loop appends to the list
+        for member in (vars(base).get(name) for base in kind.__mro__):
+            if isinstance(member, FunctionType):
+                names += [each for each in member.__code__.co_names if each not in names]
+    return frozenset(names)
 
 
 def is_by_value(part: type | FunctionType | ModuleType) -> bool:

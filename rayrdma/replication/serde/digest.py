@@ -30,11 +30,11 @@ from typing import Any, TypeAlias
 
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.decimal_settings import DECIMAL_ATTRIBUTE
-from rayrdma.replication.serde.extra_attributes import VIEW_TYPES, reduce_view
 from rayrdma.replication.serde.frames import is_pandas
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
 from rayrdma.replication.serde.python_versions import as_in_oldest_python, differs_between_pythons
 from rayrdma.replication.serde.state_parts import kept_content, reducer_for
+from rayrdma.replication.serde.views import VIEW_TYPES, reduce_view
 
 MARSHAL_TYPES = frozenset({int, float, complex, str, bytes, bool, type(None)})
 """The scalar types, which marshal serializes to the same bytes in every process."""

@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import mmap
 import weakref
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import cache
 from types import FunctionType
 from typing import Any
 
-from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail
+from rayrdma.replication.serde.definitions import names_used_by
+from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, warn_safely
 
 _DELETING_NAMES = {"rmtree"}, {"rmdir"}, {"unlink"}, {"os", "remove"}
 """A destructor that uses all the names of one of these sets deletes a file."""
@@ -54,21 +55,32 @@ def check_not_mapped(array: Any) -> Any:
 
 
 def check_finalizer(finalizer: weakref.finalize[Any, Any]) -> Any:
-    """Raise `CannotKeep` if a finalizer is still due. Otherwise return NotImplemented."""
-    if finalizer.alive:
-        raise _refusal("it releases a resource when the original of its owner is collected", _OWNER_ADVICE)
+    """Raise `CannotKeep` if a finalizer will delete a file, and warn of any other. Return NotImplemented."""
+    if (registration := finalizer.peek()) is None:
+        return NotImplemented
+    owner, callback, *_ = registration
+    names = {str(getattr(callback, "__name__", "")), "os" if getattr(callback, "__module__", "") == "posix" else ""}
+    names.update(getattr(getattr(callback, "__code__", None), "co_names", ()))
+    if _deletes_files({name.lstrip("_") for name in names}):
+        raise _refusal(f"the {type(owner).__name__} deletes its files as soon as its original is gone", _OWNER_ADVICE)
+    warn_safely(
+        f"the state holds a weakref.finalize of a {type(owner).__name__}, which runs as soon as the original is gone, "
+        "and never for a copy; clean up in a method instead"
+    )
     return NotImplemented
 
 
 @cache
 def deletes_files_when_collected(kind: type) -> bool:
     """Return whether a class's destructor, or a method that it calls, deletes a file."""
-    names = ["__del__"]
-    for name in names:  # the loop appends to the list
-        for member in (vars(base).get(name) for base in kind.__mro__):
-            if isinstance(member, FunctionType):
-                names += [each for each in member.__code__.co_names if each not in names]
-    return any(each.issubset(names) for each in _DELETING_NAMES)
+    if not hasattr(kind, "__del__"):
+        return False
+    own_methods = {name for base in kind.__mro__ for name, member in vars(base).items() if type(member) is FunctionType}
+    return _deletes_files(names_used_by(kind, "__del__") - own_methods)
+
+
+def _deletes_files(names: Set[str]) -> bool:
+    return any(each <= names for each in _DELETING_NAMES)
 
 
 def refuse_owner(part: Any) -> Any:

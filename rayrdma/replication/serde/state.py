@@ -20,11 +20,8 @@ from rayrdma.model.regions import Piece
 from rayrdma.replication.serde.awaitables import WithTasks
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.extra_attributes import (
-    VIEW_TYPES,
     may_omit_attributes,
-    reduce_view,
     reduce_with_omitted,
-    refuse_writable_memoryview,
     with_attributes,
 )
 from rayrdma.replication.serde.frames import is_frame, is_pandas
@@ -55,6 +52,7 @@ from rayrdma.replication.serde.state_parts import (
     reducer_for,
 )
 from rayrdma.replication.serde.tensors import TensorStorage, new_storage
+from rayrdma.replication.serde.views import VIEW_TYPES, reduce_view, refuse_writable_memoryview
 
 NewPickler = Callable[[Any, int], Any]
 """Creates a `Pickler` or a `CloudPickler`, given a file and a protocol."""

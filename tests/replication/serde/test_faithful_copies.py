@@ -3,9 +3,11 @@
 import gc
 import os
 import random
+import sqlite3
 import tempfile
 import types
 import warnings
+import weakref
 from multiprocessing.shared_memory import SharedMemory
 
 import numpy as np
@@ -75,6 +77,56 @@ def test_an_added_attribute_is_kept(create):
     assert (type(copy), copy.unit, str(copy).split(" at ")[0]) == (type(value), "km", str(value).split(" at ")[0])
 
 
+class Index:
+    """Like SortedDict, it offers methods of a private part that its constructor rebuilds."""
+
+    def __init__(self, keys=()):
+        self._keys = [*keys]
+        self.count = self._keys.count
+        self.keys = self._keys
+        self.storage = Holder(connection=sqlite3.connect(":memory:"))
+        self.storage.connection.close()
+
+    def __reduce__(self):
+        return type(self), (tuple(self._keys),)
+
+
+class CountingIndex(Index):
+    def __init__(self, keys=()):
+        super().__init__(keys)
+        self._hits = 0
+
+
+def test_what_a_constructor_rebuilds_stays_connected():
+    index = CountingIndex([1])
+    index._hits = 5
+    copy = copied(index=index).index
+    copy.keys.append(2)
+    assert (copy.count(2), copy._keys, copy._hits) == (1, [1, 2], 5)
+
+
+def test_an_attribute_that_no_copy_can_have_is_refused():
+    tally = Tally("a")
+    tally.source = Holder(numbers=(number for number in [1]))
+    with pytest.raises(rayrdma.UsageError, match=r"^Holder\.value.* cannot be copied"):
+        copied(value=tally)
+
+
+class Link:
+    def __del__(self):
+        self.unlink()
+
+    def unlink(self):
+        self.next = None
+
+
+def test_cleanup_that_deletes_no_file_is_accepted():
+    link = Link()
+    link.finalizer = weakref.finalize(link, int)
+    with pytest.warns(UserWarning, match="weakref.finalize of a Link"):
+        assert type(copied(link=link).link) is Link
+
+
 def test_a_hard_mask_stays_hard():
     masked = copied(masked=np.ma.array([1, 2], mask=[True, False], hard_mask=True)).masked
     masked[:] = 5
@@ -107,7 +159,7 @@ def test_what_is_tied_to_something_outside_is_refused(tmp_path):
         refused = {
             "on a file": np.memmap(tmp_path / "file", mode="w+", shape=4)[1:],
             "on shared memory": np.ndarray(8, "u1", shared.buf),
-            "releases a resource": directory,
+            "TemporaryDirectory deletes its files": directory,
             "__del__ deletes a file": Scratch(None),
             "writable memoryview": memoryview(bytearray(4)),
         }
