@@ -13,6 +13,7 @@ from rayrdma.actors.objects.primitives.claims import Claim
 # Actors stored by earlier releases refer to the queue classes through this module, so it must keep exporting them.
 from rayrdma.actors.objects.primitives.queue_state import Items as Items
 from rayrdma.actors.objects.primitives.queues import Queue as Queue
+from rayrdma.replication.serde.script_classes import stored_key
 
 
 class Agreements:
@@ -157,7 +158,7 @@ class Entries:
     @read
     def get(self, key: Any) -> Any:
         """Return the value of a key, or raise KeyError."""
-        return self.entries[key]
+        return self.entries[stored_key(key, self.entries)]
 
     @read
     def copy(self) -> dict[Any, Any]:
@@ -171,15 +172,16 @@ class Entries:
 
     def update(self, entries: dict[Any, Any]) -> None:
         """Set all of the given entries."""
-        self.entries.update(entries)
+        for key, value in entries.items():
+            self.entries[stored_key(key, self.entries)] = value
 
     def setdefault(self, key: Any, value: Any) -> Any:
         """Return the value of a key, after setting it to ``value`` if the key was missing."""
-        return self.entries.setdefault(key, value)
+        return self.entries.setdefault(stored_key(key, self.entries), value)
 
     def pop(self, key: Any) -> Any:
         """Remove a key and return its value, or raise KeyError."""
-        return self.entries.pop(key)
+        return self.entries.pop(stored_key(key, self.entries))
 
     def popitem(self) -> tuple[Any, Any]:
         """Remove and return the most recently inserted entry, or raise KeyError."""
@@ -187,11 +189,11 @@ class Entries:
 
     def delete(self, key: Any) -> None:
         """Remove a key without returning its value, which the caller may be unable to unpickle."""
-        del self.entries[key]
+        del self.entries[stored_key(key, self.entries)]
 
     def put_back(self, key: Any, value: Any) -> None:
         """Undo `pop`, unless the key has been set again."""
-        self.entries.setdefault(key, value)
+        self.setdefault(key, value)
 
     def put_back_item(self, item: tuple[Any, Any]) -> None:
         """Undo `popitem`, unless the key has been set again."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import copyreg
 import pickle
 from collections.abc import Callable, Container, Mapping
+from enum import Enum
 from io import BytesIO
 from types import FunctionType
 from typing import Any, ClassVar, TypeAlias
@@ -17,7 +18,7 @@ from typing import Any, ClassVar, TypeAlias
 import cloudpickle
 
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
-from rayrdma.replication.serde.script_classes import assign_id
+from rayrdma.replication.serde.script_classes import assign_id, reduce_member
 
 Reducers: TypeAlias = Mapping[type, Callable[[Any], Any] | None]
 
@@ -85,6 +86,8 @@ class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
             return reduced
         if type(part) in METHOD_TYPES:
             return reduce_generator_function(part)
+        if issubclass(type(part), Enum):
+            return reduce_member(part)
         if issubclass(type(part), type):
             assign_id(part)
         return _reduce_exception(part) if isinstance(part, BaseException) else super().reducer_override(part)
@@ -93,7 +96,7 @@ class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
 def is_ordinary(kind: type) -> bool:
     """Return whether these picklers leave a type's instances to pickle, unless it has one of their ``reducers``."""
     is_proxy = any("__class__" in vars(base) for base in kind.__mro__[:-1])
-    return not (is_proxy or kind in METHOD_TYPES or issubclass(kind, type | FunctionType | BaseException))
+    return not (is_proxy or kind in METHOD_TYPES or issubclass(kind, type | FunctionType | BaseException | Enum))
 
 
 def dumps(value: Any, new_pickler: Any = CloudPickler, reducers: Reducers | None = None) -> bytes:

@@ -13,13 +13,14 @@ from __future__ import annotations
 import pickle
 import secrets
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
-from enum import Enum
-from functools import lru_cache, partial
+from enum import Enum, Flag
+from functools import lru_cache, partial, reduce
 from hashlib import blake2b
 from inspect import getattr_static
 from io import BytesIO
+from operator import or_
 from types import FunctionType
 from typing import Any, TypeAlias
 
@@ -56,6 +57,19 @@ def assign_id(cls: type) -> None:
         with cloudpickle._DYNAMIC_CLASS_TRACKER_LOCK:
             cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS[cls] = class_id
             cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID[class_id] = cls
+
+
+def reduce_member(member: Enum) -> Any:
+    """Reduce a member of a script's Enum to its name. Its value may be another member's in the receiver's version."""
+    cls = type(member)
+    assign_id(cls)
+    if not _id_of(cls).startswith(ID_PREFIX):  # upgrades that a release has stored must replay as they ran
+        return NotImplemented
+    if member._name_ in cls.__members__:
+        return getattr, (cls, member._name_)
+    if isinstance(member, Flag) and (flags := [*member]) and reduce(or_, flags) == member:
+        return reduce, (or_, flags)
+    return NotImplemented
 
 
 def _decompose(part: Any) -> tuple[str, Any]:
@@ -133,8 +147,31 @@ def _decorated_class(value: Any) -> type | None:
 def successor_of(cls: type, kind: type) -> type | None:
     """Return the class of the same name that is shipped with the actor's class ``kind``, if there is one."""
     candidates = _classes_of_actor(kind).get(_name_key(cls), []) if _is_of_script(cls) else []
+    if hasattr(cls, "_fields"):  # a factory may have given another named tuple the same name
+        candidates = [each for each in candidates if getattr(each, "_fields", None) == cls._fields]
     # Upgrades that a release has stored must replay as they ran, and their classes have random ids.
     return next((each for each in reversed(candidates) if _id_of(each).startswith(ID_PREFIX)), None)
+
+
+def stored_key(key: Any, stored: Collection[Any]) -> Any:
+    """Return the stored key that equals ``key`` apart from an edit of its script's class, or else ``key``."""
+    cls = type(key)
+    if cls.__module__ not in SCRIPT_MODULES or key in stored:
+        return key
+    # Calls that a release has stored must replay as they ran, and their classes have random ids.
+    if not _id_of(cls).startswith(ID_PREFIX):
+        return key
+    loaded = [*cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS]
+    versions = {each for each in loaded if each is not cls and each.__name__ == cls.__name__}
+    if not versions:  # the usual case, which needs no search
+        return key
+    wanted = _content_of(key)
+    earlier = (each for each in stored if type(each) in versions)
+    return next((each for each in earlier if _content_of(each) == wanted), key)
+
+
+def _content_of(key: Any) -> object:
+    return key._name_ if isinstance(key, Enum) else digest(key)
 
 
 class ReceivingUnpickler(pickle.Unpickler):
@@ -182,12 +219,19 @@ class ReceivingUnpickler(pickle.Unpickler):
             return None
         # Another script may use the name for something else.
         alike = [cls for cls in self._table.get(key, ()) if _base_names(cls) == _names(bases)]
+        if _names(bases) == ["tuple"]:  # a named tuple's values are positional, and a factory may reuse its name
+            alike = [cls for cls in alike if _has_id(cls, class_id)]
         if not alike:
             return None
         same = [cls for cls in alike if _id_of(cls) == class_id]
         own = (same or alike)[-1]
         self._own.add(own)
         return own
+
+
+def _has_id(cls: type, class_id: str) -> bool:
+    assign_id(cls)
+    return _id_of(cls) == class_id
 
 
 def _base_names(cls: type) -> list[str]:

@@ -9,7 +9,7 @@ pytestmark = pytest.mark.slow
 
 # Executing the cell again is what a second run or a notebook does: it defines equal classes that are other objects.
 PROGRAM = """
-import linecache, sys
+import collections, linecache, sys
 import rayrdma
 from rayrdma.testing import SimulatedCluster
 
@@ -85,6 +85,20 @@ with SimulatedCluster() as cluster:
     cluster.restart()
     check((3, 1))
     assert not orders.status().nondeterministic
+
+    # An inserted member takes over the value of another.
+    edited = CELL.replace("PAID = 2", "HELD = 2; PAID = 3; SENT = 4")
+    run_cell(edited.replace("shop: str", "shop: str\\n    def g(self): ..."))
+    check((3, 1))
+    orders.upgrade(Orders)
+    check((3, 1))
+    assert orders.stage_of(Key("b")) is Stage.SENT
+    table[Key("a")] = table[Stage.OPEN] = Stage.HELD
+    assert dict(table) == {Key("a"): Stage.HELD, Stage.OPEN: Stage.HELD} and len(table) == 2
+
+    Row = collections.namedtuple("Row", "name age")
+    table["row"] = (lambda: collections.namedtuple("Row", "city zip"))()("Rome", 100)
+    assert table["row"].city == "Rome"
 """
 ON_RAY = """
 import enum
