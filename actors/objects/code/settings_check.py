@@ -17,11 +17,11 @@ from typing import Any
 
 from rayrdma.actors.objects.code.packages import is_installed
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.serde.decimal_settings import keep_settings, settings_of
+from rayrdma.replication.serde.decimal_settings import DEFAULT_SETTINGS, keep_settings, settings_of
 from rayrdma.replication.serde.process_settings import changed_settings, read_settings
 from rayrdma.replication.serde.refusals import warn_safely
 
-_SETS_DECIMAL_CONTEXT = re.compile(r"(?m)^[\w.]+(?: *= *[\w.]*)?(?<=[gs]etcontext)\(")
+_SETS_DECIMAL_CONTEXT = re.compile(r"(?m)^[\w.]+(?: *= *[\w.]*)?(?<=[gs]etcontext)\(|^[\w.]*DefaultContext\.")
 _MAKES_NUMPY_RAISE = re.compile(r"(?m)^[\w.]*seterr\(.*(raise|call)")
 """These two match a statement at the top level of a module."""
 
@@ -49,7 +49,9 @@ def watching_settings(cls: type) -> Iterator[list[Any]]:
         )
     # The class may have set what this thread already had, so a comparison alone is not enough.
     if _sets_decimal_context(cls) or decimal_after != decimal_before:
-        keep_settings(instances[0], decimal_after)
+        # This thread's context may be older than a change to decimal.DefaultContext.
+        is_unchanged = decimal_after == DEFAULT_SETTINGS
+        keep_settings(instances[0], settings_of(decimal.Context()) if is_unchanged else decimal_after)
 
 
 @lru_cache(maxsize=256)

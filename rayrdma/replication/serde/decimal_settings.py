@@ -86,7 +86,8 @@ class ActorDecimals:
     def _reset(self, value: Any) -> None:
         settings = kept_settings(value)
         self.is_default = settings == DEFAULT_SETTINGS
-        self._fields = _fields_of(_apply(settings, self.context))
+        # The class's module may have changed decimal.DefaultContext, from which a new context takes its settings.
+        self._fields = _fields_of(_apply(settings_of(Context()) if self.is_default else settings, self.context))
         self._unchanged = self.context.copy()
 
     def enter(self) -> Context:

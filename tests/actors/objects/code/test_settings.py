@@ -79,6 +79,12 @@ def test_a_decimal_context_that_an_imported_module_sets_is_kept(tmp_path, monkey
         del sys.modules["thirds"], sys.modules["till_settings"]
 
 
+def test_a_changed_default_context_applies(monkeypatch):
+    monkeypatch.setattr(decimal.DefaultContext, "rounding", decimal.ROUND_HALF_UP)
+    with SimulatedCluster():
+        assert rayrdma.replicated(Till).remote().cents() == "0.13"
+
+
 def test_the_context_is_no_part_of_a_digest_because_stored_digests_lack_it():
     assert digest(construct(Till, (decimal.ROUND_HALF_UP,), {})) == digest(Till())
 
