@@ -195,9 +195,12 @@ def kill_replicated(real: Callable[..., None], actor: Any, *, no_restart: bool =
         end_actor(ref)
         return withdraw_proxy(ref)
     # The proxies of release b1d32aa9 cannot name their actors.
-    if no_restart and not _spares_actor.get() and _is_proxy(actor) and Proxy._rayrdma_ref.__name__ in dir(actor):
+    if not _spares_actor.get() and _is_proxy(actor) and Proxy._rayrdma_ref.__name__ in dir(actor):
         with contextlib.suppress(RayActorError):  # it has been killed already
-            end_actor(ray.get(actor._rayrdma_ref.options(max_task_retries=-1).remote()))
+            ref = ray.get(actor._rayrdma_ref.options(max_task_retries=-1).remote())
+            if not no_restart:
+                return restart_actor(ref)
+            end_actor(ref)
     return real(actor, no_restart=no_restart)
 
 

@@ -83,6 +83,16 @@ ray.kill(tally)
     assert create(tally_class(), name="attic::left", namespace="house").add() == 1
 
 
+def test_a_restarting_kill_of_what_ray_finds_fails_the_actor_over(create):
+    tally = create(tally_class(), name="restarted")
+    found = ray.get_actor("restarted")
+    assert ray.get(found.add.remote()) == 1
+    leader = tally.status().leader.pid
+    ray.kill(found, no_restart=False)
+    wait_for(lambda: not os.path.exists(f"/proc/{leader}"), "the leader's exit")
+    assert ray.get(found.add.remote()) == 2
+
+
 def test_tasks_get_or_create_an_actor_by_name():
     @ray.remote(num_cpus=0)
     def use(cls):
