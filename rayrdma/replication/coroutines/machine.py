@@ -497,7 +497,7 @@ def _called_methods(tasks: list[Task]) -> list[str]:
 def _not_upgraded(name: str) -> UsageError:
     return UsageError(
         f"nothing was upgraded, because {name} is waiting where the new version cannot resume it; "
-        "wait until it has finished, or cancel it, and try again"
+        "keep its code up to that wait as it is, or let it finish, or cancel it"
     )
 
 
