@@ -76,11 +76,12 @@ def _names_of_author(author: type) -> frozenset[str]:
 
 def _copyable(part: Any, attributes: dict[str, Any]) -> dict[str, Any]:
     """Return the attributes that can be pickled. Raise `LosesDetail` for another one, unless a copy recreates it."""
+    kind: type = type(part)
     kept = {}
     for name, value in attributes.items():
         if _is_picklable(value, part):
             kept[name] = value
-        elif name not in names_used_by(type(part), "__init__", "__new__", "__setstate__", "__array_finalize__"):
+        elif name not in names_used_by(kind, "__init__", "__new__", "__setstate__", "__array_finalize__"):
             raise LosesDetail(f"its copies lack the attribute {name}", "keep that value elsewhere")
     return kept
 
