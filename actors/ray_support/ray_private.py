@@ -145,6 +145,22 @@ def is_worker() -> bool:
     return bool(getattr(_global_worker(), "mode", None) == ray.WORKER_MODE)
 
 
+def is_worker_exiting() -> bool:
+    """Return whether this worker is inside `without_core_worker`, where it can use neither tasks nor objects."""
+    return is_worker() and not hasattr(_global_worker(), "core_worker")
+
+
+@contextlib.contextmanager
+def without_core_worker() -> Iterator[None]:
+    """Hide Ray's core worker in the block. Once that has stopped, even freeing a handle would end the process."""
+    attributes = vars(_global_worker())
+    hidden = {name: attributes.pop(name) for name in attributes.keys() & {"core_worker"}}
+    try:
+        yield
+    finally:
+        attributes.update(hidden)
+
+
 def current_task_id() -> object:
     """Return the id of the task or the actor's call that is running in this thread or coroutine; None in a driver."""
     return _global_worker().current_task_id if is_worker() else None

@@ -21,6 +21,7 @@ from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.port_check import PORT_CONNECT_TIMEOUT_S, probe_port
 from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.ray_support.nodes import actors_of, connection
+from rayrdma.actors.ray_support.ray_private import actor_entry, is_worker_exiting
 from rayrdma.actors.ray_support.spread_record import has_spread
 from rayrdma.steady_clock import monotonic
 from rayrdma.transports.tcp import TcpCaller
@@ -87,6 +88,10 @@ class RemoteDialer:
         """
         if not ray.is_initialized():  # a lookup would start a new Ray, which must not happen here
             raise ActorStopped("the actor is on another node, and this process has disconnected from Ray")
+        if is_worker_exiting():  # it can call no gateway, so it keeps trying the nodes that it knows
+            if not self._gateways or actor_entry(self._gateways[0]).get("State") == "DEAD":
+                raise ActorStopped
+            return
         # Ray handles and ObjectRefs from an earlier connection to Ray are unusable.
         if self._connection != connection():
             if self._name not in (gateways := actors_of(self._name, GATEWAY_SUFFIX)):

@@ -23,6 +23,7 @@ from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.node.dialing import Dialer
 from rayrdma.actors.ray_support.head import head
 from rayrdma.actors.ray_support.nodes import NAMESPACE
+from rayrdma.actors.ray_support.ray_private import is_worker_exiting
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.client.session import AbandonedCommands
 from rayrdma.replication.consensus.entries import Command
@@ -134,6 +135,8 @@ class SessionPool:
             CodeUnavailable: no node can load the actor's class.
             HeadLost: Ray's head node is lost, so the cluster is shutting down.
         """
+        if is_worker_exiting():
+            return
         if not forks.parent_had_ray and head().check() and self.replica is None and ray.is_initialized():
             # The manager may be restarting too, in which case the caller keeps retrying.
             with contextlib.suppress(ValueError, RayActorError, GetTimeoutError):

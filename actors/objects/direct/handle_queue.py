@@ -24,6 +24,7 @@ from rayrdma.actors.objects.common.threads import in_new_thread
 from rayrdma.actors.objects.direct.call import DirectCall, wait_for
 from rayrdma.actors.objects.direct.channel import Channel
 from rayrdma.actors.objects.direct.sender import sender
+from rayrdma.actors.objects.direct.worker_exit import idle_guard
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.ray_calls import has_object_refs
 from rayrdma.actors.ray_support.ray_private import current_task_id
@@ -137,6 +138,8 @@ class HandleQueue:
     def _accept(self, call: DirectCall) -> None:
         self._held.append(call)
         self._advance()
+        if idle_guard.needs_start:
+            idle_guard.start()
 
     def _advance(self) -> None:
         held = self._held

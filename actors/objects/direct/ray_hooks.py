@@ -14,6 +14,7 @@ from rayrdma.actors.objects.direct import waiting
 from rayrdma.actors.objects.direct.forwarding import forwarder
 from rayrdma.actors.objects.direct.object_ref import DirectObjectRef, forget_real_refs, forwarded, real_ref
 from rayrdma.actors.objects.direct.sender import sender
+from rayrdma.actors.objects.direct.worker_exit import delay_exit
 from rayrdma.actors.ray_support import ray_private
 
 SWITCH = "RAYRDMA_DIRECT_REMOTE"
@@ -74,6 +75,9 @@ HOOKS: dict[str, Callable[..., Any]] = {
     "ray._private.worker.wait": waiting.wait,
     "ray._private.worker.cancel": waiting.cancel,
     "ray._private.worker.disconnect": _disconnect,
+    # Ray reads this counter only after a task with max_calls, to decide whether its worker exits.
+    "ray._private.function_manager.FunctionActorManager.get_task_counter": delay_exit,
+    "ray.actor.exit_actor": delay_exit,
     "ray.exceptions.TaskCancelledError.__init__": _on_task_cancelled,
     "ray._private.serialization._object_ref_deserializer": _deserialize,
     "ray._common.signature.flatten_args": _with_real_arguments,

@@ -22,7 +22,7 @@ from rayrdma.actors.objects.direct.channel import Channel
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.waiter_actor import collect_result, submit_tick
-from rayrdma.actors.ray_support.ray_private import is_worker, never_start_ray
+from rayrdma.actors.ray_support.ray_private import is_worker, never_start_ray, without_core_worker
 from rayrdma.process_state import per_process
 from rayrdma.replication.coroutines.protocol import CallCancelled
 from rayrdma.replication.serde.calls import raised_in
@@ -100,7 +100,7 @@ class Sender(LoopThread):
     def cancel_calls_of(self, task_id: object) -> None:
         """Cancel the calls that a Ray task has made, as `cancel` does. Any thread may call this."""
         if self.channels:
-            for call in (*self._unanswered(), *self._suspended.copy()):
+            for call in (*self.unanswered(), *self._suspended.copy()):
                 if call.parent_task == task_id:
                     self.cancel(call)
 
@@ -124,16 +124,21 @@ class Sender(LoopThread):
         if not self.channels or self.is_current:
             return
         if is_worker():
-            self._drain()
+            with without_core_worker():
+                self._drain()
         else:
             self._wait_while_responses_arrive()
         self.run(self._fail_unfinished()).result()
 
     def _drain(self) -> None:
-        """Wait for all calls, as a worker does for its tasks. They may belong to a task that has already succeeded."""
+        """Wait for the calls of a worker whose exit `worker_exit` could not delay, such as an actor's last ones."""
         # If it has lost its parent, Ray has ended on this node, and nobody would stop this process.
         parent = os.getppid()
-        while (self._unanswered() or self._suspended) and os.getppid() == parent:
+        while os.getppid() == parent:
+            oldest_calls = {call.ref.name: call for call in reversed(self.unanswered())}
+            # Ray no longer delivers the value of an ObjectRef, so a call that still waits for one is never sent.
+            if all(call.dependencies for call in oldest_calls.values()):
+                return
             time.sleep(DRAIN_POLL_S)
 
     def _wait_while_responses_arrive(self) -> None:
@@ -142,17 +147,18 @@ class Sender(LoopThread):
             if count < remaining or remaining < 0:
                 remaining, answered_at = count, monotonic()
             elif (silent_s := monotonic() - answered_at) > EXIT_TIMEOUT_S and (
-                silent_s > UNSENT_EXIT_TIMEOUT_S or all(call.is_sent for call in self._unanswered())
+                silent_s > UNSENT_EXIT_TIMEOUT_S or all(call.is_sent for call in self.unanswered())
             ):
                 break
             time.sleep(EXIT_POLL_S)
 
-    def _unanswered(self) -> list[DirectCall]:
+    def unanswered(self) -> list[DirectCall]:
+        """Return the calls that have no response yet, in order for each actor. Any thread may call this."""
         calls = (call for channel in self.channels.copy().values() for call in channel.unanswered.copy())
         return [call for call in calls if call.method and call.outcome is None]
 
     async def _fail_unfinished(self) -> None:
-        calls = self._unanswered()
+        calls = self.unanswered()
         if unsent := [call for call in calls if not call.is_sent]:
             logger.warning(
                 "%d .remote() calls to %r were never sent, and %d earlier ones have no response, because this process "

@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from unittest.mock import patch
 
@@ -15,7 +16,7 @@ import ray
 from ray.exceptions import GetTimeoutError, RayActorError, TaskCancelledError
 
 import rayrdma
-from rayrdma.actors.objects.direct import sender
+from rayrdma.actors.objects.direct import sender, worker_exit
 from tests.actors.leftovers import wait_for
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.usefixtures("on_ray")]
@@ -148,7 +149,7 @@ def test_current_actor_is_the_actors_own_handle(pool):
     try:
         from_constructor, from_method = child.handles()
         assert from_constructor == from_method == child
-        wait_for(lambda: not child.status().messages.pending, "the message")
+        wait_for(lambda: not child.status().messages.due, "the message")
         assert ray.get(from_method.ping.remote()) == 2
         assert not child.status().nondeterministic
     finally:
@@ -171,17 +172,55 @@ def test_a_handle_in_the_state_keeps_a_plain_actor_alive(create):
 
 
 @pytest.mark.versions
-def test_the_calls_of_a_task_are_executed_although_its_worker_exits(create):
+@pytest.mark.parametrize("is_on_another_node", [False, True])
+def test_the_calls_of_a_task_are_executed_although_its_worker_exits(create, is_on_another_node):
     @ray.remote(max_calls=1, num_cpus=0)
     def report(tally):
         sender.EXIT_TIMEOUT_S = sender.UNSENT_EXIT_TIMEOUT_S = 0.1
-        tally.work.remote(2)
+        if is_on_another_node:
+            patch.object(type(tally._info), "log_directory", side_effect=PermissionError).start()
+        garbage = [ray.put(1)]
+        garbage.append(garbage)
+        collector = threading.Timer(1, gc.collect)  # frees the reference while the worker exits
+        collector.daemon = True
+        collector.start()
+        tally.work.remote(3)
         for _ in range(100):
             tally.add.remote()
 
     tally = create(tally_class())
     ray.get(report.remote(tally))
-    wait_for(lambda: tally.count() == 100, "the calls")
+    wait_for(lambda: tally.count() >= 100, "the calls")
+    assert tally.count() == 100
+
+
+@pytest.mark.versions
+def test_the_calls_of_an_actor_are_executed_although_it_exits(create):
+    @ray.remote(num_cpus=0)
+    class Reporter:
+        def report(self, tally):
+            tally.work.remote(1)
+            tally.add.remote(ray.put("kept"))
+            ray.actor.exit_actor()
+
+    tally = create(tally_class())
+    with pytest.raises(RayActorError):
+        ray.get(Reporter.remote().report.remote(tally))
+    wait_for(lambda: tally.fetch() == "kept", "the call")
+
+
+def test_ray_keeps_an_idle_worker_whose_calls_are_unanswered(create):
+    @ray.remote(num_cpus=0)
+    def report(tally):
+        time.sleep(1)  # so that each task gets a worker, and most of those are surplus
+        tally.work.remote(0.7)
+        tally.add.remote(ray.put(None))
+        time.sleep(0.5)
+        return worker_exit.idle_guard._owned is not None
+
+    tally = create(tally_class())
+    assert all(ray.get([report.remote(tally) for _ in range(4)]))
+    wait_for(lambda: tally.count() == 4, "the calls")
 
 
 @pytest.mark.versions
