@@ -266,6 +266,7 @@ _SUITES = (
             "actors/objects/direct/object_ref.py",
             "actors/objects/direct/ray_hooks.py",
             "actors/objects/direct/waiting.py",
+            "actors/objects/direct/worker_exit.py",
             "actors/objects/directory/ray_proxy.py",
             "actors/objects/refs/early_cancel.py",
             "actors/objects/refs/waiter_actor.py",

@@ -342,11 +342,8 @@ assert abs(times[0] - time.time()) < 60
 
 
 @pytest.mark.versions
-@pytest.mark.parametrize("version", [1, 6, 7])
+@pytest.mark.parametrize("version", [1, 6, 7] if sys.version_info >= (3, 14) else [1])
 def test_ids_with_a_timestamp_are_replayed_and_rise(version):
-    if not hasattr(uuid, f"uuid{version}"):
-        pytest.skip("needs Python 3.14")
-
     def body():
         return [getattr(uuid, f"uuid{version}")() for _ in range(50)]
 

@@ -64,9 +64,8 @@ jobs.stop()
 
 @pytest.fixture
 def other_python():
-    if OTHER_PYTHON not in os.environ:
-        pytest.skip("needs a second Python, which make test-versions provides")
-    return os.environ[OTHER_PYTHON]
+    """The Python that stores the data. Only ``make test-versions`` provides another one than this."""
+    return os.environ.get(OTHER_PYTHON, sys.executable)
 
 
 def run(python, program, directory=ROOT):
