@@ -15,13 +15,14 @@ from typing import Any
 
 import ray
 from ray.actor import ActorHandle
-from ray.exceptions import RayActorError, RayError
+from ray.exceptions import GetTimeoutError, RayActorError, RayError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.common.scheduler import Job
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.killing import end_actor, restart_actor
+from rayrdma.actors.objects.directory.namespaces import running_actor_names
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS
 from rayrdma.actors.objects.hosting.gateway import ray_method
 from rayrdma.actors.objects.hosting.reservation import environment_options
@@ -38,6 +39,8 @@ from rayrdma.storage.journal import Moved
 
 IDENTITY_GROUP = "identity"
 """Ray's concurrency group in which a proxy reports its actor id, even while it waits for a slow call."""
+IDENTITY_TIMEOUT_S = 2.0
+"""How long a proxy has to report its actor id. If its node is lost, Ray needs a minute to notice that."""
 STOP_CHECK_INTERVAL_S = 1.0
 """How often a proxy checks whether its actor has stopped, for example because of its ttl."""
 _own_proxies: dict[str, tuple[Any, Any]] = per_process(dict)
@@ -116,10 +119,15 @@ def _is_proxy(actor: Any) -> bool:
     return isinstance(actor, ActorHandle) and Proxy._rayrdma_actor_id.__name__ in dir(actor)
 
 
-def _serves(proxy: Any, ref: ActorRef) -> bool:
-    with contextlib.suppress(RayError):
-        return bool(ray.get(proxy._rayrdma_actor_id.options(max_task_retries=-1).remote()) == ref.spec.origin)
-    return False
+def _serves(proxy: Any, ref: ActorRef) -> bool | None:
+    """Return whether a proxy belongs to this actor, or None if it does not respond."""
+    try:
+        request = proxy._rayrdma_actor_id.options(max_task_retries=-1).remote()
+        return bool(ray.get(request, timeout=IDENTITY_TIMEOUT_S) == ref.spec.origin)
+    except GetTimeoutError:
+        return None
+    except RayError:
+        return False
 
 
 def check_ray_name_is_free(name: str, namespace: str | None) -> None:
@@ -137,7 +145,7 @@ def publish_proxy(ref: ActorRef) -> None:
     if spec.namespace is None or ref.method_suffix or spec.birth in _own_proxies:
         return
     if (actor := _find(ref.name, spec.namespace)) is not None:
-        if not _is_proxy(actor) or _serves(actor, ref):
+        if not _is_proxy(actor) or _serves(actor, ref) is not False:
             return
         _kill_only_proxy(actor)  # it belongs to an earlier actor of this name
     returns = dict(spec.returns)
@@ -172,7 +180,10 @@ def withdraw_proxy(ref: ActorRef) -> None:
     connected, proxy = _own_proxies.pop(ref.spec.birth, (None, None))
     if connected != connection():
         found = _find(ref.name, ref.spec.namespace)
-        proxy = found if _is_proxy(found) and _serves(found, ref) else None
+        is_own = _is_proxy(found) and _serves(found, ref)
+        if is_own is None:  # it can be another actor's only if one has taken the name
+            is_own = ref.name not in running_actor_names()
+        proxy = found if is_own else None
     if proxy is not None:
         _kill_only_proxy(proxy)
 
