@@ -142,7 +142,7 @@ def test_an_upgrade_is_refused_or_the_message_works(tmp_path, source):
             assert (refusal, len(delivered)) == (None, 1), (name, way)
             continue
         assert delivered == [True], (name, way, refusal)
-        if name == "compatible":
+        if name == "compatible" or (source, name) == ("script", "member"):  # a script's members match by name
             assert refusal is None
         else:
             assert REASONS[name] in str(refusal), (name, way)
