@@ -10,3 +10,8 @@ log or a primitive executes a command.
 """
 CONTENT = "42ab88e7473895bc"
 """A digest of everything that `FORMAT` covers. `tests/released/test_format.py` uses it to detect a change."""
+DIGEST_FORMAT = 4
+"""The version of the digests in stored outcomes. Increase it only if an equal state gets another digest.
+
+A restore cannot compare the digests of another version, so it checks only the results of those calls.
+"""

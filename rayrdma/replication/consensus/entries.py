@@ -166,7 +166,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
         error: the class name of the exception that the command raised. For a command that delivers messages, the
             comma-separated class names of the exceptions that the messages raised.
         state: the digest of the state after the command; 0 if none was computed.
-        format: the `FORMAT` of the release that computed the digests. Digests of different formats are not comparable.
+        format: the `DIGEST_FORMAT` of the digests. Digests of different formats are not comparable.
         sent: a digest of the messages that the actor has sent so far; None in outcomes that do not record them.
         checksum: the CRC-32 of a result that is too large to log, or that holds the ticket of a suspended call.
         clock_ns: the log time that the command's clock reached by sleeping or being read; 0 if it was not used.

@@ -40,7 +40,7 @@ from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.outcomes import state_digest
 from rayrdma.replication.state_machine.verifier import Difference, MethodNames
-from rayrdma.version import FORMAT
+from rayrdma.version import DIGEST_FORMAT
 
 MAX_CALL_DIGEST_BYTES = 1 << 16
 """The state size below which a command's outcome gets a digest whenever the time budget allows it."""
@@ -335,7 +335,7 @@ class Auditor(Follower):
         if began_ns is not None:
             duration_ns = max(MIN_BACKGROUND_DIGEST_NS, self.time - began_ns - int(AUDIT_INTERVAL_MS * 1e6))
             self._background_digests.charge(began_ns, duration_ns)
-        return Outcome(state=digest, format=FORMAT)
+        return Outcome(state=digest, format=DIGEST_FORMAT)
 
     def _audit_digest(self, actor: str, budget: TimeBudget) -> Outcome | None:
         if self.time < budget.available_ns:
@@ -349,7 +349,7 @@ class Auditor(Follower):
             self._digest_began_ns = self.time
             return Outcome(digest_follows=True)
         with budget.spending(self.time):
-            return Outcome(state=state_digest(lambda: self.state_digest((actor,), True)), format=FORMAT)
+            return Outcome(state=state_digest(lambda: self.state_digest((actor,), True)), format=DIGEST_FORMAT)
 
     def _must_postpone_digest(self, actor: str, time_ns: int, is_routine: bool = True) -> bool:
         """Return whether a digest has to wait. Only one at a time runs in the background, within a budget."""

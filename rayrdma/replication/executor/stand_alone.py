@@ -77,7 +77,7 @@ from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, read_command
 from rayrdma.replication.state_machine.outcomes import StateDigester, call_name, method_names
 from rayrdma.replication.state_machine.verifier import Difference
-from rayrdma.version import FORMAT
+from rayrdma.version import DIGEST_FORMAT
 
 ITSELF: Actors = ("",)
 CHEAP_CHECK_BYTES = 1 << 16
@@ -293,7 +293,7 @@ class StandAloneExecutor(Executor):
             return msgspec.structs.replace(batch, requests=(replaced(request, REFUSE, pack_refusal(error)),))
         batch, _ = Sessions.prepare(self, slot, batch, limit)
         if type(upgraded := batch.requests[-1]) is Upgraded:
-            outcome = Outcome(dump(None, "the result"), "", upgraded.state, FORMAT)
+            outcome = Outcome(dump(None, "the result"), "", upgraded.state, DIGEST_FORMAT)
             return msgspec.structs.replace(batch, outcomes=(outcome,))
         return batch
 

@@ -22,7 +22,7 @@ from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.python_versions import HAS_OTHER_PICKLES, native_digests
 from rayrdma.replication.serde.values import PICKLE_PREFIX, load
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Receipt
-from rayrdma.version import FORMAT
+from rayrdma.version import DIGEST_FORMAT
 
 MAX_RESULT_BYTES = 256
 """The size limit of a stored result. If a result is larger, the outcome only has its checksum."""
@@ -63,10 +63,10 @@ def outcome_of(
     error = _error_classes_in(method, result) if is_delivery or result[:1] == PICKLE_PREFIX else ""
     if error or is_delivery:
         checksum = crc32(result) if error == SUSPENDED_ERROR and not is_delivery else 0
-        return Outcome(b"", error, state, FORMAT, sent, checksum, clock_ns, actors, b"", findings)
+        return Outcome(b"", error, state, DIGEST_FORMAT, sent, checksum, clock_ns, actors, b"", findings)
     if len(result) > MAX_RESULT_BYTES:
-        return Outcome(b"", "", state, FORMAT, sent, crc32(result) or 1, clock_ns, actors, b"", findings)
-    return Outcome(result, "", state, FORMAT, sent, 0, clock_ns, actors, b"", findings)
+        return Outcome(b"", "", state, DIGEST_FORMAT, sent, crc32(result) or 1, clock_ns, actors, b"", findings)
+    return Outcome(result, "", state, DIGEST_FORMAT, sent, 0, clock_ns, actors, b"", findings)
 
 
 def _error_classes_in(method: str, result: bytes) -> str:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from rayrdma.model.regions import Record
 from rayrdma.replication.consensus.entries import Outcome
 from rayrdma.replication.state_machine.outcomes import StateDigester, compare_results, first_error, has_digest
-from rayrdma.version import FORMAT
+from rayrdma.version import DIGEST_FORMAT
 
 MethodNames: TypeAlias = tuple[str, ...]
 """The methods that one command calls, such as ``("Ledger.add",)``. A transaction has several."""
@@ -90,7 +90,7 @@ class Verifier:
             actors: the actors that the outcome's digests cover.
             others: further actors that the command may have changed.
         """
-        (result, sent, state), is_comparable = replayed, stored.format == FORMAT
+        (result, sent, state), is_comparable = replayed, stored.format == DIGEST_FORMAT
         self.record_call(actors, names)
         found = result_differs = compare_results(method, stored, result)
         has_returned = not (found and (stored.error or first_error(method, result)))
@@ -112,7 +112,7 @@ class Verifier:
 
     def check_digest(self, actor: str, stored: Outcome, state: StateDigester, slot: int) -> None:
         """Compare an actor's state with the digest that an `Audit` has logged."""
-        if stored.format != FORMAT:
+        if stored.format != DIGEST_FORMAT:
             return None
         if has_digest(state, stored.state):
             return self._confirm((actor,))

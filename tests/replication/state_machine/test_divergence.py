@@ -11,7 +11,7 @@ import pytest
 from rayrdma.replication.consensus.entries import Audit, Outcome
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.state_machine.verifier import Verifier
-from rayrdma.version import FORMAT
+from rayrdma.version import DIGEST_FORMAT
 from tests.replication.pool_members import LedActor
 from tests.replication.state_machine.test_actor_machine import Account
 
@@ -98,8 +98,8 @@ def test_a_transaction_is_not_the_only_suspect_for_a_difference_that_it_spreads(
     verifier, faulty, transfer = Verifier(), ("Account.clock",), ("Account.move",)
     verifier.record_call(["a"], faulty)
     if is_known:
-        verifier.check_digest("a", Outcome(state=1, format=FORMAT), lambda: 2, 1)
+        verifier.check_digest("a", Outcome(state=1, format=DIGEST_FORMAT), lambda: 2, 1)
         verifier.take_undigested()
     verifier.record_call(["a", "b"], transfer)
-    verifier.check_digest("b", Outcome(state=1, format=FORMAT), lambda: 2, 2)
+    verifier.check_digest("b", Outcome(state=1, format=DIGEST_FORMAT), lambda: 2, 2)
     assert verifier.differences["b"].suspects == (faulty, transfer)
