@@ -1,7 +1,5 @@
 """The longest pauses while an actor outgrows its pool and leaves it: python -m benchmarks.moves [CASE...]"""
 
-import os
-import random
 import sys
 import tempfile
 import threading
@@ -30,21 +28,9 @@ class Table:
     def count(self):
         return len(self.rows)
 
-    @rayrdma.read
-    def sample(self):
-        return self.rows.get(random.randint(0, len(self.rows)))
-
-    @rayrdma.read
-    def pid(self):
-        return os.getpid()
-
 
 def text(key):
     return f"{key:0{VALUE_CHARS}}"
-
-
-def row(key):
-    return [key, str(key), 0.5]
 
 
 def one_large(key, megabytes=30):
@@ -104,8 +90,6 @@ CASES = {
     "class": {"keys_per_call": 1, "read": "count"},
     "class-bulk": {"keys_per_call": BULK_KEYS, "read": "count"},
     "atomic": {"keys_per_call": 10, "read": "count", "atomic": True},
-    "sampled": {"keys_per_call": 20, "value": row, "read": "sample"},
-    "unrepeatable": {"keys_per_call": 20, "value": row, "read": "pid"},
 }
 
 if __name__ == "__main__":

@@ -108,6 +108,7 @@ MOVED_MODULES = {
     "replication.copies": "replication.serde.values",
     "replication.digest": "replication.serde.digest",
     "replication.entries": "replication.consensus.entries",
+    "replication.executor.catch_up": "replication.executor.old_moves",
     "replication.epochs": "storage.journal",
     "replication.leader": "replication.consensus.leader",
     "replication.log": "replication.consensus.log",

@@ -18,10 +18,9 @@ from rayrdma.storage.file_names import (
     claim_name,
     files_by_slot,
     finished_files,
-    provisional_marker_name,
     stop_marker_name,
 )
-from rayrdma.storage.journal import NO_CLAIM, Claim, Moved, StoredState
+from rayrdma.storage.journal import NO_CLAIM, Claim, StoredState
 from rayrdma.storage.journal_reader import (
     read_claim,
     read_latest_claim,
@@ -62,33 +61,6 @@ def claim_epoch(
             with suppress(EnvironmentProblem):  # the first error is the one to report
                 yield Delete(name)
         raise
-
-
-def mark_provisional(epoch: int) -> Steps[None]:
-    """Hide a claimed epoch from readers until `confirm_epoch` (K10). It must have no snapshot yet.
-
-    Raises:
-        Moved: another cluster has claimed a later epoch, and may not have seen the marker.
-    """
-    yield Put(provisional_marker_name(epoch), b"")
-    yield from _require_latest(epoch)
-
-
-def confirm_epoch(epoch: int, nonce: str, content: Claim) -> Steps[None]:
-    """Make a provisional epoch visible. The new claim's time keeps point-in-time restores from using it earlier.
-
-    Raises:
-        Moved: another cluster has claimed a later epoch, and may have ignored this one.
-    """
-    yield Put(claim_name(epoch, nonce), ENCODE(content))
-    yield Delete(provisional_marker_name(epoch))
-    yield Sync(epoch)
-    yield from _require_latest(epoch)
-
-
-def _require_latest(epoch: int) -> Steps[None]:
-    if (yield from files_of_later_epochs(epoch, (yield Epochs()))):
-        raise Moved
 
 
 def withdraw_claim(epoch: int, nonce: str) -> Steps[None]:

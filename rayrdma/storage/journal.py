@@ -31,8 +31,8 @@ Rules:
         for messages, moves out of a pool or fencing tokens.
     K9  A batch is stored only after a replica has survived applying it. Otherwise a method that kills its process
         would kill every restore.
-    K10 The first epoch of an actor that is leaving its pool is *provisional* until it has all of the actor's calls.
-        Readers treat it as if it had not started, and it deletes no earlier epoch.
+    K10 Readers treat a *provisional* epoch as if it had not started. Only release 0.2.0 wrote those, for an actor that
+        was leaving its pool and did not have all of its calls yet.
     K11 A stop marker holds the id of the stopped actor. A pool that has missed the end of that actor's move deletes its
         frozen record instead of moving it again. A move checks the marker after it has claimed its epoch.
 

@@ -73,7 +73,6 @@ PATHS = {
     # Pools
     "an actor leaves its pool": RecoveryPath("pool_machine.Pool._finish_move"),
     "a move out of a pool fails": RecoveryPath("pool_controller.PoolController._on_move_failed"),
-    "a moved actor catches up": RecoveryPath("catch_up.repeat_calls"),
     # Storage and nodes
     "a stand-alone actor's calls are replayed from storage": RecoveryPath("replay.start_replay"),
     "a pool is restored": RecoveryPath("pool_replay.replay_pool"),

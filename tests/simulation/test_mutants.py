@@ -14,7 +14,7 @@ from tests.simulation.mutants.mutant import MUTANTS, Mutant
 from tests.simulation.runner import Outcome
 
 ONE_SEED_S = 1e-9
-FIRST_STEP = "\n    def _create(self, handover: Handover | None) -> None:\n"
+FIRST_STEP = "\n    def _create(self) -> None:\n"
 """A line of the manager that every seed executes at its start."""
 
 

@@ -21,8 +21,9 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.mutants.mutant import mutate
 from rayrdma.storage import epochs, journal_reader, journal_writer
 from rayrdma.storage import folder as storage_folder
+from rayrdma.storage.file_names import provisional_marker_name
 from rayrdma.storage.files import StorageProblem, run_storage_steps
-from rayrdma.storage.journal import NO_CLAIM, StoredState
+from rayrdma.storage.journal import StoredState
 from rayrdma.storage.operations import Epochs, Get, Put
 from rayrdma.testing.world.volatile_disk import ALLOCATING, SYNCS, Killed, Survives, VolatileDisk, os_error
 from tests.merged_modules import merged, merged_mutant
@@ -37,8 +38,7 @@ SCENARIOS = {
     "restores": "restore call restore call abandoned_restore call restore call",
     "stop": "restore call stop restore call",
     "backups": "restore call back_up call back_up",
-    "move": "leave_pool call restore call",
-    "abandoned move": "abandoned_move reset leave_pool call reset restore call",
+    "abandoned move": "abandoned_move reset restore call reset restore call",
 }
 STEPS_CHECKED_AFTER_FAULT = 3
 SYNC_CALLS = "os.fsync", "os.fdatasync", "_sync_directory", "Sync"
@@ -158,27 +158,13 @@ class Actor:
         self._acknowledged = len(self._log)  # readers may see all of it
         self._attempt(lambda: run_storage_steps(self._folder(), self._epochs.delete_epochs_before(self._epoch - 1)))
 
-    def leave_pool(self) -> None:
-        """The actor starts from an outdated state, which no reader may see, and then catches up (K10)."""
-
-        def move() -> None:
-            run, nonce = partial(run_storage_steps, self._folder()), f"n{next(self._numbers)}"
-            self._epoch, stored = run(self._epochs.claim_epoch(nonce))
-            self._check(stored)
-            run(self._epochs.mark_provisional(self._epoch))
-            run(self._epochs.write_snapshot(self._epoch, 0, b"outdated"))
-            run(self._epochs.write_snapshot(self._epoch, len(self._log), b" ".join(self._log)))
-            run(self._epochs.confirm_epoch(self._epoch, nonce, NO_CLAIM))
-
-        self._decide()
-        self._retry(move)
-        self._acknowledged = len(self._log)
-
     def abandoned_move(self) -> None:
+        """Release 0.2.0 leaves an outdated state, which no reader may see (K10)."""
+
         def move() -> None:
             run = partial(run_storage_steps, self._folder())
             epoch, _ = run(self._epochs.claim_epoch(f"n{next(self._numbers)}"))
-            run(self._epochs.mark_provisional(epoch))
+            self._folder().execute(Put(provisional_marker_name(epoch), b""))
             run(self._epochs.write_snapshot(epoch, 0, b"outdated"))
 
         self._attempt(move)

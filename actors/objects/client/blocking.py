@@ -127,8 +127,6 @@ class LogClient:
             until: the monotonic time at which a delayed command is sent even without a change.
             issued: receives each command before it is sent, so that an interrupted caller can look up its outcome.
         """
-        if self._session.diverted:  # that call's thread is waiting for the move, but this one need not
-            self._session = Session()
         session, attempt = self._session, None
         try:
             if event is None and session.id and not session.unsettled and not self._abandoned.pending:

@@ -53,7 +53,6 @@ def audit_patches(sys: ModuleType) -> Iterator[Patch]:
 def record_effect(event: str, args: tuple[Any, ...]) -> None:
     """The audit hook. It runs for every audited event of the process, such as each call of ``id``."""
     if event in EFFECTS and (context := current_context(None)) is not None:
-        context.execution.has_read_effect |= context.moment is READ_MOMENT
         is_known = context.execution.effect and not context.execution.blocks_effects
         if is_known or context.moment is READ_MOMENT or _is_harmless(event, args):
             return

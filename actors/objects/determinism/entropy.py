@@ -23,7 +23,7 @@ _MULTICAST_BIT = 1 << 40
 
 
 def _keyed_sources() -> Sources | None:
-    if (context := current_context(None)) is None or not (context.moment.key or context.execution.read_key):
+    if (context := current_context(None)) is None or not context.moment.key:
         return None
     return sources_of(context) if RANDOM_CALLERS.is_method_calling() else None
 

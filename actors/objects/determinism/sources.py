@@ -27,15 +27,17 @@ class Sources:
         own_outputs: the streams, log handlers and warning recorders that the method has set up itself.
     """
 
-    def __init__(self, moment: Moment, read_key: bytes = b"") -> None:
-        self.moment, self._key, self._draws = moment, moment.key or read_key, 0
+    def __init__(self, moment: Moment) -> None:
+        self.moment = moment
+        self._key = moment.key
+        self._draws = 0
         self.generators: dict[str, Any] = {}
         self.read_at_ns: int | None = None
         self.has_swapped_torch = False
         self.own_outputs: list[object] = []
 
     def derive(self, purpose: str) -> bytes:
-        """Return 64 secret bytes that depend only on the moment and the purpose. Most reads get a random key."""
+        """Return 64 secret bytes that depend only on the moment and the purpose. A read gets a random key."""
         self._key = self._key or SystemRandom().randbytes(KEY_BYTES)
         return blake2b(f"{self.moment.seed}/{purpose}".encode(), key=self._key, person=b"rayrdma sources").digest()
 
@@ -53,7 +55,7 @@ def sources_of(context: MethodContext) -> Sources:
     """Return the sources of the running call, creating them on first use."""
     sources: Sources | None = context.execution.sources
     if sources is None or (sources.moment is not context.moment and sources.moment != context.moment):
-        sources = context.execution.sources = Sources(context.moment, context.execution.read_key)
+        sources = context.execution.sources = Sources(context.moment)
     return sources
 
 

@@ -317,13 +317,8 @@ class Gateway:
         marker.touch()
         return not restarted_quickly or has_uncommitted_death(self._log_directory.path)
 
-    def _start_replica(self, claim_id: Callable[[], ReplicaId], delivers: bool = True) -> None:
-        """Start a replica in this process. If this node cannot load the actor's class, record the reason instead.
-
-        Args:
-            delivers: whether the replica may deliver messages and fire timers.
-        """
-        directory = self._directory if delivers else None
+    def _start_replica(self, claim_id: Callable[[], ReplicaId]) -> None:
+        """Start a replica in this process. If this node cannot load the actor's class, record the reason instead."""
         # On several nodes, the pool's watchdog runs in each node's memory actor instead.
         if self._spec.is_pool and self._log_directory.segments.single_node:
             self._watchdog = self._watchdog or PoolWatchdog(self._log_directory.path, actor_id=self._spec.origin)
@@ -331,7 +326,7 @@ class Gateway:
             if self._spec.storage is not None and len(self._spec.machines) > 1:
                 check_storage_is_shared(self._spec.storage)
             self._replica = LocalReplica(
-                self._log_directory, self._spec, claim_id, modules=self._modules, directory=directory
+                self._log_directory, self._spec, claim_id, modules=self._modules, directory=self._directory
             )
         except CodeUnavailable as error:
             self._exclusion_reason = str(error)

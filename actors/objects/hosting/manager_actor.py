@@ -41,7 +41,7 @@ from rayrdma.actors.objects.hosting.gateway import (
 from rayrdma.actors.objects.hosting.placement import MemoryPlacement, stop_helper_actors
 from rayrdma.actors.objects.hosting.replica_actor import assign_replicas, release_free_heap, start_replica_actors
 from rayrdma.actors.objects.hosting.reservation import replica_resources
-from rayrdma.actors.objects.hosting.spec_store import SpecKey, delete_spec, is_handed_over, load_spec, record_handover
+from rayrdma.actors.objects.hosting.spec_store import SpecKey, delete_spec, load_spec
 from rayrdma.actors.objects.hosting.spreading import MIN_SPREAD_NODES, SPREAD_CHECK_INTERVAL_S, SpreadPlanner
 from rayrdma.actors.objects.hosting.ttl import CREATION_GRACE_S, TTL_RETRY_DELAY_S, check_ttl
 from rayrdma.actors.objects.node.errors import (
@@ -53,9 +53,9 @@ from rayrdma.actors.objects.node.errors import (
 )
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShare
-from rayrdma.actors.objects.persistence.ownership import begin_epoch, end_epoch, publish_epoch, write_first_heartbeat
+from rayrdma.actors.objects.persistence.ownership import begin_epoch, end_epoch, write_first_heartbeat
 from rayrdma.actors.objects.persistence.storage_config import publish_takeover
-from rayrdma.actors.objects.replica.directory_protocol import Directory, Handover
+from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.status import NOT_PARTICIPATING, Status, StatusMetrics
 from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
 from rayrdma.actors.objects.spec.actor_spec import (
@@ -103,12 +103,9 @@ class ActorManager(Gateway):
         name: the replicated actor's full name.
         spec_or_key: the actor's spec as `store_spec` returned it.
         directory: starts the background services that find and create other actors.
-        handover: brings the initial state up to date if the actor replaces a pooled one that is still taking calls.
     """
 
-    def __init__(
-        self, name: str, spec_or_key: ActorSpec | SpecKey, directory: Directory, handover: Handover | None = None
-    ) -> None:
+    def __init__(self, name: str, spec_or_key: ActorSpec | SpecKey, directory: Directory) -> None:
         spec = load_spec(spec_or_key)
         if spec.may_spread and was_restarted():
             spec = replace(spec, machines=spread_nodes(spec.birth) or spec.machines)
@@ -117,16 +114,13 @@ class ActorManager(Gateway):
         self._stopped, self._replica_lock, self._creation_lock = False, threading.Lock(), threading.Lock()
         # The nodes on which installing the actor's runtime_env has been requested.
         self._prepared_nodes: set[str] = set()
-        self._is_outdated = handover is not None and not (self._restarted and is_handed_over(spec))
         if not self._restarted:
-            self._create(handover)
-        elif self._is_outdated:  # the pool still has the state, and starts the move again
-            self._release_lost_actor()
+            self._create()
         # Retry in the background, because Ray never restarts a Ray actor whose constructor raised.
         elif self._try_restart() != NEVER:
             self._start_job("retry of the manager's restart", self._try_restart, RESTART_DELAY_S, RESTART_DELAY_S)
 
-    def _create(self, handover: Handover | None) -> None:
+    def _create(self) -> None:
         """Create the actor, or restore it from storage.
 
         An expected error is saved for `describe` to return. If it were raised, the user would get a page of Ray's
@@ -164,37 +158,7 @@ class ActorManager(Gateway):
             )
             self._log_directory.remove()
             return
-        if handover is None:
-            self._start_background_jobs()
-        else:
-            self._replace_pooled_actor(handover)
-
-    def _replace_pooled_actor(self, handover: Handover) -> None:
-        """Catch up with a pooled actor, and only then let restores, restarts, messages and callers use this one."""
-        spec, replica = self._spec, self._replica
-        try:
-            if replica is None:
-                raise EnvironmentProblem(self._exclusion_reason or "its manager hosts no replica")
-            # Keep this order. A restore may use the epoch only once it has every call, and a restarted manager may
-            # acknowledge calls only once a restore would find them.
-            handover.catch_up(self._client())
-            if spec.storage is not None:
-                publish_epoch(spec, spec.storage)
-            record_handover(spec)
-        except Exception as error:
-            logger.warning("%r has not left its pool: %s", self._name, background_failures.describe(error))
-            self._lookup_error = ActorStopped()
-            return self._stop_and_exit()
-        self._is_outdated = False
-        replica.start_delivering(self._directory)
         self._start_background_jobs()
-        self._start_job("start of the replicas", self._start_remaining_replicas, RESTART_DELAY_S, RESTART_DELAY_S)
-        with contextlib.suppress(Exception):  # the pool controller repeats this step, only later
-            handover.announce(self._name, spec, self._log_directory.path.name)
-
-    def _start_remaining_replicas(self) -> float:
-        self._start_replica_actors()
-        return NEVER
 
     def _try_restart(self, is_repeated: bool = False) -> float:
         """Resume managing the actor after Ray has restarted this process. Return the seconds until a retry."""
@@ -240,7 +204,8 @@ class ActorManager(Gateway):
         spec = self._spec
         if spec.storage is not None and not self._has_epoch:
             reopen = self._restarted and (spec.has_memory_actors or self._log_directory.segments.has_active_set)
-            self._spec, self._has_epoch = begin_epoch(spec, spec.storage, reopen, self._is_outdated), True
+            self._spec = begin_epoch(spec, spec.storage, reopen)
+            self._has_epoch = True
             background_failures.forget(spec.origin)  # from here on, a restored actor reports under its stored actor id
             if not self._restarted:
                 write_first_heartbeat(self._spec)
@@ -348,7 +313,7 @@ class ActorManager(Gateway):
                 and log_directory.membership.ids
                 and self._may_start_replica()
             ):
-                self._start_replica(partial(log_directory.membership.claim_id, leads=True), not self._is_outdated)
+                self._start_replica(partial(log_directory.membership.claim_id, leads=True))
 
     def _start_replica_actors(self) -> None:
         """Start replica actors on the usable nodes that host the log's memories, so each node has a local gateway."""
@@ -357,11 +322,8 @@ class ActorManager(Gateway):
             share.host: share.machine for share in self._log_directory.segments.shares if share.machine in usable_nodes
         }
         self._replica_assignment = assign_replicas(self._name, self._spec, nodes, this_node_id())
-        assignment = self._replica_assignment
-        if self._is_outdated:  # Ray favours starting processes, so several on one node would starve the pool's
-            assignment = {name: node for node, name in {node: name for name, node in assignment.items()}.items()}
         with self._creating():
-            start_replica_actors(self._name, assignment, self._directory, **replica_resources(self._spec))
+            start_replica_actors(self._name, self._replica_assignment, self._directory, **replica_resources(self._spec))
 
     @contextlib.contextmanager
     def _creating(self) -> Iterator[None]:
@@ -510,11 +472,7 @@ class ActorManager(Gateway):
     def _release_lost_actor(self) -> None:
         """Stop a lost actor's processes and free its name. Its storage stays, so the next caller can restore it."""
         # If Ray has restarted the manager elsewhere, the node itself was lost.
-        if (
-            not (self._stopped or self._is_outdated)
-            and self._has_lost_memories()
-            and this_node_id() == self._spec.machines[0]
-        ):
+        if not self._stopped and self._has_lost_memories() and this_node_id() == self._spec.machines[0]:
             outcome = "its state is lost" if self._spec.storage is None else "its next caller restores it from storage"
             logger.error(
                 "%s of %r was removed, so %s. If systemd removes it at logout, set RemoveIPC=no in logind.conf.",
@@ -570,7 +528,7 @@ class ActorManager(Gateway):
     def _delete(self) -> None:
         self._release_resources()
         if self._spec.storage is not None:
-            end_epoch(self._spec.storage, "" if self._is_outdated else self._spec.origin)
+            end_epoch(self._spec.storage, self._spec.origin)
 
     def stop(self) -> None:
         """Permanently stop the actor's other Ray actors, remove its memories and end its epoch in storage.

@@ -22,7 +22,6 @@ MAX_INLINE_BYTES = 90_000
 """The size up to which a spec is passed directly. Ray stores constructor arguments this small with the Ray actor."""
 CHUNK_BYTES = 1 << 23
 """The size of one value in the key-value store. Ray's head serves no other request while it handles a value."""
-HANDED_OVER = "handed over"
 
 
 class SpecKey(NamedTuple):
@@ -42,16 +41,6 @@ def store_spec(spec: ActorSpec) -> ActorSpec | SpecKey:
     return SpecKey(spec.birth, len(starts))
 
 
-def record_handover(spec: ActorSpec) -> None:
-    """Record that an actor has caught up with the pooled actor that it replaces, so that its manager may restart."""
-    _internal_kv_put(_key(spec.birth, HANDED_OVER), b"yes", namespace=NAMESPACE)
-
-
-def is_handed_over(spec: ActorSpec) -> bool:
-    """Return whether `record_handover` has been called for an actor."""
-    return _internal_kv_get(_key(spec.birth, HANDED_OVER), namespace=NAMESPACE) is not None
-
-
 def load_spec(spec_or_key: ActorSpec | SpecKey) -> ActorSpec:
     """Return the spec behind a manager's constructor argument. Raise ActorStopped if the spec has been deleted."""
     if isinstance(spec_or_key, ActorSpec):
@@ -66,11 +55,10 @@ def load_spec(spec_or_key: ActorSpec | SpecKey) -> ActorSpec:
 
 def delete_spec(spec: ActorSpec) -> None:
     """Delete the stored chunks, if any, of the spec of an actor that has stopped or could not be created."""
-    _internal_kv_del(_key(spec.birth, HANDED_OVER), namespace=NAMESPACE)
     for index in itertools.count():
         if not _internal_kv_del(_key(spec.birth, index), namespace=NAMESPACE):
             return
 
 
-def _key(instance_id: str, index: int | str) -> str:
+def _key(instance_id: str, index: int) -> str:
     return f"{instance_id} {index}"

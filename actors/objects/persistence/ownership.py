@@ -25,7 +25,7 @@ from rayrdma.actors.objects.persistence.records import (
     read_description,
     read_snapshot,
 )
-from rayrdma.actors.objects.spec.actor_spec import ActorSpec, OwnedElsewhere, Storage
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import HUGE_SNAPSHOT_BYTES, CodeUnavailable
@@ -35,10 +35,8 @@ from rayrdma.replication.state_machine.snapshot_format import split_snapshot
 from rayrdma.steady_clock import monotonic
 from rayrdma.storage.epochs import (
     claim_epoch,
-    confirm_epoch,
     delete_epochs_before,
     end_journal,
-    mark_provisional,
     withdraw_claim,
 )
 from rayrdma.storage.file_names import snapshot_name
@@ -55,14 +53,13 @@ UNLIMITED_RETENTION_S = 1e9
 logger = logging.getLogger(__name__)
 
 
-def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False, is_provisional: bool = False) -> ActorSpec:
+def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> ActorSpec:
     """Claim a new epoch, and return the spec with the state to start from: the stored state, or else the initial one.
 
     The call is idempotent: a manager that Ray has restarted finds the epoch that it claimed before, and reuses it.
 
     Args:
         again: whether the manager has been restarted, possibly on another node. If so, the actor's files must exist.
-        is_provisional: whether the initial state is outdated, so that the epoch must stay hidden until `publish_epoch`.
     Raises:
         EnvironmentProblem: another running cluster owns the actor, or the stored state cannot be read.
         UsageError: an actor of another class is stored under that name.
@@ -88,10 +85,6 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False, is_provi
     try:
         if spec.moved and stored is None and was_stopped(storage.place, spec.origin):
             raise EnvironmentProblem(f"{storage.name!r} was stopped after it had left its pool")
-        if is_provisional:
-            if stored is not None:
-                raise OwnedElsewhere(f"{storage.name!r} has already left its pool in another cluster")
-            run_storage_steps(files, mark_provisional(epoch))
         if stored is not None:
             first_snapshot = _restore(spec, storage, stored)
         elif spec.first:
@@ -111,8 +104,7 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False, is_provi
             run_storage_steps(files, withdraw_claim(epoch, spec.birth))
         raise
     try:
-        if not is_provisional:
-            run_storage_steps(files, delete_epochs_before(epoch - RETAINED_EPOCHS, time.time() - storage.keep))
+        run_storage_steps(files, delete_epochs_before(epoch - RETAINED_EPOCHS, time.time() - storage.keep))
     except EnvironmentProblem as error:
         logger.warning("could not delete the old epochs of %r; its next restore will retry: %s", storage.name, error)
     return _spec_for_epoch(spec, storage, epoch, first_snapshot)
@@ -120,12 +112,6 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False, is_provi
 
 def _new_claim(spec: ActorSpec, storage: Storage) -> Claim:
     return Claim(time.time(), ENCODE(Description(storage.name, spec.kind, storage.settings, spec.hash_seed)))
-
-
-def publish_epoch(spec: ActorSpec, storage: Storage) -> None:
-    """Let restores use a provisional epoch. Raise `Moved` if another cluster has claimed the actor."""
-    steps = confirm_epoch(storage.epoch, spec.birth, _new_claim(spec, storage))
-    run_storage_steps(open_storage_files(storage.place), steps)
 
 
 def write_first_heartbeat(spec: ActorSpec) -> None:
@@ -252,6 +238,6 @@ def end_epoch(storage: Storage, actor_id: str) -> None:
     """Mark the actor as stopped and delete its files, so that the next actor of this name starts from scratch.
 
     Args:
-        actor_id: the actor's id, which keeps its former pool from recreating it; empty if it continues in its pool.
+        actor_id: the actor's id, which keeps its former pool from recreating it.
     """
     run_storage_steps(open_storage_files(storage.place), end_journal(storage.epoch, actor_id))

@@ -56,7 +56,7 @@ from rayrdma.actors.objects.refs.endpoints import close_sessions_of_stopped_acto
 from rayrdma.actors.objects.refs.exit_snapshots import snapshot_at_exit
 from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector, find_gateways
 from rayrdma.actors.objects.refs.ray_calls import HandleCalls, RemoteCalls
-from rayrdma.actors.objects.replica.directory_protocol import Directory, Handover
+from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, NotRestored, spec_from_response
 from rayrdma.actors.objects.spec.names import full_name
@@ -360,7 +360,6 @@ def create_actor(
     directory: Directory,
     get_if_exists: bool,
     meant_to_end: bool = False,
-    handover: Handover | None = None,
 ) -> ActorRef:
     """Create a stand-alone actor or a pool, and return a reference to it. A stored one is restored.
 
@@ -369,7 +368,6 @@ def create_actor(
         directory: lets the actor's processes find and create other actors.
         get_if_exists: whether to return an existing actor of this name instead of raising ValueError.
         meant_to_end: whether to omit the notice that an actor without storage ends with its Ray cluster.
-        handover: brings the initial state up to date. It gets a single attempt, and has to prove that the log works.
     Raises:
         EnvironmentProblem: a node was lost during the creation, or the actor cannot be restored from storage.
         UsageError: an actor of another class has the name.
@@ -382,12 +380,12 @@ def create_actor(
     spec = _with_hash_seed(spec, is_new)
     if is_new:
         spec = replace(spec, machines=nodes_with_free_resources(spec))
-    for attempts_left in reversed(range(CREATION_ATTEMPTS if handover is None else 1)):
+    for attempts_left in reversed(range(CREATION_ATTEMPTS)):
         # Ray actors that a predecessor of this name has left behind would be adopted, but serve another log.
         if is_new and any(each.startswith(f"{name}/") for each in running):
             stop_helper_actors(name, NO_MANAGER)
         try:
-            ref = _start_ray_actors(name, spec, directory, get_if_exists, is_new, handover)
+            ref = _start_ray_actors(name, spec, directory, get_if_exists, is_new)
             break
         except Exception as error:
             delete_spec(spec)
@@ -400,7 +398,7 @@ def create_actor(
     if ref.spec.birth != spec.birth:
         delete_spec(spec)
     require_class(ref, spec.kind)
-    if is_new and handover is None and ref.spec.machines[0] == this_node_id():
+    if is_new and ref.spec.machines[0] == this_node_id():
         try:
             _check_no_firewall(ref)
         except EnvironmentProblem:  # the nodes cannot reach each other's ports, so the actor would never respond
@@ -464,7 +462,6 @@ def _start_ray_actors(
     directory: Directory,
     get_if_exists: bool,
     is_new: bool,
-    handover: Handover | None,
 ) -> ActorRef:
     """Start an actor's manager and replicas unless they exist, and return a reference once a gateway responds.
 
@@ -479,13 +476,13 @@ def _start_ray_actors(
         options |= {"scheduling_strategy": NodeAffinitySchedulingStrategy(spec.machines[0], soft=True), "memory": 1}
     options |= manager_resources(spec)
     try:
-        manager = ObjectManagerActor.options(name=name, **options).remote(name, store_spec(spec), directory, handover)
+        manager = ObjectManagerActor.options(name=name, **options).remote(name, store_spec(spec), directory)
     except ValueError as error:
         if spec.ray.runtime_env and name not in actor_names():  # Ray raises this type for both causes
             raise _runtime_env_error(name, error) from error
         raise name_taken_error(name) from error
     # Start the replicas in parallel with the manager. The manager starts them if a restore or a device may fail.
-    if is_new and spec.storage is None and spec.transport != VERBS and handover is None:
+    if is_new and spec.storage is None and spec.transport != VERBS:
         assignment = assign_replicas(name, spec, dict(enumerate(spec.machines)), spec.machines[0])
         start_replica_actors(name, assignment, directory, **environment, **replica_resources(spec))
     try:

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.actors.objects.code.bundle import ClassCode
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.replica.local_calls import LocalCalls
@@ -28,16 +27,6 @@ class Dispatcher(Protocol):
 
     def last_error(self, route: tuple[str, Receiver]) -> str:
         """Return the last error that delayed a (sender, receiver) route, or an empty string if nothing has failed."""
-
-
-class Handover(Protocol):
-    """The steps with which a new actor replaces a pooled actor that is still taking calls. It must be picklable."""
-
-    def catch_up(self, log: LogClient) -> None:
-        """Freeze the pooled actor, and give the new actor's log its final state. Raise an error if that fails."""
-
-    def announce(self, name: str, spec: ActorSpec, directory_name: str) -> None:
-        """Send the pooled actor's callers to the new actor."""
 
 
 class Directory(Protocol):

@@ -100,12 +100,6 @@ class LocalReplica:
         if (wal_writer := self._supervisor.incarnation.wal_writer) is not None:
             wal_writer.checkpoint()
 
-    def start_delivering(self, directory: Directory) -> None:
-        """Let a replica that was created without a directory deliver messages and fire timers from now on."""
-        with self._supervisor.lock:
-            self._directory = directory
-            self._wake_dispatcher(self._supervisor.incarnation)
-
     def leave(self) -> None:
         """Stop this replica permanently, and wait until its thread has exited. The actor's other replicas continue."""
         self._supervisor.stop()

@@ -33,7 +33,6 @@ from rayrdma.actors.objects.replica.checkpoints import Checkpoints
 from rayrdma.actors.objects.spec.actor_spec import Storage
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.entries import Batch, Command, CommandPart, Request
-from rayrdma.replication.consensus.interface import CATCH_UP
 from rayrdma.replication.consensus.leader import Leader
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.serving import Redirect, Response
@@ -66,7 +65,7 @@ the write to the storage thread, because a slow storage might block it forever.
 """
 FENCED_ACQUIRE = "acquire_fenced"
 """The name of the primitives' method that issues a fencing token."""
-URGENT_METHODS = OUTBOX_PREFIX, START_MOVE, FINISH_MOVE, CATCH_UP, FENCED_ACQUIRE
+URGENT_METHODS = OUTBOX_PREFIX, START_MOVE, FINISH_MOVE, FENCED_ACQUIRE
 WAL_JOB = "storing calls"
 
 

@@ -21,7 +21,6 @@ import gc
 import mmap
 import os
 import signal
-import time
 from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
@@ -83,7 +82,8 @@ class SharedMarkers(ExecutionMarkers):
         self._fatal_calls: dict[tuple[str, str, int], Strike] = {}  # by actor id, method and checksum
         self._suspected_for_calls: set[str] = set()  # the members that are suspects only because of fatal calls
         self._pardoned: set[tuple[str, str, int]] = set()  # the fatal calls that make no suspect
-        self._recheck_at, self._watches_gc, self._gc_began_ns = 0.0, False, 0
+        self._recheck_at = 0.0
+        self._watches_gc = False
         with open(marker_path(directory, os.getpid()), "a+b") as file:
             # Allocate now, because touching a sparse page on a full /dev/shm raises SIGBUS.
             os.posix_fallocate(file.fileno(), 0, MARKER_LAYOUT.size)
@@ -101,10 +101,6 @@ class SharedMarkers(ExecutionMarkers):
     def _on_gc(self, phase: str, info: dict[str, int]) -> None:
         """Record in the marker whether the garbage collector is running. This is a `gc.callbacks` entry."""
         self._marker[1] = phase == "start"
-        if phase == "start":
-            self._gc_began_ns = time.perf_counter_ns()
-        elif self._gc_began_ns:
-            self.gc_ns += time.perf_counter_ns() - self._gc_began_ns
 
     def start_call(
         self, origin: str, method: str, seconds: float, arguments: bytes = b"", is_committed: bool = False

@@ -1,17 +1,10 @@
 """Moves a member out of its pool, into a stand-alone actor (rule N2 in ``pool_machine.py``).
 
-1. `START_MOVE` is committed. From then on, the member's callers poll the pool for its new location.
-2. Once that command is stored, the member's record is converted into an initial state, in another process.
-3. A stand-alone actor is created with the member's name and actor id, and `FINISH_MOVE` deletes the record.
+1. Freeze: `START_MOVE` is committed. From then on, the member's callers poll the pool for its new location.
+2. Copy: once that command is stored, the member's record is converted into an initial state, in another process.
+3. Start: a stand-alone actor is created with the member's name and actor id, and `FINISH_MOVE` deletes the record.
 
-The leader commits `START_MOVE` in place of a call if a member harms the pool. A member that has only outgrown the pool
-keeps taking calls, so its move has another order:
-
-1. The leader pickles the member in a fork, and records its calls from then on (``executor/recorder.py``).
-2. A stand-alone actor is created from that pickle. Neither lookups nor restores see it yet.
-3. Its manager repeats the recorded calls until few are left (``handover.py``). If one differs, it takes a new pickle.
-4. The manager commits `START_MOVE`, repeats the last calls, makes the actor visible, and commits `FINISH_MOVE`. The
-   member's callers wait only for this step, unless their own calls are too large or unrepeatable (rule N4).
+If a call would harm the pool, the leader has already committed `START_MOVE` in its place.
 
 Every step is idempotent, so a restarted pool controller or the next cluster can repeat it. If the stand-alone actor has
 been stopped by then, only `FINISH_MOVE` is repeated (``persistence/interrupted_moves.py``). There are no locks.
@@ -30,7 +23,6 @@ import msgspec
 from ray.exceptions import ActorDiedError
 
 from rayrdma.actors.objects.code.bundle import read_code
-from rayrdma.actors.objects.common.forked_call import fork_call
 from rayrdma.actors.objects.common.subprocess_call import call_in_subprocess
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.persistence.interrupted_moves import was_stopped
@@ -45,11 +37,9 @@ from rayrdma.actors.objects.refs.actor_ref import ActorRef, create_actor
 from rayrdma.actors.objects.refs.gateway_selector import find_gateways
 from rayrdma.actors.objects.refs.pooled_ref import PoolRef
 from rayrdma.actors.objects.replica.directory_protocol import Directory
-from rayrdma.actors.objects.services.handover import PoolHandover, fetch_base
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, OwnedElsewhere
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.model.regions import ENCODE
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import (
     EXPORT_MEMBER,
@@ -57,12 +47,11 @@ from rayrdma.replication.pools.pool_machine import (
     LOCATE_MEMBER,
     START_MOVE,
 )
-from rayrdma.replication.state_machine.snapshot_format import join_snapshot
 
 MOVE_RETRIES, RETRY_DELAY_S = 2, 1.0
 """How often, and after what delay, a move that a crash has interrupted is repeated before callers get an error."""
-MEMBER_LOAD_TIMEOUT_S, FORKED_LOAD_TIMEOUT_S = 30.0, 3.0
-"""How long a subprocess has to load an exported member, and how long a fork has before a subprocess takes over."""
+MEMBER_LOAD_TIMEOUT_S = 30.0
+"""How long a subprocess has to load an exported member."""
 
 logger = logging.getLogger(__name__)
 
@@ -83,22 +72,6 @@ def convert_to_stand_alone(pool: PoolRef, export: bytes) -> tuple[Description, S
     if not isinstance(outcome, tuple):
         raise EnvironmentProblem(f"its state cannot be copied: {outcome}")
     return outcome
-
-
-def _initial_state(pool: PoolRef, export: bytes) -> bytes:
-    """Return an exported member's initial state as a stand-alone actor. This must be one of the pool's processes."""
-    record, pooled = read_export(export)
-    if pooled.ready_made and not (record.since or record.deferred):
-        return join_snapshot(b"", record.state, record.mail)  # the pickle of a primitive names its class
-
-    def convert() -> list[bytes]:
-        converted = export_as_stand_alone(export, None)
-        return [] if converted is None else [converted[1].first]
-
-    # A fork has nothing left to import, so it is faster than a subprocess.
-    if (call := fork_call(convert, FORKED_LOAD_TIMEOUT_S)) is not None and (size := call.wait()):
-        return call.read(0, size)
-    return convert_to_stand_alone(pool, export)[1].first
 
 
 def _build_spec(directory: Directory, pool: PoolRef, export: bytes, first: bytes) -> ActorSpec:
@@ -130,53 +103,32 @@ def _freeze(directory: Directory, pool: PoolRef, actor_id: str, reason: str) -> 
     return _build_spec(directory, pool, export, first)
 
 
-def _prepare_handover(
-    directory: Directory, pool: PoolRef, actor_id: str, reason: str
-) -> tuple[ActorSpec, PoolHandover] | None:
-    """Return the spec and the handover for a member that keeps taking calls. Return None if it no longer takes any."""
-    if (base := fetch_base(pool, actor_id)) is None or base.record.leaves:
-        return None
-    export = ENCODE((base.record, base.pooled))
-    spec = replace(_build_spec(directory, pool, export, _initial_state(pool, export)), moved=reason)
-    return spec, PoolHandover(pool, base.record, base.token, reason)
-
-
 def _has_own_storage(pool: PoolRef, name: str) -> bool:
     return (storage := pool.ref.spec.storage) is not None and is_stored(storage.for_sibling(name, None).place)
 
 
-def move_out(
-    directory: Directory,
-    pool: PoolRef,
-    actor_id: str,
-    reason: str,
-    is_outgrown: bool = False,
-    retries: int = MOVE_RETRIES,
-) -> None:
+def move_out(directory: Directory, pool: PoolRef, actor_id: str, reason: str, retries: int = MOVE_RETRIES) -> None:
     """Move a member out of its pool into a stand-alone actor, whose processes belong to the current Ray job.
 
     Args:
         actor_id: the member's actor id.
         reason: why the member is moved. It is ignored if the pool has already recorded a reason.
-        is_outgrown: whether the member may take calls while the processes start. Only the pool controller may pass it.
         retries: how often to start again if the new actor's processes die before they respond, or lose a takeover.
-            The last attempt freezes even an outgrown member first.
     """
     if (outline := pool.call(EXPORT_MEMBER, actor_id, False)) is None:
         return
     record, _ = read_export(outline)
     name = record.name.removeprefix(f"{record.namespace}{NAMESPACE_SEPARATOR}") if record.namespace else record.name
-    may_take_calls = is_outgrown and retries and not _has_own_storage(pool, record.name)
-    prepared = _prepare_handover(directory, pool, actor_id, reason) if may_take_calls else None
     try:
-        spec, handover = prepared or (_freeze(directory, pool, actor_id, reason), None)
+        spec = _freeze(directory, pool, actor_id, reason)
     except NotHere:
         return
-    storage, moved_before = spec.storage, _has_own_storage(pool, record.name)
+    storage = spec.storage
+    moved_before = _has_own_storage(pool, record.name)
     try:
-        ref = create_actor(name, spec, directory, True, meant_to_end=True, handover=handover)
+        ref = create_actor(name, spec, directory, get_if_exists=True, meant_to_end=True)
     except (ActorDiedError, EnvironmentProblem) as error:
-        if handover is None and storage is not None and was_stopped(storage.place, actor_id):
+        if storage is not None and was_stopped(storage.place, actor_id):
             # Callers follow this reference, and find that the actor was stopped.
             gone = ActorRef(record.name, spec, spec.shared_memory_name(record.name, spec.machines[0]))
             pool.call(FINISH_MOVE, actor_id, cloudpickle.dumps(gone))
@@ -187,7 +139,7 @@ def move_out(
             raise
         time.sleep(RETRY_DELAY_S)
         # Start again from the pool's record, because another process may have finished the move meanwhile.
-        move_out(directory, pool, actor_id, reason, is_outgrown, retries - 1)
+        move_out(directory, pool, actor_id, reason, retries - 1)
         return
     if ref.spec.origin != actor_id:
         raise EnvironmentProblem("another actor has the same name; stop one of the two")

@@ -1,7 +1,8 @@
 """The pool controller: removes a pool's expired members, moves members out, and stops the pool once it is empty.
 
 The controller is a background job in the pool's manager. A second job runs the moves, one at a time, so that each move
-sees how much RAM the previous one has left. There are no locks: the two jobs share only the retry schedule.
+sees how much RAM the previous one has left. A large member takes calls until its turn, and for as long as its node
+lacks that RAM. There are no locks: the two jobs share only the retry schedule.
 """
 
 from __future__ import annotations
@@ -34,7 +35,6 @@ from rayrdma.replication.pools.pool_machine import (
     MAX_EXPIRED_PER_COMMAND,
     REMOVE_EXPIRED,
     REPORT_MOVE_ERROR,
-    START_MOVE,
     Chores,
 )
 from rayrdma.steady_clock import monotonic
@@ -145,34 +145,24 @@ class PoolController:
         if (actor_id := self._due_move()) is None:
             return
         _, backoff = self._move_retries.get(actor_id, (0.0, MIN_MOVE_BACKOFF_S))
-        is_outgrown = False
         try:
             if (outline := self._pool.call(EXPORT_MEMBER, actor_id, False)) is None:
                 return
-            is_outgrown = not (reason := read_export(outline)[0].leaves)
+            reason = read_export(outline)[0].leaves
             if reason == MISSING_MODULE_REASON and backoff == MIN_MOVE_BACKOFF_S:
                 backoff = CALLER_MOVE_GRACE_S
             elif free_memory_bytes(shared=False) < MIN_FREE_RAM_BYTES:
                 raise EnvironmentProblem(f"its node has less than {MIN_FREE_RAM_BYTES >> 20} MB of free memory")
             else:
-                move_out(self._directory, self._pool, actor_id, TOO_LARGE_REASON, is_outgrown)
+                move_out(self._directory, self._pool, actor_id, reason or TOO_LARGE_REASON)
         except Exception as error:  # after any error the member's record stays in the pool, and the move is retried
-            background_failures.report(actor_id, MOVE_JOB, error)
-            reason = str(error).strip().rpartition("\n")[2] or type(error).__name__
-            with contextlib.suppress(RayError, RayrdmaError):  # the next attempt repeats this
-                if self._on_move_failed(actor_id, reason, is_outgrown):
-                    backoff = MIN_MOVE_BACKOFF_S
+            self._on_move_failed(actor_id, error)
         self._move_retries[actor_id] = monotonic() + backoff, min(2 * backoff, MAX_MOVE_BACKOFF_S)
 
-    def _on_move_failed(self, actor_id: str, reason: str, is_outgrown: bool) -> bool:
-        """Give an error to a frozen member's callers. If only diverted ones wait, freeze it and return True."""
-        pool = self._pool
-        if is_outgrown:
-            if pool.call(LOCATE_MEMBER, actor_id) is True:
-                return False
-            if (outline := pool.call(EXPORT_MEMBER, actor_id, False)) and not read_export(outline)[0].leaves:
-                with contextlib.suppress(NotHere):  # a frozen member's move has fewer ways to fail
-                    pool.call(START_MOVE, actor_id, TOO_LARGE_REASON)
-                return True
-        pool.call(REPORT_MOVE_ERROR, actor_id, f"it must leave its pool, but the move has failed so far: {reason}")
-        return False
+    def _on_move_failed(self, actor_id: str, error: Exception) -> None:
+        """Report an error in the status and, if the member is frozen, to its callers."""
+        background_failures.report(actor_id, MOVE_JOB, error)
+        cause = str(error).strip().rpartition("\n")[2] or type(error).__name__
+        message = f"it must leave its pool, but the move has failed so far: {cause}"
+        with contextlib.suppress(RayError, RayrdmaError):  # the next attempt repeats this
+            self._pool.call(REPORT_MOVE_ERROR, actor_id, message)

@@ -220,9 +220,7 @@ class Pipeline:
             self.stop_waiting(call, now)
         else:
             del self._in_flight[reply.number]
-            if call is not None and self._is_diverted_read(call, response):
-                self._held.append(call)  # it is sent again as a command, which diverts the later ones too
-            elif call is not None:
+            if call is not None:
                 call.on_response(response)
             elif isinstance(response, Opened):
                 self._session.open(response.session)
@@ -279,17 +277,10 @@ class Pipeline:
         # An abandoned command of another session is early only after a rejection, so it can never execute.
         return pending.command is not None and pending.command.session != self._session.id
 
-    def _is_diverted_read(self, call: Call, response: Any) -> bool:
-        """Return whether a pool has diverted a read, or an earlier one that this response would overtake."""
-        if call.read is None or type(response) is not bytes:
-            return False
-        self._session.record_diversion(call.read.method, response)
-        return self._session.is_diverted(call.read.method) and call.is_ordered_read
-
     def _dispatch(self, call: Call) -> None:
         # Only the log orders calls. A read enters it if a command is in flight, and otherwise later commands wait.
         read = call.read
-        if read is not None and self._session.must_log_read(read.method) and not self._held and call.is_ordered_read:
+        if read is not None and self._session.unsettled and not self._held and call.is_ordered_read:
             call.method, call.arguments, call.read = read.method, read.arguments, None
         if call.method and self._may_be_reading:
             self._may_be_reading = any(each.call and each.call.is_ordered_read for each in self._in_flight.values())

@@ -14,8 +14,6 @@ import msgspec
 from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.sessions import RequestRefused, UnknownSession
-from rayrdma.replication.pools.member_table import is_diversion
-from rayrdma.replication.serde.calls import may_have_raised
 
 
 class Session:
@@ -27,11 +25,9 @@ class Session:
         id: the id that the log has assigned; 0 if a session must be opened before the next command.
         last: the sequence number of the latest command.
         unsettled: the commands whose sequence numbers may not have been consumed, by number in ascending order.
-        diverted: the ids of the pooled actors that reject this client's commands (rule N4 in `pool_machine`).
     """
 
     def __init__(self) -> None:
-        self.diverted: set[str] = set()
         self.open(0)
 
     def open(self, session_id: int) -> None:
@@ -57,19 +53,6 @@ class Session:
         self.last += 1
         return Command(self.id, self.last, oldest or self.last, method, arguments)
 
-    def record_diversion(self, method: str, response: bytes) -> None:
-        """Record a call's actor if the response says that its pool has diverted the call."""
-        if is_diversion(response):
-            self.diverted.add(method.rpartition("@")[2])
-
-    def is_diverted(self, method: str) -> bool:
-        """Return whether a pool has diverted one of this client's calls to a method's actor."""
-        return bool(self.diverted) and method.rpartition("@")[2] in self.diverted
-
-    def must_log_read(self, method: str) -> bool:
-        """Return whether a read that bypasses the log could overtake one of this client's commands."""
-        return bool(self.unsettled) or self.is_diverted(method)
-
     def on_response(self, command: Command, response: Any, repeated: bool) -> bool:
         """Record the response to a command or its no-op, and return whether to make the call again in a new session.
 
@@ -85,8 +68,6 @@ class Session:
                 if command.number > self.last:  # `next_command` was interrupted
                     self.last = command.number
                 self.unsettled.pop(command.number, None)
-                if type(response) is bytes and may_have_raised(response):
-                    self.record_diversion(command.method, response)
         return is_expired and not repeated
 
 

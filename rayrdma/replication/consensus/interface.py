@@ -12,7 +12,7 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Piece, Record
 from rayrdma.replication.consensus.outages import Outages, downtime_ns
 
-# The next six strings are method names in stored logs, so they must never change.
+# The next five strings are method names in stored logs, so they must never change.
 UPGRADE = "upgrade the class"
 """The built-in command that switches a state machine to the class version in its argument."""
 REFUSE = "refuse an upgrade"
@@ -24,8 +24,6 @@ ACCEPT_STATE = "accept the state"
 """The built-in command that makes the leader's state the actor's, although it does not reflect an acknowledged call."""
 TICK = "run the event loop"
 """The built-in command that fires the timers of an actor's coroutines, or cancels some."""
-CATCH_UP = "catch up with the pool"
-"""The built-in command that gives a new stand-alone actor the latest changes of the pooled actor that it replaces."""
 CLASS_VERSION = "version of the class"
 """The built-in read that returns the argument of the last `UPGRADE`, or empty bytes if there has been none."""
 CALL_RESULTS = "results of suspended calls"

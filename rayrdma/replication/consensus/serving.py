@@ -16,7 +16,6 @@ from rayrdma.replication.consensus.expiry import CHECK_TTL, check_ttl
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.requests import discard_result
 from rayrdma.replication.consensus.sessions import AskAgain, Forgotten, Opened, RequestRefused, UnknownSession
-from rayrdma.replication.consensus.throttle import Throttle
 from rayrdma.replication.consensus.waits import BlockingReads, WaitCall
 from rayrdma.replication.serde.values import dump, load
 
@@ -114,8 +113,6 @@ class Server:
         self._replica = replica
         self._wait_timeout_ms, self._is_connected = longest, listens
         self._waits = BlockingReads(process, replica, self._reveal, listens)
-        self._sessions = replica.state.sessions
-        self._throttle = Throttle(process, self._delay_ms, partial(self.handle_request, more=False, is_due=True))
         self._reads = 0
         # Whether commands are being held back, to be proposed in one batch with the requests that follow them.
         self._is_batching = False
@@ -132,14 +129,12 @@ class Server:
                 client, message = await process.receive(ClientRequest)
                 self.handle_request(client, message, process.has_message(ClientRequest))
 
-    def handle_request(self, client: int, message: ClientRequest, more: bool, is_due: bool = False) -> None:
+    def handle_request(self, client: int, message: ClientRequest, more: bool) -> None:
         """Start handling a request.
 
         Pass ``more=True`` only if another request follows immediately. A command is then held back, so that both are
-        decided in one batch. ``is_due`` means that the request has already passed the throttle.
+        decided in one batch.
         """
-        if (self._sessions.delay_ms or self._throttle.queues) and not is_due and self._delay(client, message):
-            return
         if isinstance(message.request, (ReadCall, WaitCall)):
             if self._is_batching:  # commands were held back for this request, and no other may follow
                 self._replica.propose()
@@ -157,23 +152,6 @@ class Server:
         # an attempt that does, so only propose what was held back.
         elif not more:
             self._replica.propose()
-
-    def _delay(self, client: int, message: ClientRequest) -> bool:
-        """Leave a request to the throttle if it has to wait, and return whether it has."""
-        is_running = bool(self._throttle.queues)
-        if not self._throttle.delays(client, message):
-            return False
-        self._replica.propose()  # earlier commands may have been held back for this one
-        if not is_running:
-            self._nursery.start(self._throttle.run())
-        return True
-
-    def _delay_ms(self, message: ClientRequest) -> float:
-        request, delay_ms = message.request, self._sessions.delay_ms
-        if delay_ms is None or not isinstance(request, Command | CommandGroup | ReadCall):
-            return 0.0
-        calls = request.commands if isinstance(request, CommandGroup) else (request,)
-        return max((delay_ms(call.method, call.arguments) for call in calls), default=0.0)
 
     def _submit_group(self, client: int, number: int, group: CommandGroup, more: bool) -> None:
         answers: dict[int, Any] = {}

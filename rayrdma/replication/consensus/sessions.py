@@ -167,8 +167,6 @@ class Sessions:
     """Whether `next_own_command` may return one."""
     is_held: Callable[[Any], bool] | None = None
     """Returns whether the leader must make the sender of a request retry it later. None if that is never so."""
-    delay_ms: Callable[[str, bytes], float] | None = None
-    """Returns how long the leader should delay a call with this method and arguments. None if it delays none."""
 
     def __init__(self, machine: StateMachine, most: int, memories: MemorySet, room: int, tidy: int) -> None:
         self.machine = machine

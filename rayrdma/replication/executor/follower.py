@@ -122,9 +122,13 @@ class Follower(Sessions, ABC):
         finally:
             self._execution.is_replay = False
 
+    def _next_outcome(self) -> Outcome | None:
+        """Return the logged outcome of the request that is being applied, if it has one."""
+        return None if self._expected is None else next(self._expected, None)
+
     def replay(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Execute a command that the leader has executed, or install its state. Return the result to cache."""
-        stored = None if self._expected is None else next(self._expected, None)
+        stored = self._next_outcome()
         call, self._execution.clock_ns = self.describe(method, arguments), 0
         if stored is not None:
             self._adopt(stored)
@@ -222,7 +226,8 @@ class Follower(Sessions, ABC):
         return (stored.result or LOST_RESULT) if differs else result
 
     def audit(self, request: Audit, slot: int) -> bytes:
-        stored, actor = None if self._expected is None else next(self._expected, None), request.actor_id
+        stored = self._next_outcome()
+        actor = request.actor_id
         if stored is not None:
             self._adopt(stored)
             digest = partial(self.state_digest, (actor,), True)
@@ -274,14 +279,17 @@ class Follower(Sessions, ABC):
         if outcome.findings:
             self._add_findings(outcome.findings)
         if outcome.new_state:
-            actors = self.import_state(outcome.new_state)
-            if any(actor in self.verifier.differences for actor in actors):
-                self._drop_doubtful_results()
-            self._needs_snapshot = None
-            if any(map(self._is_digesting, actors)):
-                self._deferred_digest = None
-            self.verifier.reset(actors)
-            self._unchecked.difference_update(actors)
+            self.on_state_replaced(self.import_state(outcome.new_state))
+
+    def on_state_replaced(self, actors: Actors) -> None:
+        """Forget what was known about the earlier state of some actors, which now have a state from the log."""
+        if any(actor in self.verifier.differences for actor in actors):
+            self._drop_doubtful_results()
+        self._needs_snapshot = None
+        if any(map(self._is_digesting, actors)):
+            self._deferred_digest = None
+        self.verifier.reset(actors)
+        self._unchecked.difference_update(actors)
 
     def _add_findings(self, findings: Sequence[Finding]) -> None:
         self.findings |= {finding.method: finding.reason for finding in findings}

@@ -7,6 +7,7 @@ sample of the calls is checked. A call that fails its check is rolled back to th
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -32,7 +33,7 @@ from rayrdma.replication.pools.member_table import (
     MISSING_IN_POOL_MARKER,
 )
 from rayrdma.replication.pools.members import Member
-from rayrdma.replication.pools.pool_machine import DIVERT_SESSION, TRANSACTION, Pool
+from rayrdma.replication.pools.pool_machine import START_MOVE, TRANSACTION, Pool
 from rayrdma.replication.serde.calls import error_in, largest_number, may_import, pack, raised_in, small_object_bytes
 from rayrdma.replication.serde.instance import load_state
 from rayrdma.replication.serde.refusals import warn_safely
@@ -112,6 +113,22 @@ class MemberChecks:
             finally:
                 pool.markers.end_call()
 
+    def check_move(self, actor_id: str) -> None:
+        """Raise `Replaced` if a member cannot be pickled. Once frozen, it could neither move nor be repaired."""
+        pool = self._pool
+        if actor_id in pool.markers.suspects:  # its code must not run here, and it has to leave in any case
+            return
+        record = pool.records.get(actor_id)
+        if record is not None and record.since:
+            with suppress(CodeUnavailable):  # its new processes may have the module that the pool lacks
+                pool.load_member(actor_id)
+        member = pool.loaded.get(actor_id)
+        if member is not None:
+            try:
+                pool.pack(member, must_pickle=True)
+            except UsageError as error:
+                raise refusal(UsageError(f"{member.record.name!r} cannot leave its pool, because {error}")) from None
+
     def load_for_call(self, record: MemberRecord, method: str, arguments: bytes) -> Member:
         """Return a member, loaded. Raise `Replaced` if this process cannot load the arguments of a call to it."""
         pool = self._pool
@@ -162,7 +179,7 @@ class MemberChecks:
         if not (is_needed or is_routine):
             return None
         # A check pickles and loads the state twice while all members wait. A primitive grows only by its arguments.
-        if not is_needed and not info.is_user_code and (size > MAX_CHECKED_PRIMITIVE_BYTES or origin in pool.recorded):
+        if not is_needed and not info.is_user_code and size > MAX_CHECKED_PRIMITIVE_BYTES:
             if may_import(arguments):
                 self._check_arguments(member, info.method, arguments, moment.time_ns)
             return None
@@ -170,8 +187,6 @@ class MemberChecks:
         if not is_needed and (is_costly or (member.is_slow_to_pickle and info.calls > EARLY_CHECKS)):
             has_room = 2 * (size + number) < MAX_OUTGROWN_BYTES < record.state_bytes
             is_too_slow = member.is_slow_to_pickle and has_room
-            if origin in pool.recorded and (is_too_slow or not may_grow):
-                return None
             if info.calls > 1 and (is_too_slow or not may_grow):
                 info.number = max(info.number, 2 * number * may_grow)
                 self._measure(member, moment.time_ns, limit)
@@ -290,9 +305,9 @@ class MemberChecks:
             raise refusal(StateTooLarge(record.size, record.state_bytes))
         if full is not None and record.size > before.size:
             raise refusal(full)
-        # A call with an outside effect is kept, rather than repeated after the move. The next write is diverted.
+        # A call with an outside effect is kept, rather than repeated after the move.
         if self.must_stop_growing(record.origin, record.size, limit) and not pool.execution.effect:
-            raise Replaced(DIVERT_SESSION, pack((record.origin,)))
+            raise Replaced(START_MOVE, pack((record.origin, TOO_LARGE_REASON)))
 
 
 def _must_move(size: int, limit: int) -> bool:

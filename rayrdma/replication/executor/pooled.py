@@ -30,7 +30,6 @@ from rayrdma.replication.consensus.interface import (
 from rayrdma.replication.consensus.sessions import replaced
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.commands import (
-    COSTLY_CHECK_BYTES,
     Actors,
     MethodInfo,
     Replaced,
@@ -46,25 +45,19 @@ from rayrdma.replication.executor.member_checks import (
     is_oversized,
     missing_module_refusal,
 )
-from rayrdma.replication.executor.recorder import Recorder
+from rayrdma.replication.executor.old_moves import DIVERT_SESSION, replay_diversion
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord
 from rayrdma.replication.pools.member_table import MAX_MEMBER_BYTES
 from rayrdma.replication.pools.members import Member, not_in_pool_error
 from rayrdma.replication.pools.pool_machine import (
     CREATE_MEMBER,
-    DIVERT_SESSION,
     EXPIRE_MEMBER,
-    EXPORT_BASE,
-    EXPORT_CALLS,
-    EXPORT_STATE,
-    EXPORTS,
+    EXPORT_MEMBER,
     GET_MAINTENANCE,
     LOCATE_MEMBER,
-    MAX_TICKET_SESSIONS,
     POOL_READS,
     START_MOVE,
-    STOP_MEMBER,
     TRANSACTION,
     Pool,
 )
@@ -92,14 +85,10 @@ class PoolExecutor(Executor):
         self._limit = 0  # until the first batch brings the real limit, assume that there is no memory for a move
         self._read_counts: dict[str, int] = {}
         self._replayed_moment: Moment | None = None
-        self._recorder = recorder = Recorder(pool, lambda: max(self.time, self.clock_ns), host.key)
-        self._recordings = recorder.recordings
-        pool.on_removed, pool.guard, pool.in_background = self._forget_member, self, self._fork
-        pool.reads |= {
-            EXPORT_BASE: recorder.export_base,
-            EXPORT_CALLS: recorder.export_calls,
-            EXPORT_STATE: recorder.export_state,
-        }
+        pool.on_removed = self._forget_member
+        pool.guard = self
+        pool.in_background = self._fork
+        pool.commands[DIVERT_SESSION] = partial(replay_diversion, pool)
 
     def _forget_member(self, origin: str) -> None:
         self.verifier.reset((origin,))
@@ -107,12 +96,11 @@ class PoolExecutor(Executor):
         self._slow_to_digest.discard(origin)
         if self._is_digesting(origin):
             self._deferred_digest = None
-        for table in self._unaudited, self._probation, self._repaired_at, self._recordings:
+        for table in self._unaudited, self._probation, self._repaired_at:
             table.pop(origin, None)
 
     def begin_term(self) -> None:
         super().begin_term()
-        self._recordings.clear()  # another leader may have served reads
         # The previous leader may have died in a call. Find the member at fault, so that its code is not run again
         # (rule N1 in `pool_machine`).
         self._pool.markers.refresh_suspects()
@@ -122,8 +110,6 @@ class PoolExecutor(Executor):
         pool.caller, self.may_verify = request.session, pool.may_verify
         result = Executor._apply_command(self, request, slot, moment)
         self.size = pool.size
-        if pool.postponed:  # whether a snapshot is taken in the background depends on their growth too
-            self.size += sum(member.unsaved_bytes for member in pool.postponed.values())
         return result
 
     def prefers_background_copy(self, min_bytes: int) -> bool:
@@ -220,9 +206,6 @@ class PoolExecutor(Executor):
         for record in self._records(actors):
             if record.leaves or (not self._execution.is_replay and record.origin in pool.markers.suspects):
                 return 0
-            is_moving = record.origin in self._recordings and record.size >= COSTLY_CHECK_BYTES
-            if is_moving and not (record.verify or self._execution.is_replay):
-                return 0  # the move compares every result instead
             if with_primitives or not pool.classes[record.key].ready_made:
                 member = pool.load_member(record.origin)
                 assert member is not None
@@ -242,8 +225,6 @@ class PoolExecutor(Executor):
 
     def digest_in_background(self, actor: str) -> BackgroundCall | None:
         if (member := self._pool.loaded.get(actor)) is None or member.record.leaves:
-            return None
-        if actor in self._recordings and not self._may_vary:  # the move compares every result instead
             return None
         self.exempt_from_rollbacks((actor,))
         return self._pool.serialize_in_background(member, lambda: [b"%d" % member.digest()])
@@ -298,7 +279,7 @@ class PoolExecutor(Executor):
     # First execution
 
     def substitute(self, command: Command) -> Command | None:
-        """Divert an oversized call as `admit` would, but before its arguments have passed through the pool's log."""
+        """Replace an oversized call as `admit` would, but before its arguments have passed through the pool's log."""
         pool, arguments, origin = self._pool, command.arguments, command.method.rpartition("@")[2]
         record = pool.records.get(origin)
         if record is None or record.leaves or origin in self.verifier.differences or origin in pool.markers.suspects:
@@ -306,7 +287,7 @@ class PoolExecutor(Executor):
         if record.ttl and pool.is_expired(record, self.current_moment()):
             return None
         must_wait = is_oversized(record.size + len(arguments), self._limit, arguments)
-        return replaced(command, DIVERT_SESSION, pack((origin,))) if must_wait else None
+        return replaced(command, START_MOVE, pack((origin, TOO_LARGE_REASON))) if must_wait else None
 
     def admit(self, call: tuple[MethodInfo, Actors] | None, command: Call) -> bool:
         method, arguments, moment = command
@@ -317,41 +298,25 @@ class PoolExecutor(Executor):
                     for record in self._records(load(arguments)[0][:1]):
                         if not record.leaves and record.origin not in self.verifier.differences:
                             self._check_may_stay(record, moment)
-                # The starting processes of an outgrown member hold its name, so it must be stopped together with them.
-                elif method == STOP_MEMBER and (origin := load(arguments)[0][0]) in pool.records:
-                    self._checks.must_stop_growing(origin, pool.records[origin].size, self._limit)  # after a failover
-                    if origin in pool.outgrown and not pool.records[origin].leaves:
-                        raise Replaced(START_MOVE, pack((origin, TOO_LARGE_REASON)))
+                elif method == START_MOVE:
+                    self._checks.check_move(load(arguments)[0][0])
                 elif method == CREATE_MEMBER:
                     self._checks.check_create(self._full_error(arguments), *load(arguments)[0])
                 return False
             if method == TRANSACTION:
                 return any([self._admit_call(*each, moment) for each in self._transaction_calls(arguments)])  # noqa: C419
             record = pool.records[call[1][0]]
-            if record.origin in pool.tickets:
-                self._check_diverted(record.origin, call[0].method)
             if (size := record.size + len(arguments)) > MAX_MEMBER_BYTES:
                 self._check_may_stay(record, moment)
                 if self._checks.must_stop_growing(record.origin, size, self._limit, arguments):
-                    raise Replaced(DIVERT_SESSION, pack((record.origin,)))
-            is_declared = self._admit_call(record, call[0].method, arguments, moment)
-            if record.origin in pool.outgrown:
-                self._recorder.start_early(record.origin)
-            return is_declared
+                    self._checks.check_move(record.origin)
+                    raise Replaced(START_MOVE, pack((record.origin, TOO_LARGE_REASON)))
+            return self._admit_call(record, call[0].method, arguments, moment)
         # A replay would differ in a stand-alone actor too, so this error must not cause a move.
         except ReplayDiffers as error:
             raise refusal(EnvironmentProblem(str(error))) from None
         except CodeUnavailable as error:
             raise missing_module_refusal(ImportError(f"the call was not executed, because {error}")) from None
-
-    def _check_diverted(self, origin: str, method: str) -> None:
-        """Raise `Replaced` if the running command has to wait for its member's move (rule N4 in `pool_machine`)."""
-        sessions = self._pool.tickets[origin].keys()
-        if self._pool.caller in sessions or self._recorder.is_diverted(origin, method):
-            raise Replaced(DIVERT_SESSION, pack((origin,)))
-        # The client of an expired session continues in a new one, which could be any.
-        if len(sessions) >= MAX_TICKET_SESSIONS // 2 or not sessions <= self._open.keys():
-            raise Replaced(START_MOVE, pack((origin, TOO_LARGE_REASON)))
 
     def _check_may_stay(self, record: MemberRecord, moment: Moment) -> None:
         """Raise `Replaced` if a member has expired, or must be moved out."""
@@ -378,21 +343,12 @@ class PoolExecutor(Executor):
         return self._checks.savepoint(info, actors[0], command, by_state, self._full_error(command[1]), self._limit)
 
     def run(self, command: Call) -> bytes:
-        result = self._run_recorded(command) if self._recordings or self.delay_ms else self._pool.call(*command)
+        result = self._pool.call(*command)
         if command[0].startswith(UPGRADE):
             if error_in(result):  # nothing has changed, and the same upgrade might succeed on another replica
                 raise Replaced(REFUSE, pack((result,)))
             self._on_upgraded(origin := command[0].rpartition("@")[2])
             self._unaudited[origin] = 1
-        return result
-
-    def _run_recorded(self, command: Call) -> bytes:
-        call, began_ns = self.describe(*command[:2]), self._recorder.clock()
-        result = self._pool.call(*command)
-        self._recorder.record(*command, result, began_ns)
-        if call is not None and (self._execution.effect or any(name in self.findings for name in call[0].names)):
-            self._recorder.require_state(call[1][0], call[0].method)
-        self.delay_ms = self._recorder.delay_ms if self._recordings else None
         return result
 
     def _accept_state(self, actors: Actors, has_changed: bool = False) -> tuple[bytes, Outcome | None]:
@@ -410,7 +366,6 @@ class PoolExecutor(Executor):
     def before_nested_call(self, origin: str, method: str, is_read: bool) -> None:
         """Raise an error if the leader must not let the running command or read reach a member."""
         pool = self._pool
-        self._recorder.require_state(origin)
         if is_read and self.verifier.differences and (error := self.divergence_error((origin,))):
             raise error
         if not is_read and origin not in pool.transaction:
@@ -463,8 +418,7 @@ class PoolExecutor(Executor):
             return pack_exception(fatal_call_error(call_name(record.kind, called), reason, is_pooled=True))
         calls = self._read_counts[record.key + called] = self._read_counts.get(record.key + called, 0) + 1
         refused_before = pool.refused_reads
-        read = self._recorder.read if self._recordings and called != CLASS_VERSION else pool.read
-        result = read(method, arguments, is_power_of_two(calls) and record.size < MAX_DRY_RUN_READ_STATE_BYTES)
+        result = pool.read(method, arguments, is_power_of_two(calls) and record.size < MAX_DRY_RUN_READ_STATE_BYTES)
         if self._step_down_error is not None:
             raise self._step_down_error
         # After a refusal, reset the call count so that the next call is checked too.
@@ -473,7 +427,7 @@ class PoolExecutor(Executor):
         return result
 
     def _read_error(self, method: str, arguments: bytes) -> Exception | None:
-        origin = load(arguments)[0][0] if method in EXPORTS else method.rpartition("@")[2]
+        origin = load(arguments)[0][0] if method == EXPORT_MEMBER else method.rpartition("@")[2]
         return self.divergence_error((origin,))
 
     def reads_anywhere(self, method: str) -> bool:

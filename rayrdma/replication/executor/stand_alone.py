@@ -22,7 +22,6 @@ from rayrdma.replication.consensus.entries import (
     Upgraded,
 )
 from rayrdma.replication.consensus.interface import (
-    CATCH_UP,
     CLASS_VERSION,
     HUGE_SNAPSHOT_BYTES,
     READ_MOMENT,
@@ -36,8 +35,7 @@ from rayrdma.replication.consensus.interface import (
 from rayrdma.replication.consensus.sessions import Sessions, replaced
 from rayrdma.replication.consensus.snapshots import RENEWAL_SIZE_FACTOR
 from rayrdma.replication.coroutines.image import Image
-from rayrdma.replication.executor.auditor import COMMANDS_PER_LARGE_AUDIT, EARLY_DIGESTS, Host
-from rayrdma.replication.executor.catch_up import read_catch_up, repeat_calls
+from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
     MAX_LOGGED_STATE_BYTES,
@@ -52,6 +50,7 @@ from rayrdma.replication.executor.commands import (
     watch_class,
 )
 from rayrdma.replication.executor.executor import Executor, Savepoint
+from rayrdma.replication.executor.old_moves import CATCH_UP, replay_catch_up
 from rayrdma.replication.executor.trial import copy_for_trial, reproduces
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.calls import (
@@ -76,7 +75,6 @@ from rayrdma.replication.state_machine.methods import by_state_methods, is_marke
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, read_command
 from rayrdma.replication.state_machine.outcomes import StateDigester, call_name, method_names
-from rayrdma.replication.state_machine.verifier import Difference
 from rayrdma.version import DIGEST_FORMAT
 
 ITSELF: Actors = ("",)
@@ -300,47 +298,14 @@ class StandAloneExecutor(Executor):
     def replay(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         self._saved = None
         if method == CATCH_UP:
-            return self._replay_catch_up(arguments)
+            stored = self._next_outcome()
+            assert stored is not None
+            return replay_catch_up(self, self.machine, arguments, stored, self._slot)
         result = super().replay(method, arguments, moment)
         if method == UPGRADE:
             self._methods, self.findings = {}, {}
             self._trials.cancel("")
         return result
-
-    def _catch_up(self, arguments: bytes, with_reads: bool) -> list[str]:
-        """Execute a `CATCH_UP` command, and return the methods that behave differently."""
-        catch_up = read_catch_up(arguments)
-        self.time = max(self.time, catch_up.time_ns)
-        if catch_up.state:
-            self._load(SavedState(catch_up.state, catch_up.outbox))
-            self.verifier.reset(ITSELF)
-            self._methods, self._deferred_digest = {}, None
-        different = repeat_calls(self.machine, catch_up.calls, with_reads)
-        # Equal results show what the early digests of a large state are for: that a method's results do not vary.
-        for method in dict.fromkeys(call.method for call in catch_up.calls):
-            if (described := self.describe(method, b"")) is not None:
-                described[0].digests = 0 if method in different else EARLY_DIGESTS
-        return sorted(different)
-
-    def _execute_catch_up(self, arguments: bytes) -> tuple[bytes, Outcome]:
-        """Execute a `CATCH_UP` command first. Its result is True, the methods that differed, or None if it failed."""
-        verdict: list[str] | bool | None = None
-        with suppress(Exception):  # this process cannot load something; the move's last attempt reports what
-            verdict = self._catch_up(arguments, with_reads=True) or True
-        if self.is_user_actor(""):
-            self._unaudited[""] = COMMANDS_PER_LARGE_AUDIT
-        return (result := dump(verdict, "the result")), Outcome(result)
-
-    def _replay_catch_up(self, arguments: bytes) -> bytes:
-        assert self._expected is not None
-        stored = next(self._expected)
-        assert stored is not None
-        verdict = load(stored.result)  # unless it is True, a later command replaces the state
-        if verdict is not None and (methods := self._catch_up(arguments, with_reads=False)) and verdict is True:
-            names = method_names(type(self.machine.value).__name__, methods[0])
-            text = f"replaying {''.join(names) or 'a call'} has another outcome than it had in the actor's pool"
-            self.verifier.differences.setdefault("", Difference(text, self._slot, (names,) if names else ()))
-        return stored.result
 
     def admit(self, call: tuple[MethodInfo, Actors] | None, command: Call) -> bool:
         if call is None:
@@ -358,8 +323,6 @@ class StandAloneExecutor(Executor):
             raise fatal_call_refusal(call_name(type(self.machine.value).__name__, method), reason)
         markers.start_call("", method, 0.0, arguments)
         try:
-            if method == CATCH_UP:
-                return self._execute_catch_up(arguments)
             return super().execute_first(command)
         finally:
             markers.end_call()

@@ -15,12 +15,11 @@ class ExecutionMarkers:
     Attributes:
         suspects: the members that must no longer run in the pool: the reason, by actor id.
         has_strikes: whether `fatal_call` may return a reason for any call.
-        gc_ns: the total duration of this process's garbage collections, which are not the running method's fault.
     """
 
     def __init__(self) -> None:
         self.suspects: dict[str, str] = {}
-        self.has_strikes, self.gc_ns = False, 0
+        self.has_strikes = False
 
     def start_call(
         self, origin: str, method: str, seconds: float, arguments: bytes = b"", is_committed: bool = False

@@ -153,8 +153,7 @@ class MemberCalls(MemberTable):
             member.slow_calls = 0
             return
         member.slow_calls += 1
-        # A recorded member is throttled and is leaving anyway. As a suspect, it would take no calls until it has left.
-        if member.slow_calls >= MAX_CONSECUTIVE_SLOW_CALLS and member.record.origin not in self.recorded:
+        if member.slow_calls >= MAX_CONSECUTIVE_SLOW_CALLS:
             reason = f"{method.removeprefix(OUTBOX_PREFIX)} takes {took_ns / 1e9:.2f} s"
             self.markers.mark_suspect(member.record.origin, reason)
 

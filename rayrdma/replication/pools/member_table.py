@@ -8,7 +8,7 @@ of the pool. The pool's claims and rules are in `pool_machine`.
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import zip_longest
@@ -32,8 +32,6 @@ from rayrdma.replication.pools.members import (
     MemberGroup,
     has_pooled_handle,
 )
-from rayrdma.replication.serde.calls import raised_in
-from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.actor_machine import lease_seconds_held
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outcomes import ReplayDiffers, call_name, read_outcomes
@@ -54,9 +52,9 @@ BUSY_MEMBER_NS = 5_000_000
 MAX_MEMBER_BYTES = 4 << 20
 """The size above which a member is moved out of its pool, because its rollbacks and transactions would stall others."""
 MAX_OUTGROWN_BYTES = 64 << 20
-"""If such a member is found to exceed this size, it takes no more writes until its own processes have started."""
+"""A write that would take a member beyond this size freezes it at once, without waiting for the pool controller."""
 MAX_UNPICKLED_BYTES = 256 << 20
-"""The total size of the calls after which such a member is pickled, although it is about to leave."""
+"""The total size of the calls after which a member is pickled in the foreground, because forks have not kept up."""
 MISSING_IN_POOL_MARKER = "lacking_in_pool"
 """The attribute that marks an error as caused by a module that the pool's processes lack, but other processes may have.
 """
@@ -70,23 +68,13 @@ class NotHere(RayrdmaError, RuntimeError):
     Attributes:
         ticket: 0 unless the actor was moved out of the pool. If it was, the pool numbers each session's rejected calls
             from 1, and this is the call's number. The calls are forwarded to the stand-alone actor in that order.
-        is_diverted: whether the actor still takes the calls of other sessions (rule N4 in `pool_machine`).
     """
 
     exit_code = 69
-    is_diverted = False  # for the stored results of earlier releases
 
-    def __init__(self, ticket: int = 0, is_diverted: bool = False) -> None:
+    def __init__(self, ticket: int = 0) -> None:
         super().__init__("the actor is no longer in its pool")
-        self.ticket, self.is_diverted = ticket, is_diverted
-
-
-def is_diversion(response: bytes) -> bool:
-    """Return whether a response says that its call has to wait for a move, although other calls continue."""
-    if raised_in(response, NotHere):
-        with suppress(Exception):  # a user's exception of the same name may not load
-            return bool(load(load(response).error).is_diverted)
-    return False
+        self.ticket = ticket
 
 
 class MemberTable(MemberGroup):
@@ -102,8 +90,6 @@ class MemberTable(MemberGroup):
         may_pickle: whether user code may run to pickle a state. It is False during a restore, which such code could
             crash.
         outgrown: the members that this replica, as the leader, has found to exceed `MAX_MEMBER_BYTES`.
-        recorded: the members whose calls this replica, as the leader, is recording for their move.
-        postponed: by actor id, the members that are not pickled as they grow, because they are about to leave.
         may_verify: False if no member has ``verify=True``.
         touched: the ids of the members that changed since this set was last reset; None if any member may have changed.
     """
@@ -115,7 +101,6 @@ class MemberTable(MemberGroup):
         self.may_pickle = True
         self.in_background: Callable[[Callable[[], Sequence[Piece]]], BackgroundCall | None] = lambda function: None
         self.on_removed: Callable[[str], None] = lambda origin: None
-        self.recorded: Collection[str] = ()
         self._marked: tuple[MemberRecord, str, bytes] | None = None  # the call that the execution marker names
         self.outbox_changes = 0
         self.replace_members([], {})
@@ -128,7 +113,6 @@ class MemberTable(MemberGroup):
         self.loaded, self.size = {}, sum(record.size for record in records)
         self.touched: set[str] | None = None
         self.outgrown: set[str] = set()
-        self.postponed: dict[str, Member] = {}
         self._pickles = BackgroundPickles(self.serialize_in_background, self.pack, self.wait_for_pickle)
         self.may_verify = any(record.verify for record in records)
         self.outboxes: dict[str, Outbox] = {}
@@ -182,7 +166,7 @@ class MemberTable(MemberGroup):
         self._touch(origin)
         self._index_outbox(origin, None)
         self._pickles.cancel(origin)
-        for table in self.loaded, self.postponed, self._seen_outbox_changes, self._replay_differences:
+        for table in self.loaded, self._seen_outbox_changes, self._replay_differences:
             table.pop(origin, None)
 
     def replace_record(self, record: MemberRecord) -> None:
@@ -228,7 +212,7 @@ class MemberTable(MemberGroup):
 
     def freeze(self, record: MemberRecord, why: str) -> None:
         """Stop a member from taking calls, so that it can be moved out."""
-        if (member := self.loaded.get(record.origin)) is not None and not self._postpones_pickling(member):
+        if record.origin in self.loaded:
             self.pack(self.loaded.pop(record.origin))
         record.leaves = why
         self._index_outbox(record.origin, None)
@@ -242,16 +226,8 @@ class MemberTable(MemberGroup):
             # Near the size limit, pickle sooner. The pickle that reveals an outgrown member is the pool's longest.
             if (due_bytes := member.record.size) < MAX_MEMBER_BYTES:
                 due_bytes = min(due_bytes, MAX_MEMBER_BYTES * 5 // 4 - due_bytes)
-            if not member.rolls_back and self._postpones_pickling(member):
-                self.postponed[member.record.origin] = member
-            elif member.unsaved_bytes > due_bytes:
+            if member.unsaved_bytes > due_bytes:
                 self.pack_soon(member)
-
-    def _postpones_pickling(self, member: Member) -> bool:
-        """Return whether a member is pickled only on demand, because it is large and about to leave the pool."""
-        if self.execution.is_replay:
-            return member.record.size > MAX_MEMBER_BYTES and member.unsaved_bytes < MAX_UNPICKLED_BYTES
-        return member.record.origin in self.recorded
 
     def record_command(self, member: Member, time: int) -> None:
         record, outbox = member.record, member.outbox
@@ -387,12 +363,10 @@ class MemberTable(MemberGroup):
             return
         idle = time > member.record.used + UNLOAD_AFTER_IDLE_NS or len(self.loaded) > MAX_LOADED_MEMBERS
         is_busy = not (idle or member.rolls_back) and 0 <= time - member.record.used < BUSY_MEMBER_NS
-        is_busy = is_busy or (not idle and self._postpones_pickling(member))
         if member.unsaved_bytes > (0 if idle else member.record.size) and not is_busy:
             self.pack_soon(member)
         if idle and not member.unsaved_bytes:
             del self.loaded[origin]
-            self.postponed.pop(origin, None)
             self._seen_outbox_changes.pop(origin, None)
         else:
             self._maintenance_queue[origin] = None
@@ -403,7 +377,7 @@ class MemberTable(MemberGroup):
             record.used
         ):
             return False
-        if record.leaves or record.deferred or record.origin in self.recently_read or record.origin in self.outgrown:
+        if record.leaves or record.deferred or record.origin in self.recently_read:
             return False
         if record.origin in self.outboxes and self.outboxes[record.origin].pending_count:
             return False

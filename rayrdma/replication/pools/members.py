@@ -176,17 +176,13 @@ class Member(ActorMachine):
         finally:
             self.save_without_pickling()
 
-    def pickled(self, is_checked: bool = True) -> bytes:
-        """Return the current state, pickled. If it cannot be copied, raise a UsageError that names the attribute.
-
-        Args:
-            is_checked: whether to check that the pickle loads.
-        """
+    def pickled(self) -> bytes:
+        """Return the current state, pickled. If it cannot be copied, raise a UsageError that names the attribute."""
         self.drop_values_cached_by_reads()
         if self.record.watched:
             self.use_modules()
         began = self.group.clock()
-        state = pack_loadable_state(self.value) if self.record.watched and is_checked else pack_state(self.value)
+        state = pack_loadable_state(self.value) if self.record.watched else pack_state(self.value)
         self.pickle_ns = self.group.clock() - began
         return state
 

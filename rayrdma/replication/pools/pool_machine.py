@@ -19,9 +19,6 @@ Rules:
         and sends it to the stand-alone actor only if it was not.
     N3  If a replica cannot execute a command, it defers the command in the member's record and continues, unless the
         command may reach other members.
-    N4  If a call is too large for the pool, or a move cannot repeat it, the leader *diverts* its session: the member
-        rejects that session's commands, and all transactions, but serves other callers until `START_MOVE`. A client
-        with several calls in flight must then send its reads of that member as commands, so that they keep their order.
 """
 
 from __future__ import annotations
@@ -47,12 +44,9 @@ from rayrdma.replication.serde.values import dump, load
 
 CREATE_MEMBER, STOP_MEMBER, EXPIRE_MEMBER, TRANSACTION, LOCATE_MEMBER = "make", "stop", "expire", "together", "where"
 START_MOVE, FINISH_MOVE, REPORT_MOVE_ERROR, REMOVE_EXPIRED, CLOSE_POOL = "move out", "moved", "stuck", "tidy", "close"
-DIVERT_SESSION = "divert"
 """The method names of the pool's own commands, which `Pool` maps to its handlers. Stored logs contain them."""
 FIND_MEMBER, LIST_MEMBERS, EXPORT_MEMBER, GET_MAINTENANCE = "find", "list", "export", "chores"
-EXPORT_BASE, EXPORT_CALLS, EXPORT_STATE = "export the base", "export the calls", "export the state"
-EXPORTS = EXPORT_MEMBER, EXPORT_BASE, EXPORT_CALLS, EXPORT_STATE
-POOL_READS = FIND_MEMBER, LIST_MEMBERS, *EXPORTS, GET_MAINTENANCE, CLASS_VERSION
+POOL_READS = FIND_MEMBER, LIST_MEMBERS, EXPORT_MEMBER, GET_MAINTENANCE, CLASS_VERSION
 """The method names of the pool's own reads."""
 
 MAX_POOL_MEMBERS = 100_000
@@ -136,7 +130,7 @@ class Pool(MemberCalls):
     Attributes:
         moved: the former members that are stand-alone actors now, by actor id.
         caller: the session that sent the current command.
-        reads: the handlers of the pool's own reads, by method name. The executor adds those for recordings.
+        commands: the handlers of the pool's own commands, by method name.
     """
 
     version = b""
@@ -152,21 +146,20 @@ class Pool(MemberCalls):
         super().__init__(load, signalled, notes or ExecutionMarkers(), clock)
         self.caller = 0
         self._no_expiry_before_ns = 0.0  # no member expires before this log time, in nanoseconds
-        self._commands: dict[str, Callable[..., Any]] = {
+        self.commands: dict[str, Callable[..., Any]] = {
             CREATE_MEMBER: self._create,
             STOP_MEMBER: self._stop,
             EXPIRE_MEMBER: self._expire,
             TRANSACTION: lambda moment, calls: self.run_marked_transaction(calls, moment),
             LOCATE_MEMBER: self._locate,
             START_MOVE: self._start_move,
-            DIVERT_SESSION: self._divert,
             FINISH_MOVE: self._finish_move,
             REPORT_MOVE_ERROR: self._report_move_error,
             REMOVE_EXPIRED: self._remove_expired,
             CLOSE_POOL: self._close,
             REFUSE: lambda moment, answer: unpack(answer),
         }  # fmt: skip
-        self.reads: dict[str, Callable[..., Any]] = {
+        self._reads: dict[str, Callable[..., Any]] = {
             FIND_MEMBER: self._find, LIST_MEMBERS: self._list, EXPORT_MEMBER: self._export, CLASS_VERSION: bytes
         }  # fmt: skip
         self.restore(EMPTY_POOL_SNAPSHOT)
@@ -175,10 +168,10 @@ class Pool(MemberCalls):
         """Execute a command of the pool or of a member, and return its packed result or exception."""
         called, addressed, origin = method.rpartition("@")
         if not addressed:
-            return self._dispatch(self._commands, method, arguments, moment)
+            return self._dispatch(self.commands, method, arguments, moment)
         record = self.records.get(origin)
         if record is None or record.leaves:
-            return pack_exception(self._not_here(origin))
+            return pack_exception(self.reject_call(origin))
         return self.call_member(record, called, arguments, moment)
 
     def read(self, method: str, arguments: bytes, dry_run: bool) -> bytes:
@@ -190,7 +183,7 @@ class Pool(MemberCalls):
         called, addressed, origin = method.rpartition("@")
         if addressed:
             return self.read_member(origin, called, arguments, dry_run)
-        return self._dispatch(self.reads, method, arguments)
+        return self._dispatch(self._reads, method, arguments)
 
     def _dispatch(self, methods: dict[str, Callable[..., Any]], method: str, arguments: bytes, *first: Any) -> bytes:
         try:
@@ -237,7 +230,7 @@ class Pool(MemberCalls):
         """Remove a member and raise `NotHere`. The leader proposes this in place of a call after the ttl expired."""
         if origin in self.records and not self.records[origin].leaves:
             self.remove(origin)
-        raise self._not_here(origin)
+        raise self.reject_call(origin)
 
     def _locate(self, moment: Moment, origin: str) -> bool | str | bytes:
         """Return where a member is, and renew its ttl.
@@ -260,16 +253,10 @@ class Pool(MemberCalls):
         if (record := self.records.get(origin)) is not None and not record.leaves:
             self.freeze(record, why)
             self.tickets.setdefault(origin, {})
-        raise self._not_here(origin)
+        raise self.reject_call(origin)
 
-    def _divert(self, moment: Moment, origin: str) -> None:
-        """Raise `NotHere` in place of a call that has to wait for its member's move (N4)."""
-        if origin in self.records:
-            self.tickets.setdefault(origin, {})
-            self.outgrown.add(origin)
-        raise NotHere(self._not_here(origin).ticket, is_diverted=True)
-
-    def _not_here(self, origin: str) -> NotHere:
+    def reject_call(self, origin: str) -> NotHere:
+        """Return the error for a command to a member that is leaving or gone, with the session's next ticket."""
         if (tickets := self.tickets.get(origin)) is None:
             return NotHere()
         tickets[self.caller] = tickets.pop(self.caller, 0) + 1
@@ -290,7 +277,8 @@ class Pool(MemberCalls):
 
     def _report_move_error(self, moment: Moment, origin: str, error: str) -> None:
         """Record the error that has kept a member from being moved out so far, for its callers to see."""
-        if origin in self.records:
+        # A member that is not frozen yet has no waiting callers, and the error must not reach those of a later attempt.
+        if origin in self.records and origin in self.tickets:
             self.records[origin].trouble = error
 
     def _remove_expired(self, moment: Moment, expired: list[str], ended: list[str]) -> int:
@@ -388,7 +376,6 @@ class Pool(MemberCalls):
         """Replace the pool's state with a snapshot's. No member's code runs, because members are loaded lazily."""
         records, classes, self.moved, self.tickets, _, self._closed = _decode(data)
         self.replace_members(records, classes)
-        self.outgrown = {record.origin for record in records if record.origin in self.tickets and not record.leaves}
         self._no_expiry_before_ns = 0.0
 
 

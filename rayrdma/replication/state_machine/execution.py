@@ -16,8 +16,6 @@ class Execution:
         is_first: whether the leader is executing a command whose outcome it will log.
         effect: the first thing that the command did outside the process, as a verb phrase such as ``"opens a file"``;
             empty if there was none.
-        has_read_effect: whether a read may have done such a thing since this flag was last cleared.
-        read_key: the secret from which the running read's random numbers derive; empty if they are really random.
         blocks_effects: whether such an action raises an error instead, as it must while coroutines are restored.
         clock_ns: the latest time that the command's clock has reached, in nanoseconds of log time; 0 if the command has
             neither read the clock nor slept. The next command starts no earlier.
@@ -32,40 +30,24 @@ class Execution:
         "blocks_effects",
         "clock_ns",
         "effect",
-        "has_read_effect",
         "is_first",
         "is_replay",
         "log_time_ns",
         "logged_clock_ns",
-        "read_key",
         "sources",
         "unreproduced",
     )
 
     def __init__(self) -> None:
-        self.is_replay, self.is_first, self.effect, self.clock_ns = False, False, "", 0
-        self.logged_clock_ns, self.blocks_effects, self.has_read_effect = 0, False, False
-        self.read_key = b""
+        self.is_replay = False
+        self.is_first = False
+        self.effect = ""
+        self.blocks_effects = False
+        self.clock_ns = 0
+        self.logged_clock_ns = 0
         self.sources: Any = None
         self.unreproduced: list[tuple[str, str]] = []
         self.log_time_ns: Callable[[], int] | None = None
-
-    @contextmanager
-    def repeatable_read(self, key: bytes, times_ns: list[int]) -> Iterator[None]:
-        """Give the read in the ``with`` block this `read_key`, and these clock readings. Append any further ones."""
-        log_time_ns, known = self.log_time_ns, iter(times_ns.copy())
-        assert log_time_ns is not None
-
-        def read_clock() -> int:
-            if (time_ns := next(known, None)) is None:
-                times_ns.append(time_ns := log_time_ns())
-            return time_ns
-
-        self.read_key, self.log_time_ns = key, read_clock
-        try:
-            yield
-        finally:
-            self.read_key, self.log_time_ns = b"", log_time_ns
 
     @contextmanager
     def replaying(self) -> Iterator[None]:

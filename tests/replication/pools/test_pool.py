@@ -15,7 +15,7 @@ from rayrdma.actors.objects.primitives.lock_state import Leases
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Batch
 from rayrdma.replication.consensus.interface import UPGRADE, CodeUnavailable, StateTooLarge
-from rayrdma.replication.executor import member_checks, recorder
+from rayrdma.replication.executor import member_checks
 from rayrdma.replication.pools import pool_machine as pools
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_calls import COMMANDS_PER_MAINTENANCE, SLOW_CALL_NS
@@ -29,6 +29,7 @@ from rayrdma.replication.pools.pool_machine import (
     GET_MAINTENANCE,
     LOCATE_MEMBER,
     REMOVE_EXPIRED,
+    START_MOVE,
     STOP_MEMBER,
     TRANSACTION,
     Chores,
@@ -290,7 +291,6 @@ def test_a_member_that_is_slow_again_and_again_is_moved():
 
 def test_a_member_that_grows_faster_than_it_moves_is_frozen_with_what_was_acknowledged(led, monkeypatch):
     monkeypatch.setattr(member_checks, "MAX_OUTGROWN_BYTES", 2 * MAX_MEMBER_BYTES)
-    monkeypatch.setattr(recorder, "MAX_UNPICKLED_BYTES", 2 * MAX_MEMBER_BYTES)
     own, entries = led.make(Account()), led.make(Entries(), ready_made=True)
     for origin, method, argument in (own, "keep", MAX_MEMBER_BYTES // 3), (entries, "update", None):
         with pytest.raises(NotHere):  # noqa: PT012
@@ -336,6 +336,8 @@ def test_a_member_that_grows_by_its_arguments_is_not_pickled_far_beyond_the_limi
     origin = led.make(Entries(), ready_made=True)
     for key in range(100):
         led.call(origin, "update", {key: bytes(120_000)})
+        if origin in led.pool.outgrown:  # the pool controller would freeze it now
+            break
     assert MAX_MEMBER_BYTES < max(pickles) < 1.3 * MAX_MEMBER_BYTES
 
 
@@ -343,9 +345,20 @@ def test_a_small_member_is_still_checked_after_a_large_argument_has_started_its_
     origin = led.make(Account(knows=b""))
     with pytest.raises(TypeError):
         led.call(origin, "put", bytes(MAX_MEMBER_BYTES))
-    assert origin in led.pool.recorded
+    assert origin in led.pool.outgrown
     with pytest.raises(UsageError, match="was not executed"):
         led.call(origin, "lock")
+
+
+def test_a_member_that_cannot_be_pickled_is_not_frozen(led):
+    origin = led.make(Account())
+    led.call(origin, "put", 1)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(led.sessions, "savepoint", lambda *args: None)
+        led.call(origin, "lock")
+    with pytest.raises(UsageError, match=r"cannot leave its pool, because .* cannot be copied"):
+        led.ask(START_MOVE, origin, "a test")
+    assert led.ask(LOCATE_MEMBER, origin) is True
 
 
 def test_limits_refuse_what_grows_and_nothing_else(led):

@@ -11,15 +11,17 @@ from rayrdma.actors.objects.hosting import manager_actor
 from rayrdma.actors.objects.persistence import backups, interrupted_moves
 from rayrdma.actors.objects.refs.pooled_ref import MoveFailed
 from rayrdma.actors.objects.services import member_move
-from rayrdma.actors.objects.services.handover import PoolHandover
 from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.mutants.diff import read_patches
-from rayrdma.storage.files import open_storage_files
-from rayrdma.storage.operations import Epochs, List
+from rayrdma.storage.epochs import claim_epoch
+from rayrdma.storage.file_names import provisional_marker_name
+from rayrdma.storage.files import open_storage_files, run_storage_steps
+from rayrdma.storage.journal_writer import write_snapshot
+from rayrdma.storage.operations import Epochs, List, Put
 from rayrdma.storage.paths import actor_path_of, list_actor_paths
 from tests.actors.objects.directory.test_name_races import before, start_move, wait_for
-from tests.actors.objects.services.test_handover import Move, Notes
+from tests.actors.objects.services.test_moves import Move, Notes
 from tests.mutation import rejecting_missing_names
 from tests.simulated import in_client, restart_cluster
 from tests.simulation.mutants.mutant import Mutant
@@ -54,7 +56,7 @@ def own_files(world):
 
 def interrupt_after_publication(world, **options):
     """Leave a frozen record in the stored pool, and return the stand-alone actor, restored without that pool."""
-    Move(world, (PoolHandover, "announce"), **options).restored()
+    Move(world, "finish", **options).restored()
     (notes := get(world)).add("outside")
     return notes
 
@@ -97,18 +99,6 @@ def reused_name(world):
     assert items(world) is None
 
 
-def failed_handover(world):
-    def fail():
-        raise OSError("a test")
-
-    move = Move(world)
-    move.notes.add(1)
-    before(world, manager_actor, "record_handover", fail)
-    move.is_paused = False
-    time.sleep(15)
-    assert items(world) == [1]
-
-
 def pool_from_a_backup(world):
     create(world).add(1)
     backup = backups._stand_alone_backup(world.disk.path, POOL, None)
@@ -121,10 +111,7 @@ def pool_from_a_backup(world):
     assert items(world) == [1]
 
 
-SCENARIOS = {
-    each.__name__: each
-    for each in (expiry, stop_during_the_repeated_move, reused_name, failed_handover, pool_from_a_backup)
-}
+SCENARIOS = {each.__name__: each for each in (expiry, stop_during_the_repeated_move, reused_name, pool_from_a_backup)}
 
 
 @pytest.mark.slow
@@ -165,10 +152,14 @@ def test_a_damaged_stop_marker_neither_revives_nor_deletes_the_actor(world):
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("step", [(PoolHandover, "catch_up"), (manager_actor, "publish_epoch")], ids=["live", "frozen"])
+@pytest.mark.parametrize("step", ["freeze", "start"])
 def test_a_restored_pool_deletes_an_abandoned_provisional_epoch(world, step):
     Move(world, step)
     restart_cluster(world)
+    files = open_storage_files(actor_path_of(world.disk.path, "notes"))
+    epoch, _ = run_storage_steps(files, claim_epoch("old"))
+    files.execute(Put(provisional_marker_name(epoch), b""))  # as release 0.2.0 did
+    run_storage_steps(files, write_snapshot(epoch, 0, b"outdated"))
     abandoned = {*own_files(world)}
     assert any(name.endswith(".snapshot") for name in abandoned)
     get(world, "neighbour")
@@ -192,7 +183,7 @@ def listed(world):
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("step", [(manager_actor, "publish_epoch"), (PoolHandover, "announce")], ids=lambda s: s[1])
+@pytest.mark.parametrize("step", ["start", "finish"])
 def test_a_moving_actor_is_listed_once(world, step):
     Move(world, step)
     assert listed(world) == ["neighbour", "notes", POOL]

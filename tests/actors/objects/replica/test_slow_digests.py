@@ -6,15 +6,15 @@ import time
 import pytest
 
 import rayrdma
+from rayrdma.actors.objects.services import member_move
 from rayrdma.replication.executor import stand_alone
 from rayrdma.replication.pools import members
 from rayrdma.replication.serde.digest import MAX_QUICK_ITEMS, is_quick_to_digest
 from rayrdma.testing.world import host
 from tests.actors.objects.directory import test_name_races
-from tests.actors.objects.services import test_handover
 from tests.simulation.actors import SOURCES
 
-pytestmark = pytest.mark.world(modules=[test_handover, test_name_races])
+pytestmark = pytest.mark.world(modules=[test_name_races])
 
 
 class Rows:
@@ -94,9 +94,9 @@ def test_a_rollback_does_not_take_a_varying_result_for_a_divergence(world, pool)
 
 
 @pytest.mark.slow
-def test_a_result_that_varies_during_a_move_does_not_fail_a_failover(world):
+def test_a_result_that_varies_before_a_move_does_not_fail_a_failover(world):
     actor, paused = rayrdma.replicated(Rows).options(name="rows", pool="pool").remote(), []
-    test_name_races.before(world, test_handover.PoolHandover, "catch_up", lambda: (paused.append(1), time.sleep(8)))
+    test_name_races.before(world, member_move, "_freeze", lambda: (paused.append(1), time.sleep(8)))
     actor.grow(5000, 0)
     assert actor.add() == 1
     test_name_races.wait_for(lambda: paused)

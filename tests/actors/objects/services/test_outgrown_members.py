@@ -1,4 +1,4 @@
-"""A member that outgrows its pool takes calls while its own processes start, whatever happens meanwhile."""
+"""A member that outgrows its pool is moved out, and takes calls for as long as that move cannot begin."""
 
 import os
 import time
@@ -6,12 +6,12 @@ import time
 import pytest
 
 import rayrdma
-from rayrdma.actors.objects.code.importer import BundleImporter
 from rayrdma.actors.objects.hosting import manager_actor
-from rayrdma.actors.objects.services import handover, member_move, pool_controller
+from rayrdma.actors.objects.refs.pooled_ref import MoveFailed
+from rayrdma.actors.objects.services import member_move, pool_controller
 from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.executor import member_checks, pooled, recorder
+from rayrdma.replication.executor import member_checks, pooled
 from rayrdma.replication.pools import member_table, members
 from tests.actors.objects.directory.test_name_races import before, wait_for
 
@@ -56,12 +56,15 @@ def call_until_moved(hoard):
     return seconds
 
 
-@pytest.mark.slow
-def test_calls_do_not_wait_for_the_processes_to_start(world, create):
+def test_calls_wait_once_for_the_processes_to_start(world, create):
     before(world, manager_actor, "load_spec", lambda: time.sleep(5))
-    seconds = call_until_moved(hoard := create())
-    assert len(seconds) > 50
-    assert max(seconds) < 0.5
+    hoard, seconds = create(), []
+    for count in range(2, 40):
+        started = time.monotonic()
+        assert hoard.add() == count
+        seconds.append(time.monotonic() - started)
+        time.sleep(0.05)
+    assert sum(each > 0.5 for each in seconds) == 1
     assert hoard.status().moved == "it has grown to more than 4 MB"
 
 
@@ -69,13 +72,8 @@ def test_calls_do_not_wait_for_the_processes_to_start(world, create):
 @pytest.mark.parametrize(
     ("owner", "step"),
     [
-        (member_move, "_initial_state"),
-        (manager_actor, "load_spec"),
-        (handover, "_submit"),
-        (recorder.Recorder, "export_calls"),
         (member_table.MemberTable, "freeze"),
-        (manager_actor, "record_handover"),
-        (handover.PoolHandover, "announce"),
+        (manager_actor, "load_spec"),
     ],
 )
 def test_no_call_is_lost_if_a_process_of_the_move_is_killed(world, create, owner, step):
@@ -83,34 +81,18 @@ def test_no_call_is_lost_if_a_process_of_the_move_is_killed(world, create, owner
     assert max(call_until_moved(create())) < 8
 
 
-@pytest.mark.slow
-def test_calls_do_not_wait_for_the_import_of_the_class(world, create):
-    use, warm = BundleImporter.use, set()
-
-    def slow_first_use(importer, code, alone=True):
-        if world.kernel.process.name == "hoard" and importer not in warm:
-            warm.add(importer)
-            time.sleep(5)
-        use(importer, code, alone)
-
-    world.linker.patch(BundleImporter, "use", slow_first_use)
-    assert max(call_until_moved(create())) < 0.5
-    assert warm
-
-
-@pytest.mark.slow
-def test_calls_do_not_wait_for_a_slow_conversion(world, create):
-    before(world, member_move, "_initial_state", lambda: time.sleep(20))
-    assert max(call_until_moved(create())) < 0.5
-
-
 @pytest.mark.sampled
-def test_a_member_keeps_working_if_its_processes_cannot_start(world, create):
+def test_a_failed_move_is_reported_and_repeated(world, create):
     def fail():
         raise EnvironmentProblem("no room")
 
     before(world, member_move, "create_actor", fail)
-    call_until_moved(create())
+    hoard = create()
+    time.sleep(0.8)
+    with pytest.raises(MoveFailed, match="no room"):
+        hoard.add()
+    time.sleep(2)
+    call_until_moved(hoard)
 
 
 @pytest.mark.slow
@@ -118,20 +100,12 @@ def test_a_member_keeps_working_if_its_processes_cannot_start(world, create):
 def test_the_name_is_free_after_a_stop_during_the_start(world, create, fails_over):
     before(world, manager_actor, "load_spec", lambda: time.sleep(2))
     hoard = create()
-    for _ in range(300):  # until the followers have measured it too
-        hoard.add()
+    leader = hoard.status().leader.pid
     wait_for(lambda: "hoard" in actor_names())
     if fails_over:
-        os.kill(hoard.status().leader.pid, 9)
+        os.kill(leader, 9)
     hoard.stop()
     assert create(0).status().pool
-
-
-def test_a_primitive_keeps_its_entries(world, create):
-    entries = rayrdma.Dict(pool="pool")
-    entries.update({"large": bytes(LIMIT), "small": 1})
-    wait_for(lambda: not entries._actor.status().pool)
-    assert dict(entries.items()) == {"large": bytes(LIMIT), "small": 1}
 
 
 @pytest.mark.slow
@@ -145,15 +119,18 @@ def test_a_stop_does_not_wait_for_the_backoff_of_earlier_attempts(world, create)
 
 
 @pytest.mark.sampled
-def test_a_member_that_cannot_move_is_not_throttled_for_long(world, create):
-    world.linker.patch(pool_controller, "free_memory_bytes", lambda shared: 0)
-    entries = rayrdma.Dict(pool="pool")
-    entries["key"] = bytes(LIMIT)
-    time.sleep(11)
-    started = time.monotonic()
-    for _ in range(10):
-        entries["key"] = bytes(500_000)
-    assert time.monotonic() < started + 0.2
+def test_a_member_takes_calls_until_there_is_memory_for_its_processes(world, create):
+    free_bytes = 0
+    world.linker.patch(pool_controller, "free_memory_bytes", lambda shared: free_bytes)
+    hoard = create()
+    time.sleep(5)
+    assert hoard.add(LIMIT) == 2
+    assert "free memory" in str(hoard.status().failures)
+    free_bytes = 1 << 40
+    for count in range(3, 100):  # the earlier error does not reach the calls that wait for this move
+        assert hoard.add() == count
+        time.sleep(0.1)
+    assert not hoard.status().pool
 
 
 class GrowsAGenerator:
