@@ -16,9 +16,6 @@ MAX_OUTGROWN_BYTES = 500_000
 ALWAYS = {
     "member_table.MAX_MEMBER_BYTES": MAX_MEMBER_BYTES,
     "member_table.MAX_OUTGROWN_BYTES": MAX_OUTGROWN_BYTES,
-    # Pickling takes no virtual time, so it would never count as slow.
-    "members.SLOW_PICKLE_NS": 0,
-    "member_checks.FORKED_CHECK_NS": 0,
     # The shipped values of these would take most of a run's time.
     "planner.SILENT_NS": 8 * 10**9,
     "spreading.SPREAD_CHECK_INTERVAL_S": 0.3,
@@ -50,7 +47,7 @@ GROUPS = {
     "checks and rollbacks": {
         "auditor.MAX_CALL_DIGEST_BYTES": (2_000, 1 << 16),
         "auditor.MAX_AUDITS_AT_ONCE": (1,),
-        "atomic.COMMANDS_PER_CHECKPOINT": (2, 8),
+        "unit.MIN_HISTORY_BYTES": (200, 2_000),
         "background_copy.MIN_BACKGROUND_BYTES": (2_000,),
         "tail.MIN_COMMANDS_PER_BASE": (16,),
         "planner.SILENT_NS": (2_500_000_000,),
@@ -60,8 +57,7 @@ GROUPS = {
         "member_table.UNLOAD_AFTER_IDLE_NS": (10**8,),
         "member_table.MAX_TRACKED_CHANGES": (1,),
         "member_calls.COMMANDS_PER_MAINTENANCE": (1, 4),
-        "members.REPICKLE_AFTER_BYTES": (200,),
-        "members.MIN_SLOW_PICKLE_BYTES": (2_000,),
+        "member_table.MAX_FORKS": (1,),
     },
     "messages": {
         "outbox.MAX_MESSAGES_PER_DELIVERY": (1, 2),

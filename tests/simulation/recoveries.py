@@ -66,7 +66,7 @@ PATHS = {
     DIVERGENCE: RecoveryPath("verifier.Verifier._add", lambda verifier, text, slot, actors, *_: actors),
     "a replica adopts the leader's state": RecoveryPath("follower.Follower._adopt"),
     "a diverged state is accepted": RecoveryPath("auditor.Auditor._accept_state"),
-    "an atomic actor is rolled back": RecoveryPath("atomic.AtomicMachine._roll_back"),
+    "an atomic actor is rolled back": RecoveryPath("unit.ExecutionUnit.roll_back", lambda unit: not unit.actor_id),
     "a transaction is rolled back": RecoveryPath("members.MemberGroup.roll_back"),
     "a coroutine that blocks snapshots is evicted": RecoveryPath("machine.CoroutineMachine.eviction"),
     "a process dies during a call": RecoveryPath("markers.record_strike"),

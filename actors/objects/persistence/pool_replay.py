@@ -303,7 +303,7 @@ def _replay_batches(
         for origin, record in pool.records.items():
             leaves, record.leaves = record.leaves, ""
             if record.watched and (member := pool.load_member(origin)) is not None:
-                member.store_state(check_no_foreign_code(member.pickled()))
+                member.set_checkpoint(check_no_foreign_code(member.pickled()))
             record.leaves = leaves
         for key, pooled in pool.classes.items():
             code = msgspec.structs.replace(read_code(pooled.code), kind=dumps(pool.load(pooled.code, False)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from rayrdma.replication.consensus.interface import Call
 from rayrdma.replication.state_machine.background_copy import BackgroundCopy
+from rayrdma.replication.state_machine.history import History
 
 MAX_TAIL_COMMANDS, MAX_TAIL_BYTES = 50_000, 64 << 20
 """The limits on a tail: its commands, and the size of their arguments."""
@@ -18,21 +19,19 @@ CHECK_COST_FACTOR = 8
 """By what factor a base with coroutines is rarer, because it must be loaded and compared."""
 
 
-class Tail:
-    """The commands since a base.
+class Tail(History[Call]):
+    """The commands since a base, which is the checkpoint of an actor with an event loop. Weights count commands.
 
     Args:
         state_bytes, roots: the size of that base.
     Attributes:
         length: the number of commands, plus allowances for their arguments and their steps.
-        pending: the next base, while it is being taken in the background.
         suspects: the methods whose calls have blocked the latest attempt at a base; empty if attempts are cheap.
     """
 
     def __init__(self, state_bytes: int = 0, roots: int = 0) -> None:
-        self.commands: list[Call] = []
-        self.length = self._length_before_pending = 0.0
-        self.pending: BackgroundCopy | None = None
+        super().__init__()
+        self.length = 0.0
         self._is_pending_promising = False
         self.suspects: list[str] = []
         half = MAX_TAIL_COMMANDS // 2
@@ -43,22 +42,23 @@ class Tail:
     def append(self, command: Call, steps: int) -> None:
         """Add a command that has been executed, and has run this many steps of tasks."""
         self.commands.append(command)
-        self.length += 1 + steps // STEPS_PER_COMMAND + len(command[1]) * MAX_TAIL_COMMANDS / MAX_TAIL_BYTES
+        weight = 1 + steps // STEPS_PER_COMMAND + len(command[1]) * MAX_TAIL_COMMANDS / MAX_TAIL_BYTES
+        self.length += weight
+        self.weight += weight
 
-    def set_pending(self, pending: BackgroundCopy | None, is_promising: bool) -> None:
+    def set_pending(self, pending: BackgroundCopy | None, is_promising: bool = False) -> None:
         """Record that a base of the current state has been started in the background."""
-        self.pending, self._length_before_pending, self._is_pending_promising = pending, self.length, is_promising
+        super().set_pending(pending)
+        self._is_pending_promising = is_promising
 
     @property
     def is_pending_overdue(self) -> bool:
         """Whether the pending base would have a full tail already."""
-        return self.length - self._length_before_pending >= PENDING_LIMIT_FACTOR * MAX_TAIL_COMMANDS
+        return self.weight >= PENDING_LIMIT_FACTOR * MAX_TAIL_COMMANDS
 
-    def inherit(self, previous: Tail) -> None:
-        """Take over the commands that another tail has received since its pending base was started."""
-        assert previous.pending is not None
-        self.commands = previous.commands[previous.pending.position :]
-        self.length = previous.length - previous._length_before_pending
+    def inherit(self, previous: History[Call]) -> None:
+        super().inherit(previous)
+        self.length = self.weight
 
     def is_base_due(self, is_promising: bool) -> bool:
         """Return whether to try a new base now, given whether it is likely to be valid, as that of an idle loop is."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import TypeAlias
 
 from rayrdma.model.errors import UsageError
@@ -26,6 +27,7 @@ Actors: TypeAlias = tuple[str, ...]
 """The ids of some actors of one log. A stand-alone actor has the empty id."""
 
 
+@dataclass(slots=True, eq=False)
 class MethodInfo:
     """One method of one class, or the methods of one transaction.
 
@@ -34,6 +36,7 @@ class MethodInfo:
         names: the display names of the methods. Empty for an outbox's bookkeeping and other built-in commands.
         is_user_code: whether a user's class is involved, and not only primitives.
         is_read: whether the method is read-only, and is logged only to keep its order.
+        is_declared: whether a stand-alone actor's method has ``@rayrdma.by_state``, or calls a method that has.
         calls: how many calls the leader has counted towards its next routine check.
         checks: how many calls the leader has checked against a savepoint.
         changes_globals: whether the last checked call changed a global, which a trial would change again.
@@ -41,26 +44,34 @@ class MethodInfo:
         digests: how many calls have had a digest in their outcome.
         exemptions: how many calls the leader has exempted from the replay in a rollback.
         number: the largest integer argument that needs no further check. A larger one might be a size to allocate.
+        bytes_per_call: how much the last checked call grew the state, beyond the size of its arguments.
+        total_bytes: the estimated growth from all counted calls.
+        recheck_at_ns: the log time at which the next routine check is due.
     """
 
-    __slots__ = (
-        "calls",
-        "changes_globals",
-        "checks",
-        "digests",
-        "exemptions",
-        "is_read",
-        "is_user_code",
-        "method",
-        "names",
-        "needs_foreground_trial",
-        "number",
-    )
+    method: str
+    names: MethodNames
+    is_user_code: bool
+    is_read: bool = False
+    is_declared: bool = False
+    calls: int = 0
+    checks: int = 0
+    changes_globals: bool = False
+    needs_foreground_trial: bool = False
+    digests: int = 0
+    exemptions: int = 0
+    number: int = 0
+    bytes_per_call: int = 0
+    total_bytes: int = 0
+    recheck_at_ns: int = 0
 
-    def __init__(self, method: str, names: MethodNames, is_user_code: bool, is_read: bool = False) -> None:
-        self.method, self.names, self.is_read, self.calls, self.checks = method, names, is_read, 0, 0
-        self.changes_globals, self.digests, self.exemptions, self.number = False, 0, 0, 0
-        self.is_user_code, self.needs_foreground_trial = is_user_code and bool(names), False
+    def __post_init__(self) -> None:
+        self.is_user_code = self.is_user_code and bool(self.names)
+
+    def count_call(self) -> None:
+        """Count a call that the leader is about to execute."""
+        self.calls += 1
+        self.total_bytes += self.bytes_per_call
 
     def check_again(self) -> None:
         """Make the leader check the method's next call as if it were the first."""

@@ -205,7 +205,7 @@ class CoroutineExecutor(StandAloneExecutor):
         self, info: MethodInfo, blocker: Task, is_temporary: bool, has_run: bool = False
     ) -> Replaced | None:
         """Return the refusal of a call that only the leader can run. Return None if it only needs verification."""
-        if not (info.is_declared or any(name in self.findings for name in info.names)):  # type: ignore[attr-defined]
+        if not (info.is_declared or any(name in self.findings for name in info.names)):
             return None
         assert self.machine.scheduler is not None
         what = "was rolled back, except for its use of files or the network" if has_run else "was not executed"

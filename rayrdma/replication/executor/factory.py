@@ -6,7 +6,6 @@ from typing import Any
 
 from rayrdma.replication.consensus.entries import MemorySet
 from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.executor.atomic import AtomicExecutor
 from rayrdma.replication.executor.auditor import BACKGROUND_BYTES_PER_S, BACKGROUND_TIMEOUT_S, Host
 from rayrdma.replication.executor.coroutines import CoroutineExecutor
 from rayrdma.replication.executor.executor import Executor
@@ -28,8 +27,8 @@ def create_sessions(
         machine.fork = lambda function, size: fork(function, BACKGROUND_TIMEOUT_S + size / BACKGROUND_BYTES_PER_S)
     if isinstance(machine, CoroutineMachine):
         return CoroutineExecutor(machine, most, memories, room, tidy, host)
+    executor = StandAloneExecutor(machine, most, memories, room, tidy, host)
     if isinstance(machine, AtomicMachine):
-        executor = AtomicExecutor(machine, most, memories, room, tidy, host)
-        machine.clock, machine.has_unfit_methods = host.clock, lambda: bool(executor.findings)
-        return executor
-    return StandAloneExecutor(machine, most, memories, room, tidy, host)
+        machine.clock = host.clock
+        machine.has_unfit_methods = lambda: bool(executor.findings)
+    return executor

@@ -183,9 +183,7 @@ class Follower(Sessions, ABC):
         found: dict[str, Difference] = {}
         for actor, method in calls:
             call = self.describe(f"{method}@{actor}" if actor else method, b"")
-            if not method:
-                found.setdefault(actor, Difference("the fork with the state for a rollback has failed", self._slot, ()))
-            elif call is not None and call[0].names not in self.verifier.exempt:
+            if call is not None and call[0].names not in self.verifier.exempt:
                 text = f"replaying {self.call_label(*call)} in a rollback gives another result than it did originally"
                 found.setdefault(actor, Difference(text, self._slot, (call[0].names,)))
         return found

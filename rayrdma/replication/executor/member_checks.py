@@ -1,7 +1,6 @@
 """The checks that a pool's leader makes around a call: can the member be loaded, pickled, and kept within its limits?
 
-To *check* a call is to pickle its member before and after it. That takes time in proportion to the state, so only a
-sample of the calls is checked. A call that fails its check is rolled back to the first pickle.
+`check_policy` decides which calls are checked.
 """
 
 from __future__ import annotations
@@ -12,18 +11,17 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import REFUSE, UPGRADE, Call, CodeUnavailable, StateTooLarge
+from rayrdma.replication.consensus.interface import UPGRADE, Call, CodeUnavailable, StateTooLarge
+from rayrdma.replication.executor import check_policy
+from rayrdma.replication.executor.check_policy import CHECK, MEASURE, SKIP
 from rayrdma.replication.executor.commands import (
-    COSTLY_CHECK_BYTES,
     MethodInfo,
     Replaced,
-    is_power_of_two,
     not_executed,
     refusal,
     watch_class,
 )
 from rayrdma.replication.executor.executor import Savepoint
-from rayrdma.replication.executor.forked_savepoint import ForkedSavepoint
 from rayrdma.replication.executor.trial import copy_for_trial, reproduces
 from rayrdma.replication.pools.member_record import MemberRecord, read_class, read_record
 from rayrdma.replication.pools.member_table import (
@@ -34,19 +32,14 @@ from rayrdma.replication.pools.member_table import (
 )
 from rayrdma.replication.pools.members import Member
 from rayrdma.replication.pools.pool_machine import START_MOVE, TRANSACTION, Pool
-from rayrdma.replication.serde.calls import error_in, largest_number, may_import, pack, raised_in, small_object_bytes
+from rayrdma.replication.serde.calls import may_import, pack, small_object_bytes
 from rayrdma.replication.serde.instance import load_state
-from rayrdma.replication.serde.refusals import warn_safely
-from rayrdma.replication.serde.values import check_copyable, load
+from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.replication.state_machine.outcomes import StateDigester
 
 TOO_LARGE_REASON = f"it has grown to more than {MAX_MEMBER_BYTES >> 20} MB"
-NOT_ROLLED_BACK = (
-    "has changed a class attribute or left a state that cannot be kept, but was not rolled back, because the fork with "
-    "the earlier state has failed; keep only picklable values of limited size, and keep them in self"
-)
 MIN_POOL_LIMIT_FOR_MOVES_BYTES = 256 << 20
 """Large members are moved out only if the pool's size limit exceeds this.
 
@@ -54,28 +47,6 @@ That limit follows the node's free memory, so a lower one means that there is no
 """
 MAX_ARGUMENT_BYTES = 2 * MAX_MEMBER_BYTES
 """A call with more `small_object_bytes` waits until its member has moved out. Loading them would stall the pool."""
-LARGE_GROWTH_BYTES = 1 << 14
-"""The threshold for checking a member more often.
-
-A call is checked if an integer argument, which might be a size to allocate, exceeds this and is much larger
-than those that have proved harmless. If the state has grown by this much more than the arguments explain, the next call
-is checked too.
-"""
-MAX_CHECKED_PRIMITIVE_BYTES = 1 << 18
-"""The size above which a primitive, such as a Dict, has only its arguments checked routinely."""
-UNCHECKED_NS_PER_BYTE = 25
-"""A member is checked once its slow calls have taken this long per byte of its state, which a check pickles twice."""
-EARLY_CHECKS = 4
-"""How many of a method's first calls can be checked if the member is small, but slow to pickle."""
-VERY_SLOW_PICKLE_NS, MIN_VERY_SLOW_BYTES = 100_000_000, 1 << 16
-"""If a member takes this long to pickle, only a method's first call is checked, as for a large member.
-
-Below that size, the cause is more likely a busy node, which must not reduce the checks.
-"""
-FORKED_CHECK_NS = 25_000_000
-"""If a large member takes this long to pickle, the check of a method's first call uses a `ForkedSavepoint`."""
-CHECK_TIME_DIVISOR = 50
-"""A leader spends about 1 / `CHECK_TIME_DIVISOR` of its time on routine checks."""
 
 
 class MemberChecks:
@@ -83,7 +54,6 @@ class MemberChecks:
 
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
-        self._next_check_ns = 0  # the log time before which a call is checked only for a specific reason
         # The records of the members that the running command has reached, from before it; None if it is not checked.
         self._saved: dict[str, MemberRecord] | None = None
 
@@ -153,9 +123,10 @@ class MemberChecks:
             full: the error for calls that grow the state, if the pool is at its size limit; otherwise None.
             limit: the pool's size limit in bytes.
         """
-        pool, (_, arguments, moment), self._saved = self._pool, command, None
+        pool = self._pool
+        self._saved = None
         record = pool.records[origin]
-        if not (record.watched or full or may_import(arguments)):
+        if not (record.watched or full or may_import(command[1])):
             return None
         # A transaction is checked when it commits. Outbox bookkeeping runs no user code, and a full member needs it to
         # drain its outbox. An upgrade converts a copy.
@@ -163,83 +134,51 @@ class MemberChecks:
             return None
         member = pool.loaded.get(origin) or pool.load_member(origin)
         assert member is not None
-        info.calls += 1
-        is_counted, size = is_power_of_two(info.calls), record.size
-        is_needed = (
-            by_state or full or record.since or 2 * (size + member.unsaved_bytes + len(arguments)) > record.state_bytes
-        )
-        number = largest_number(arguments)
-        may_grow = member.may_have_grown or LARGE_GROWTH_BYTES < number > info.number
-        is_routine = (
-            may_grow
-            or is_counted
-            or moment.time_ns > self._next_check_ns
-            or member.unchecked_ns > UNCHECKED_NS_PER_BYTE * size
-        )
-        if not (is_needed or is_routine):
+        info.count_call()
+        decision = _decide(info, member, command)
+        if decision is MEASURE:
+            pool.pack(member)
+            decision = _decide(info, member, command)
+        # With calls in ``since``, the state cannot be pickled. Only a call that repairs it passes its check.
+        if decision is SKIP and not (by_state or full or record.since):
+            member.add_unsaved(info.bytes_per_call)
             return None
-        # A check pickles and loads the state twice while all members wait. A primitive grows only by its arguments.
-        if not is_needed and not info.is_user_code and size > MAX_CHECKED_PRIMITIVE_BYTES:
-            if may_import(arguments):
-                self._check_arguments(member, info.method, arguments, moment.time_ns)
-            return None
-        is_costly = size >= (MIN_VERY_SLOW_BYTES if member.pickle_ns >= VERY_SLOW_PICKLE_NS else COSTLY_CHECK_BYTES)
-        if not is_needed and (is_costly or (member.is_slow_to_pickle and info.calls > EARLY_CHECKS)):
-            has_room = 2 * (size + number) < MAX_OUTGROWN_BYTES < record.state_bytes
-            is_too_slow = member.is_slow_to_pickle and has_room
-            if info.calls > 1 and (is_too_slow or not may_grow):
-                info.number = max(info.number, 2 * number * may_grow)
-                self._measure(member, moment.time_ns, limit)
-                return None
-            if is_too_slow and size >= COSTLY_CHECK_BYTES and member.pickle_ns >= FORKED_CHECK_NS:
-                return self._begin_check(info, member, command, full, limit, ForkedSavepoint(pool, member))
-        return self._begin_check(info, member, command, full, limit)
+        check_class = watch_class(member.use_modules(), info) if decision is CHECK else None
+        return self._begin_check(info, member, command, check_class, full, limit)
 
     def _begin_check(
         self,
         info: MethodInfo,
         member: Member,
         command: Call,
+        check_class: Callable[[], None] | None,
         full: StateTooLarge | None,
         limit: int,
-        forked: ForkedSavepoint | None = None,
     ) -> Savepoint:
-        pool, record, origin, (_, arguments, moment) = self._pool, member.record, member.record.origin, command
-        began, saved = pool.clock(), {} if forked is None else {origin: forked.record}
+        pool = self._pool
+        record = member.record
+        origin = record.origin
+        _, arguments, moment = command
+        saved: dict[str, MemberRecord] = {}
         self._saved = saved
         self.save_participant(member)
-        # Copying the class attributes is slow, so they are compared only on a method's 1st, 2nd, 4th, 8th... call.
-        check_class = watch_class(member.use_modules(), info) if is_power_of_two(info.calls) else None
-        spent_ns = pool.clock() - began
 
         def check(result: bytes) -> None:
             nonlocal member
             # The pool may have evicted this member as idle and reloaded it for the call, so use the current instance.
             member = pool.loaded.get(origin, member)
-            began, self._saved = pool.clock(), None
-            pickles = forked is None or forked.needs_full_check(member)
+            self._saved = None
             try:
-                self._check_copy(info, member, check_class, pickles)
+                self._check_copy(info, member, check_class)
                 self._check_size(member, saved[origin], result, full, limit)
             except Replaced:
-                info.calls = 0
-                if forked is not None and not forked.complete():  # a replay might change what earlier calls have done
-                    warn_safely(f"{record.kind}.{info.method.removeprefix(OUTBOX_PREFIX)} {NOT_ROLLED_BACK}")
-                    return
+                info.calls = 0  # so that the next call is checked too
                 for each in saved.values():
                     pool.replace_record(each)
                 raise
-            member.unchecked_ns = 0
-            member.may_have_grown = record.size > saved[origin].size + len(arguments) + LARGE_GROWTH_BYTES
-            is_harmless = not (member.may_have_grown or error_in(result))
-            info.number = max(info.number, 2 * largest_number(arguments)) if is_harmless else 0
-            self._next_check_ns = moment.time_ns + CHECK_TIME_DIVISOR * (spent_ns + pool.clock() - began)
-            if not pickles:
-                self._measure(member, moment.time_ns, limit)
+            check_policy.record_check(info, command, record.size - saved[origin].size, member.cost)
 
         def trial(expected: StateDigester) -> bool:
-            if forked is not None and not forked.complete():  # only if the call has made a large state small
-                return True
             before = saved[origin]
             if len(saved) > 1 or before.since or pool.participants or member.has_called_others:
                 return True  # a copy cannot call other members, so only followers can check this command
@@ -254,43 +193,19 @@ class MemberChecks:
         member.has_called_others = False
         return Savepoint(check, trial, lambda: member.digest())
 
-    def _measure(self, member: Member, time_ns: int, limit: int) -> None:
-        """Pickle a member once, to learn its size. Unlike a check, that can happen in the background."""
-        self._pool.pack_soon(member)
-        self.must_stop_growing(member.record.origin, member.record.size, limit)
-        member.unchecked_ns, member.may_have_grown = 0, False
-        self._next_check_ns = time_ns + CHECK_TIME_DIVISOR * member.pickle_ns
-
-    def _check_arguments(self, member: Member, method: str, arguments: bytes, time_ns: int) -> None:
-        """Raise `Replaced` if the state could not be copied once it holds a call's arguments."""
-        pool, began = self._pool, self._pool.clock()
-        pool.markers.start_call(member.record.origin, method, pool.deadline(member.record, method), arguments)
-        try:
-            args, kwargs = load(arguments)
-            for value in (*args, *kwargs.values()):
-                check_copyable(value)
-        except UsageError as error:
-            raise refusal(not_executed(type(member.value), method, error)) from None
-        finally:
-            pool.markers.end_call(has_completed=False)
-        self._next_check_ns = time_ns + CHECK_TIME_DIVISOR * (pool.clock() - began)
-
     def save_participant(self, member: Member) -> None:
         """Keep a member's state from before the running command, if that command is checked."""
         if self._saved is not None and member.record.origin not in self._saved:
-            if member.unsaved_bytes or member.calls_since_pickle:
+            if member.unsaved_bytes or member.history.commands:
                 self._pool.pack(member)
             self._saved[member.record.origin] = replace(member.record)
 
-    def _check_copy(
-        self, info: MethodInfo, member: Member, check_class: Callable[[], None] | None, pickles: bool
-    ) -> None:
+    def _check_copy(self, info: MethodInfo, member: Member, check_class: Callable[[], None] | None) -> None:
         """Raise `Replaced` if a call has changed a class attribute, or has left a state that cannot be pickled."""
         try:
             if check_class is not None:
                 check_class()
-            if pickles:
-                self._pool.pack(member, must_pickle=True)
+            self._pool.pack(member, must_pickle=True)
         except UsageError as error:
             raise refusal(not_executed(type(member.value), info.method, error)) from None
 
@@ -299,15 +214,19 @@ class MemberChecks:
     ) -> None:
         """Raise `Replaced` if a call has run out of memory, or has made its member too large."""
         pool, record = self._pool, member.record
-        if raised_in(result, MemoryError):  # the call might succeed on a follower with more memory
-            raise Replaced(REFUSE, pack((result,)))
-        if record.size > max(before.size, record.state_bytes):
-            raise refusal(StateTooLarge(record.size, record.state_bytes))
+        check_policy.require_room(result, before.size, record.size, record.state_bytes)
         if full is not None and record.size > before.size:
             raise refusal(full)
         # A call with an outside effect is kept, rather than repeated after the move.
         if self.must_stop_growing(record.origin, record.size, limit) and not pool.execution.effect:
             raise Replaced(START_MOVE, pack((record.origin, TOO_LARGE_REASON)))
+
+
+def _decide(info: MethodInfo, member: Member, command: Call) -> check_policy.Decision:
+    record = member.record
+    size = record.size + member.unsaved_bytes
+    cost = member.cost + len(record.mail) + member.unsaved_bytes
+    return check_policy.decide(info, command, size, cost, record.state_bytes, MAX_MEMBER_BYTES)
 
 
 def _must_move(size: int, limit: int) -> bool:

@@ -29,13 +29,13 @@ from rayrdma.replication.consensus.interface import (
 )
 from rayrdma.replication.consensus.sessions import replaced
 from rayrdma.replication.executor.auditor import Host
+from rayrdma.replication.executor.check_policy import needs_dry_run
 from rayrdma.replication.executor.commands import (
     Actors,
     MethodInfo,
     Replaced,
     fatal_call_error,
     fatal_call_refusal,
-    is_power_of_two,
     refusal,
 )
 from rayrdma.replication.executor.executor import Executor, Savepoint
@@ -64,12 +64,11 @@ from rayrdma.replication.pools.pool_machine import (
 from rayrdma.replication.serde.calls import error_in, may_import, pack, pack_exception
 from rayrdma.replication.serde.digest import is_quick_to_digest
 from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.background_copy import copy_cost
 from rayrdma.replication.state_machine.methods import by_state_methods
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.replication.state_machine.outcomes import ReplayDiffers, call_name, method_names, read_outcomes
 
-MAX_DRY_RUN_READ_STATE_BYTES = 1 << 16
-"""The size below which a member's reads get occasional dry runs, to check that they do not change its state."""
 MAX_KNOWN_METHODS = 4096
 
 
@@ -238,7 +237,7 @@ class PoolExecutor(Executor):
         """Pickle a member, so that no rollback replays its calls so far. They may not be repeatable."""
         if (
             member is not None
-            and member.calls_since_pickle
+            and member.history.commands
             and member.record.watched
             and self._pool.may_pickle
             and not member.running
@@ -418,7 +417,9 @@ class PoolExecutor(Executor):
             return pack_exception(fatal_call_error(call_name(record.kind, called), reason, is_pooled=True))
         calls = self._read_counts[record.key + called] = self._read_counts.get(record.key + called, 0) + 1
         refused_before = pool.refused_reads
-        result = pool.read(method, arguments, is_power_of_two(calls) and record.size < MAX_DRY_RUN_READ_STATE_BYTES)
+        # The size is a lower bound of the cost, and much quicker to get.
+        is_dry_run = needs_dry_run(calls, record.size) and needs_dry_run(calls, copy_cost(record.state))
+        result = pool.read(method, arguments, is_dry_run)
         if self._step_down_error is not None:
             raise self._step_down_error
         # After a refusal, reset the call count so that the next call is checked too.

@@ -30,12 +30,13 @@ from rayrdma.replication.consensus.interface import (
     BackgroundCall,
     Call,
     Moment,
-    StateTooLarge,
 )
 from rayrdma.replication.consensus.sessions import Sessions, replaced
 from rayrdma.replication.consensus.snapshots import RENEWAL_SIZE_FACTOR
 from rayrdma.replication.coroutines.image import Image
+from rayrdma.replication.executor import check_policy
 from rayrdma.replication.executor.auditor import Host
+from rayrdma.replication.executor.check_policy import CHEAP_CHECK_BYTES, CHECK, MEASURE, SKIP
 from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
     MAX_LOGGED_STATE_BYTES,
@@ -43,7 +44,6 @@ from rayrdma.replication.executor.commands import (
     MethodInfo,
     Replaced,
     fatal_call_refusal,
-    is_power_of_two,
     not_executed,
     refusal,
     too_large_for_state,
@@ -54,14 +54,8 @@ from rayrdma.replication.executor.old_moves import CATCH_UP, replay_catch_up
 from rayrdma.replication.executor.trial import copy_for_trial, reproduces
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.calls import (
-    INTEGER_SCAN_BYTES,
-    NO_ARGUMENTS,
-    largest_number,
     may_import,
-    pack,
     pack_exception,
-    raised_in,
-    search_large_integer,
 )
 from rayrdma.replication.serde.digest import is_quick_to_digest
 from rayrdma.replication.serde.instance import load_state, pack_loadable_state, pack_state
@@ -69,7 +63,7 @@ from rayrdma.replication.serde.state import is_smaller
 from rayrdma.replication.serde.values import dump, load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES, is_slow_to_pickle
+from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES, copy_cost, is_slow_to_pickle
 from rayrdma.replication.state_machine.dry_run import pack_refusal
 from rayrdma.replication.state_machine.methods import by_state_methods, is_marked_read_only
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -78,40 +72,12 @@ from rayrdma.replication.state_machine.outcomes import StateDigester, call_name,
 from rayrdma.version import DIGEST_FORMAT
 
 ITSELF: Actors = ("",)
-CHEAP_CHECK_BYTES = 1 << 16
-"""The state size in bytes below which every method is checked again after `RECHECK_INTERVAL_NS`."""
-RECHECK_INTERVAL_NS = 1_000_000_000
+MIN_MEASURE_INTERVAL_NS = 1_000_000_000
 MEASURE_TIME_DIVISOR = 50
 """Confirming that a state is still large takes at most one part in this many of the time."""
 SLOW_SNAPSHOT_BYTES = RENEWAL_SIZE_FACTOR * MIN_BACKGROUND_BYTES
 """A snapshot that is as much work as this size of built-in values is taken in the background."""
-SIZE_MARGIN_BYTES = 1536
-"""A call that may bring the state this close to its limit is checked."""
 MAX_KNOWN_METHODS = 1024
-
-
-class Growth(MethodInfo):
-    """A method, with a leader's estimate of how much its calls grow the state beyond their arguments' size.
-
-    Attributes:
-        bytes_per_call: the growth per call in bytes, as measured by the latest check.
-        total_bytes: the estimated growth in bytes from all executed calls.
-        vetted_until_ns: until this log time, calls are checked only for a larger number, or near the size limit.
-        is_declared: whether the method has ``@rayrdma.by_state``, or calls a method that has.
-    """
-
-    __slots__ = ("bytes_per_call", "is_declared", "total_bytes", "vetted_until_ns")
-
-    def __init__(self, cls: type, method: str) -> None:
-        is_read = is_marked_read_only(cls, method)
-        super().__init__(method, method_names(cls.__name__, method), not cls.__module__.startswith("rayrdma."), is_read)
-        self.bytes_per_call = self.total_bytes = 0
-        self.vetted_until_ns: float = 0
-        self.is_declared = method.removeprefix(OUTBOX_PREFIX) in by_state_methods(cls)
-
-    def check_again(self) -> None:
-        super().check_again()
-        self.vetted_until_ns = 0
 
 
 class SavedState(NamedTuple):
@@ -136,7 +102,8 @@ class StandAloneExecutor(Executor):
         super().__init__(machine, most, memories, room, tidy, host)
         self._markers, self.may_verify = host.markers or ExecutionMarkers(), host.verify
         self.size = len(host.initial_state)
-        self._methods: dict[str, tuple[Growth, Actors]] = {}
+        self._methods: dict[str, tuple[MethodInfo, Actors]] = {}
+        self._instance_cost = 0  # by how much the last savepoint's `copy_cost` exceeded its size
         self._read_counts: dict[str, int] = {}
         self._saved: SavedState | None = None  # the current state, if it was pickled for the log after the last command
         self._at_least: tuple[int, int] = 0, 0  # a size that the state was found to reach, and until when to assume so
@@ -147,10 +114,8 @@ class StandAloneExecutor(Executor):
                 return None
             if len(self._methods) >= MAX_KNOWN_METHODS:  # a client may send any name
                 self._methods.clear()
-            call = self._methods[method] = Growth(type(self.machine.value), method), ITSELF
-        if growth := call[0].bytes_per_call:
-            self.size += growth
-            call[0].total_bytes += growth
+            call = self._methods[method] = _method_info(type(self.machine.value), method), ITSELF
+        self.size += call[0].bytes_per_call
         return call
 
     def call_label(self, info: MethodInfo, actors: Actors) -> str:
@@ -169,10 +134,13 @@ class StandAloneExecutor(Executor):
     def is_quick_to_digest(self, actors: Actors) -> bool:
         return is_quick_to_digest(self.machine.value)
 
+    def exempt_from_rollbacks(self, actors: Actors) -> None:
+        self.machine.forget_calls(may_fork=True)
+
     def digest_in_background(self, actor: str) -> BackgroundCall | None:
-        if (call := self._fork(lambda: [b"%d" % self.state_digest(ITSELF, True)])) is not None:
-            self.machine.forget_calls()
-        return call
+        # The checkpoint gets a fork of its own, so that a rollback need not wait for the digest, which is much slower.
+        self.exempt_from_rollbacks(ITSELF)
+        return self._fork(lambda: [b"%d" % self.machine.digest()])
 
     def sent_digest(self, actors: Actors) -> int:
         return self.machine.outbox.digest()
@@ -190,7 +158,7 @@ class StandAloneExecutor(Executor):
                 return True
         except Exception:  # the next snapshot reports a state that cannot be pickled
             return self.size < max_bytes
-        valid_ns = max(RECHECK_INTERVAL_NS, MEASURE_TIME_DIVISOR * (self._host.clock() - began_ns))
+        valid_ns = max(MIN_MEASURE_INTERVAL_NS, MEASURE_TIME_DIVISOR * (self._host.clock() - began_ns))
         self._at_least, self.size = (max_bytes, self.time + valid_ns), max(self.size, max_bytes)
         return False
 
@@ -201,6 +169,7 @@ class StandAloneExecutor(Executor):
         pickle = pack_state if self.size >= HUGE_SNAPSHOT_BYTES else pack_loadable_state
         saved = SavedState(pickle(machine.value), machine.outbox.snapshot())
         self.record_size(saved.size)
+        self._instance_cost = copy_cost(saved.state) - len(saved.state)
         return saved
 
     def _image(self) -> Image | None:
@@ -315,7 +284,7 @@ class StandAloneExecutor(Executor):
         may_be_missing = may_import(arguments) or method.startswith(OUTBOX_PREFIX)
         if may_be_missing and (refused := self.machine.try_arguments(method, arguments)):
             raise Replaced(REFUSE, refused)
-        return call[0].is_declared  # type: ignore[attr-defined, no-any-return]
+        return call[0].is_declared
 
     def execute_first(self, command: Call) -> tuple[bytes, Outcome | None]:
         markers, (method, arguments, _) = self._markers, command
@@ -332,64 +301,32 @@ class StandAloneExecutor(Executor):
         return self.machine.call(*command)
 
     def savepoint(self, info: MethodInfo, actors: Actors, command: Call, by_state: bool) -> Savepoint | None:
-        growth: Growth = info  # type: ignore[assignment]
-        method, arguments, moment = command
-        if (
-            not by_state
-            and moment.time_ns < growth.vetted_until_ns
-            and self.size + growth.bytes_per_call + SIZE_MARGIN_BYTES <= self._limit
-            and (
-                search_large_integer(arguments, 0, INTEGER_SCAN_BYTES) is None
-                or largest_number(arguments) <= growth.number
-            )
-        ):
-            return None  # the common case: a known method, and far from the size limit
+        method = command[0]
         # Outbox bookkeeping runs no user code, and an actor at its size limit needs it to drain its outbox.
         if method == OUTBOX_PREFIX:
             return None
-        is_sampled = self._needs_check(growth, arguments, moment.time_ns)
-        if not (is_sampled or by_state):
-            self._vet(growth, arguments, moment.time_ns)
+        info.count_call()
+        decision = self._decide(info, command)
+        if decision is MEASURE:
+            with suppress(UsageError):  # if the state cannot be pickled, the savepoint reports that
+                self.measure()
+            decision = self._decide(info, command)
+        if decision is SKIP and not by_state:
             return None
         cls = type(self.machine.value)
         try:
             before = (self._saved or self._save())._replace(image=self._savepoint_image())
         except UsageError as error:
+            info.calls = 0
             raise refusal(not_executed(cls, method, error)) from None
         self.machine.forget_calls()
-        check_class = watch_class(cls, growth) if is_sampled else None
-        check = partial(self._check, growth, command, before, check_class, by_state)
+        check_class = watch_class(cls, info) if decision is CHECK else None
+        check = partial(self._check, info, command, before, check_class, by_state)
         return Savepoint(check, partial(self._reproduces, command, before), self.machine.digest)
 
-    def _needs_check(self, growth: Growth, arguments: bytes, time: int) -> bool:
-        """Return whether a call's growth is unknown, or could take the state beyond its limit."""
-        number = largest_number(arguments)
-        if self.size >= COSTLY_CHECK_BYTES:
-            is_known = 4 * growth.bytes_per_call <= self.size
-        else:
-            is_known = time < growth.vetted_until_ns and (
-                number <= growth.number or self._is_rising_key(growth, number)
-            )
-        more = SIZE_MARGIN_BYTES + len(arguments) + growth.bytes_per_call + (number if number > growth.number else 0)
-        if is_known and self.size + more > self._limit:
-            with suppress(UsageError):  # if the state cannot be pickled, the savepoint reports that
-                self.measure()
-        return not is_known or self.size + more > self._limit
-
-    def _is_rising_key(self, growth: Growth, number: int) -> bool:
-        """Return whether a larger number is no reason for a slow check, because a smaller one has allocated little."""
-        is_no_size = 8 * growth.bytes_per_call < growth.number and number <= self.size
-        return is_no_size and self.size + number * growth.bytes_per_call <= self._limit and self._has_costly_snapshot()
-
-    def _vet(self, growth: Growth, arguments: bytes, time: int) -> None:
-        """Exempt a method from checks, unless its growth is large relative to the state and may double it each time."""
-        growth.number = max(growth.number, 2 * largest_number(arguments))
-        is_new = 4 * growth.bytes_per_call > growth.total_bytes
-        is_costly = self.size >= COSTLY_CHECK_BYTES or (is_new and self._has_costly_snapshot())
-        if 4 * growth.bytes_per_call > (self.size if is_costly else growth.total_bytes):
-            growth.vetted_until_ns = 0
-        elif time >= growth.vetted_until_ns:
-            growth.vetted_until_ns = time + RECHECK_INTERVAL_NS if self.size < CHEAP_CHECK_BYTES else float("inf")
+    def _decide(self, info: MethodInfo, command: Call) -> check_policy.Decision:
+        cost = self.size + self._instance_cost
+        return check_policy.decide(info, command, self.size, cost, self._limit, COSTLY_CHECK_BYTES)
 
     def _size_limit(self, method: str, arguments: bytes) -> int:
         """Return the size in bytes to which a command may grow the state."""
@@ -400,7 +337,7 @@ class StandAloneExecutor(Executor):
 
     def _check(
         self,
-        growth: Growth,
+        info: MethodInfo,
         command: Call,
         before: SavedState,
         check_class: Callable[[], None] | None,
@@ -408,7 +345,7 @@ class StandAloneExecutor(Executor):
         result: bytes,
     ) -> None:
         """Roll a command back if it has exceeded the limit, run out of memory, or left an uncopyable state."""
-        method, arguments, moment = command
+        method, arguments, _ = command
         limit = self._size_limit(method, arguments)
         try:
             try:
@@ -417,35 +354,35 @@ class StandAloneExecutor(Executor):
                 after = self._save()
             except UsageError as error:
                 raise refusal(not_executed(type(self.machine.value), method, error)) from None
-            if raised_in(result, MemoryError):  # the call might succeed on a follower with more memory
-                raise Replaced(REFUSE, pack((result,)))
-            if after.size > max(before.size, limit):
-                raise refusal(StateTooLarge(after.size, limit))
-            if growth.is_declared and after.size >= MAX_LOGGED_STATE_BYTES:
-                raise refusal(too_large_for_state(growth))
+            check_policy.require_room(result, before.size, after.size, limit)
+            if info.is_declared and after.size >= MAX_LOGGED_STATE_BYTES:
+                raise refusal(too_large_for_state(info))
         except Replaced:
+            info.calls = 0  # so that the next call is checked too
             self._roll_back(before)
             raise
         self._saved = after if by_state else None
-        # Assume at least 1 byte, because a method that doubles the state adds nothing while the state is empty.
-        growth.bytes_per_call = max(1, after.size - before.size - len(arguments) + len(NO_ARGUMENTS))
-        self._vet(growth, arguments, moment.time_ns)
+        check_policy.record_check(info, command, after.size - before.size, self.size + self._instance_cost)
 
     def read(self, method: str, arguments: bytes) -> bytes:
-        """Execute a read and return its result. Occasional dry runs check that the method really changes nothing.
-
-        A method may change the state only sometimes, so the check is repeated whenever the method's call count has
-        doubled. If the state has `CHEAP_CHECK_BYTES` or more, only the first call is checked. If it has
-        `COSTLY_CHECK_BYTES` or more, no call is.
-        """
+        """Execute a read and return its result. Occasional dry runs check that the method changes nothing."""
         if self.verifier.differences and method != CLASS_VERSION and (error := self.divergence_error(ITSELF)):
             return pack_exception(error)
         calls = self._read_counts[method] = self._read_counts.get(method, 0) + 1
-        is_checked = is_power_of_two(calls) and self.size < (COSTLY_CHECK_BYTES if calls == 1 else CHEAP_CHECK_BYTES)
-        if is_checked and (refused := self.machine.try_read(method, arguments)):
+        if check_policy.needs_dry_run(calls, self.size) and (refused := self.machine.try_read(method, arguments)):
             self._read_counts[method] = 0
             return self.machine.call(REFUSE, refused, READ_MOMENT)
         return self.machine.call(method, arguments, READ_MOMENT)
+
+
+def _method_info(cls: type, method: str) -> MethodInfo:
+    return MethodInfo(
+        method,
+        method_names(cls.__name__, method),
+        is_user_code=not cls.__module__.startswith("rayrdma."),
+        is_read=is_marked_read_only(cls, method),
+        is_declared=method.removeprefix(OUTBOX_PREFIX) in by_state_methods(cls),
+    )
 
 
 _decode_saved = msgspec.msgpack.Decoder(SavedState).decode

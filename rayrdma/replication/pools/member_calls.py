@@ -19,7 +19,6 @@ from rayrdma.replication.consensus.interface import (
 from rayrdma.replication.pools.member_record import MemberRecord, read_class
 from rayrdma.replication.pools.member_table import MAX_LOADED_MEMBERS, MemberTable, NotHere
 from rayrdma.replication.pools.members import (
-    REPICKLE_AFTER_BYTES,
     Member,
     has_pooled_handle,
 )
@@ -50,8 +49,8 @@ class MemberCalls(MemberTable):
     def call_member(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Execute a command on a member, and return the packed result or exception."""
         self._command_count += 1
-        if self._pickles.waiting:
-            self._pickles.advance()
+        if self._forking:
+            self._collect_checkpoints()
         if self._command_count % COMMANDS_PER_MAINTENANCE == 0 or len(self.loaded) > MAX_LOADED_MEMBERS:
             self._maintain_next_member(moment.time_ns)
         if record.watched or may_import(arguments):
@@ -71,7 +70,7 @@ class MemberCalls(MemberTable):
         key = record.key
         try:
             member = self.loaded.get(record.origin) or self._load_member(record)
-            if not record.social and member.calls_since_pickle and self.may_pickle and has_pooled_handle(arguments):
+            if not record.social and member.history.commands and self.may_pickle and has_pooled_handle(arguments):
                 self.pack(member)  # this call may be its first transaction, and so its first rollback
             self.mark_call(record, method, arguments)
             member.use_modules()
@@ -83,11 +82,7 @@ class MemberCalls(MemberTable):
             took = self.clock() - started
             if took > SLOW_CALL_NS or member.slow_calls:
                 self._count_duration(member, method, took - self._nested_ns)
-            # If the call took over 1 ms, have the state pickled early, so that a rollback need not replay the call.
-            if took > 1_000_000 and not member.pooled.ready_made:
-                member.unchecked_ns += took
-                member.unsaved_bytes += REPICKLE_AFTER_BYTES
-            self._account_for_command(member, arguments, moment)
+            self._account_for_command(member, arguments, moment, took)
         except CodeUnavailable as error:
             if not self._defer(record, method, arguments, moment):
                 raise

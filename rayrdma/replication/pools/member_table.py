@@ -21,12 +21,9 @@ from rayrdma.replication.consensus.interface import (
     CodeUnavailable,
     Moment,
 )
-from rayrdma.replication.pools.background_pickles import BackgroundPickles
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass
 from rayrdma.replication.pools.members import (
-    CALL_OVERHEAD_BYTES,
-    REPICKLE_AFTER_BYTES,
     ClassLoader,
     Member,
     MemberGroup,
@@ -35,6 +32,7 @@ from rayrdma.replication.pools.members import (
 from rayrdma.replication.state_machine.actor_machine import lease_seconds_held
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outcomes import ReplayDiffers, call_name, read_outcomes
+from rayrdma.replication.state_machine.unit import call_weight
 from rayrdma.replication.state_machine.verifier import Verifier
 
 CALL_DEADLINE_S = 2.0
@@ -48,13 +46,13 @@ UNLOAD_AFTER_IDLE_NS = 60_000_000_000
 MAX_LOADED_MEMBERS = 25_000
 """The limit on loaded members. Beyond it they are unloaded in turn, or Python's garbage collector would stall calls."""
 BUSY_MEMBER_NS = 5_000_000
-"""Maintenance does not pickle a member that was called this recently. `REPICKLE_AFTER_BYTES` bounds its calls."""
+"""Maintenance does not pickle a member that was called this recently. Its calls make a checkpoint due."""
 MAX_MEMBER_BYTES = 4 << 20
 """The size above which a member is moved out of its pool, because its rollbacks and transactions would stall others."""
 MAX_OUTGROWN_BYTES = 64 << 20
 """A write that would take a member beyond this size freezes it at once, without waiting for the pool controller."""
-MAX_UNPICKLED_BYTES = 256 << 20
-"""The total size of the calls after which a member is pickled in the foreground, because forks have not kept up."""
+MAX_FORKS = 4
+"""How many members can be pickled in the background at once. A further one is pickled in the foreground."""
 MISSING_IN_POOL_MARKER = "lacking_in_pool"
 """The attribute that marks an error as caused by a module that the pool's processes lack, but other processes may have.
 """
@@ -113,7 +111,7 @@ class MemberTable(MemberGroup):
         self.loaded, self.size = {}, sum(record.size for record in records)
         self.touched: set[str] | None = None
         self.outgrown: set[str] = set()
-        self._pickles = BackgroundPickles(self.serialize_in_background, self.pack, self.wait_for_pickle)
+        self._forking: dict[str, None] = {}  # the ids of the members that may have a pending checkpoint
         self.may_verify = any(record.verify for record in records)
         self.outboxes: dict[str, Outbox] = {}
         self._changed_outboxes: dict[str, None] | None = None  # see `take_changed_outboxes`
@@ -165,7 +163,8 @@ class MemberTable(MemberGroup):
     def _unload(self, origin: str) -> None:
         self._touch(origin)
         self._index_outbox(origin, None)
-        self._pickles.cancel(origin)
+        if origin in self.loaded:
+            self.loaded[origin].history.pending = None  # this ends its fork
         for table in self.loaded, self._seen_outbox_changes, self._replay_differences:
             table.pop(origin, None)
 
@@ -218,16 +217,13 @@ class MemberTable(MemberGroup):
         self._index_outbox(record.origin, None)
         self._touch(record.origin)
 
-    def _account_for_command(self, member: Member, arguments: bytes, moment: Moment) -> None:
+    def _account_for_command(self, member: Member, arguments: bytes, moment: Moment, duration_ns: int = 0) -> None:
         """Account for an executed command, and pickle the state if that is now cheaper than replaying its calls."""
         self.record_command(member, moment.time_ns)
-        member.unsaved_bytes += CALL_OVERHEAD_BYTES + len(arguments)
-        if member.unsaved_bytes > REPICKLE_AFTER_BYTES:
-            # Near the size limit, pickle sooner. The pickle that reveals an outgrown member is the pool's longest.
-            if (due_bytes := member.record.size) < MAX_MEMBER_BYTES:
-                due_bytes = min(due_bytes, MAX_MEMBER_BYTES * 5 // 4 - due_bytes)
-            if member.unsaved_bytes > due_bytes:
-                self.pack_soon(member)
+        member.unsaved_bytes += 1 + len(arguments)
+        member.history.weight += call_weight(arguments, duration_ns)
+        if member.is_checkpoint_due:
+            self.checkpoint(member)
 
     def record_command(self, member: Member, time: int) -> None:
         record, outbox = member.record, member.outbox
@@ -293,7 +289,7 @@ class MemberTable(MemberGroup):
             raise
         finally:
             self.transaction = transaction
-        member.unsaved_bytes += deferred * CALL_OVERHEAD_BYTES
+        member.add_unsaved(deferred)
         self.outbox_changes += deferred
         self.loaded[origin] = member
         self._index_outbox(origin, member.outbox)
@@ -335,18 +331,33 @@ class MemberTable(MemberGroup):
                 self.mark_call(*self._marked)
 
     def pack_soon(self, member: Member) -> None:
-        """Pickle a member, in the background if that is slow. In that case, its record is updated later."""
-        (self._pickles.request if _is_worth_a_fork(member) else self.pack)(member)
+        """Take a member's checkpoint, unless one is in progress."""
+        if member.history.pending is None:
+            self.checkpoint(member)
+        else:
+            self._collect_checkpoints()
 
     def checkpoint(self, member: Member) -> None:
-        """Pickle a member's current state, in the background if that is slow. Every later rollback starts from it."""
-        (self._pickles.checkpoint if _is_worth_a_fork(member) else self.pack)(member)
+        """Pickle a member's current state, in the background if that is costly. Every later rollback waits for it."""
+        may_fork = member.actor_id in self._forking or len(self._forking) < MAX_FORKS
+        is_worth_a_fork = may_fork and member.is_costly and member.history.commands
+        if is_worth_a_fork and member.begin_checkpoint(lambda work, _: self.serialize_in_background(member, work)):
+            self._forking[member.actor_id] = None
+        else:
+            self.pack(member)
 
-    def before_rollback(self, member: Member) -> None:
-        self._pickles.finish_checkpoint(member)
+    def _collect_checkpoints(self) -> None:
+        """Adopt the checkpoints that have arrived. No method may be running."""
+        for actor_id in [*self._forking]:
+            member = self.loaded.get(actor_id)
+            if member is not None and not member.collect_checkpoint():
+                # In the foreground, the watchdog can blame the member for a hang or a crash.
+                member.history.pending = None
+                self.pack(member)
+            if member is None or member.history.pending is None:
+                del self._forking[actor_id]
 
     def wait_for_pickle(self, member: Member, call: BackgroundCall) -> int:
-        """Wait for a background pickle, and return its size. The wait does not count towards a call's deadline."""
         with self.pickling(member, LOAD_MEMBER_TIMEOUT_S):
             return call.wait()
 
@@ -363,7 +374,7 @@ class MemberTable(MemberGroup):
             return
         idle = time > member.record.used + UNLOAD_AFTER_IDLE_NS or len(self.loaded) > MAX_LOADED_MEMBERS
         is_busy = not (idle or member.rolls_back) and 0 <= time - member.record.used < BUSY_MEMBER_NS
-        if member.unsaved_bytes > (0 if idle else member.record.size) and not is_busy:
+        if member.unsaved_bytes and (idle or member.history.weight > member.cost) and not is_busy:
             self.pack_soon(member)
         if idle and not member.unsaved_bytes:
             del self.loaded[origin]
@@ -385,10 +396,6 @@ class MemberTable(MemberGroup):
             if self.classes[record.key].ready_made and (member := self.load_member(record.origin)) is not None:
                 return lease_seconds_held(member.value, moment) <= 0
         return True
-
-
-def _is_worth_a_fork(member: Member) -> bool:
-    return bool(member.calls_since_pickle) and member.is_slow_to_pickle and member.unsaved_bytes < MAX_UNPICKLED_BYTES
 
 
 def run_deferred(member: Member) -> None:

@@ -11,14 +11,13 @@ from __future__ import annotations
 import pickle
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from itertools import accumulate
-from typing import NamedTuple, Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
 from msgspec.structs import replace
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.consensus.interface import READ_MOMENT, CodeUnavailable, Moment
+from rayrdma.replication.consensus.interface import READ_MOMENT, BackgroundCall, CodeUnavailable, Moment
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key, read_class
 from rayrdma.replication.serde.calls import may_import
@@ -26,28 +25,18 @@ from rayrdma.replication.serde.conversion import missing_field_error
 from rayrdma.replication.serde.instance import load_state, pack_loadable_state, pack_state
 from rayrdma.replication.serde.instance import own_class as own_class  # stored pickles refer to it in this module
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 from rayrdma.replication.state_machine.execution import Execution
-from rayrdma.replication.state_machine.outbox import Outbox, removed_positions
+from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import Outgoing
-from rayrdma.replication.state_machine.outcomes import is_reproduced, result_to_keep
+from rayrdma.replication.state_machine.unit import MIN_HISTORY_BYTES, ExecutionUnit, PastCall
 
-CALL_OVERHEAD_BYTES = 64
-"""The size that each call counts for in addition to its arguments, when deciding whether to pickle a state again."""
-REPICKLE_AFTER_BYTES = 1 << 14
-"""A state is pickled again when the calls since its last pickle exceed both this size and the state's own size."""
-SLOW_PICKLE_NS, MIN_SLOW_PICKLE_BYTES = 10_000_000, 1 << 17
-"""A fork pays if a state takes this long to pickle. If the state is below this size, the process was only delayed."""
 POOLED_REF_MODULE = b"rayrdma.actors.objects.refs.pooled_ref"
 """The module name that appears in the pickle of a pooled actor's handle."""
 _OLD_POOLED_REF_MODULE = b"rayrdma.actors.objects.member_info"
 """The name of that module in pickles that release 5ff93e9 stored."""
 _MIN_HANDLE_BYTES = min(len(POOLED_REF_MODULE), len(_OLD_POOLED_REF_MODULE))
 
-PastCall: TypeAlias = tuple[str, bytes, Moment, *tuple[int, ...]]
-"""A call to replay in a rollback: its method, arguments and `Moment` (log timestamp and seed).
-
-Any further items are the positions of the call's successful message cancellations (see `removed_positions`).
-"""
 ClassLoader: TypeAlias = Callable[[bytes, bool], type]
 """A function that makes this process import a code bundle's modules from now on, and returns the bundle's class.
 
@@ -68,55 +57,47 @@ def not_in_pool_error(name: str) -> UsageError:
     )
 
 
-class PickleMark(NamedTuple):
-    """A member's list `calls_since_pickle`, that list's length, and its `unsaved_bytes` when a pickle began."""
-
-    calls: list[PastCall]
-    length: int
-    unsaved_bytes: int
-
-
-class Member(ActorMachine):
-    """A member whose instance is loaded in memory.
+class Member(ExecutionUnit):
+    """A member whose instance is loaded in memory. Its checkpoint is the state in its record.
 
     Attributes:
         group: the set of members that this one belongs to.
-        calls_since_pickle: the calls that were executed after the record's state was pickled.
-        unsaved_bytes: the total size in bytes of the commands since the record was last updated.
+        unsaved_bytes: an estimate of the growth since the record was last updated; 0 only if the record is up to date.
         running: whether one of the member's methods is executing.
         slow_calls: the number of consecutive slow calls that this replica has executed as the leader.
-        unchecked_ns: the total duration of the calls over 1 ms since the last check. They may have allocated much.
-        may_have_grown: whether the last checked call made the state much larger, so that the next one needs a check.
-        pickle_ns: how long it last took to pickle the state or, before that, to load it.
         has_called_others: whether a method has called another member since this flag was last cleared.
-        can_fork: whether the latest pickle in a fork has succeeded; None before the first one.
     Raises:
         CodeUnavailable: this process cannot load the member's class or state.
     """
 
-    slow_calls, unchecked_ns, may_have_grown, has_called_others = 0, 0, False, False
-    can_fork: bool | None = None
+    slow_calls = 0
+    has_called_others = False
 
     def __init__(self, group: MemberGroup, record: MemberRecord, pooled: PooledClass, outbox: Outbox) -> None:
         super().__init__(None, group.is_interruptible)
-        self.group, self.record, self.pooled, self.outbox, self.arguments_checked = group, record, pooled, outbox, True
+        self.group = group
+        self.record = record
+        self.actor_id = record.origin
+        self.pooled = pooled
+        self.outbox = outbox
+        self.arguments_checked = True
         self.execution = group.execution
-        self.calls_since_pickle: list[PastCall] = pickle.loads(record.since) if record.since else []
-        self._results: dict[int, bytes | None] = {}  # of those calls, by position, if this process has executed them
-        self.unsaved_bytes, self.running, self._is_replaying = 0, False, False
-        began = group.clock()
-        self.undo_call()
-        self.pickle_ns = group.clock() - began
+        self.unsaved_bytes = 0
+        self.running = False
+        super().set_checkpoint(record.state)  # the record stays as it is
+        for method, arguments, moment, *cancellations in pickle.loads(record.since) if record.since else ():
+            self.history.commands.append(PastCall(method, arguments, moment, cancellations))
+        self.roll_back()
 
     @property
     def rolls_back(self) -> bool:
         """Whether an exception may cause a rollback, which replays the calls since the last pickle."""
         return self.record.atomic or self.record.social
 
-    @property
-    def is_slow_to_pickle(self) -> bool:
-        """Whether pickling the state in the foreground would stall the pool for longer than a fork does."""
-        return self.pickle_ns >= SLOW_PICKLE_NS and len(self.record.state) >= MIN_SLOW_PICKLE_BYTES
+    def add_unsaved(self, size: int) -> None:
+        """Record that the state may have grown by ``size`` bytes, which brings its next checkpoint closer."""
+        self.unsaved_bytes += size
+        self.history.weight += size
 
     def _load_version(self, version: bytes) -> type:
         return self.group.load((read_class(version) if version else self.pooled).code, True)
@@ -125,39 +106,14 @@ class Member(ActorMachine):
         """Make this process import the modules of the member's class version from now on, and return the class."""
         return self.group.load(self.pooled.code, False)
 
-    def undo_call(self) -> None:
-        """Undo the current call by reloading the record's state and replaying the earlier calls since it was pickled.
-
-        A call whose result differs is reported in `Execution.unreproduced`.
-
-        Raises:
-            CodeUnavailable: this process cannot load the state.
-        """
-        self.outgoing = []
-        self.group.before_rollback(self)
+    def _load_checkpoint(self) -> Any:
         try:
-            self._set_state(load_state(self.record.state, self.use_modules()), b"")
+            return load_state(self.checkpoint, self.use_modules())
         except Exception as error:
             raise CodeUnavailable(f"{self.record.name!r} cannot be loaded in its pool: {error}") from error
-        self._is_replaying = True
-        try:
-            for position, (method, arguments, moment, *removed) in enumerate(self.calls_since_pickle):
-                self.outbox.replayed_cancellations, result = {*removed}, None
-                # The call raised the same exception originally, and its changes up to that point were kept.
-                with suppress(Exception, SystemExit), self.execution.replaying():
-                    result = self.run(method, arguments, moment)
-                if position in self._results and not is_reproduced(self._results[position], result):
-                    self.execution.unreproduced.append((self.record.origin, method))
-                self.outgoing = []  # the original execution has already put these messages in the outbox
-        finally:
-            self._is_replaying, self.outbox.replayed_cancellations = False, None
 
-    def _remember(self, method: str, arguments: bytes, moment: Moment, result: bytes | None = None) -> None:
-        """Add the call that has just run to the calls that `undo_call` replays. Without a result, it has raised."""
-        if self.record.watched and moment.key:
-            self._results[len(self.calls_since_pickle)] = result_to_keep(result)
-        removed = removed_positions(self.outgoing) if self.outgoing else ()
-        self.calls_since_pickle.append((method, arguments, moment, *removed))
+    def _wait_for(self, call: BackgroundCall) -> int:
+        return self.group.wait_for_pickle(self, call)
 
     def restore_savepoint(self, state: bytes, outgoing: list[Outgoing]) -> None:
         """Roll back to a savepoint in the current transaction: a `pickled` state and the messages sent until then."""
@@ -171,49 +127,42 @@ class Member(ActorMachine):
             UsageError: the state cannot be pickled. The record then holds the calls since the last pickle instead.
         """
         try:
-            if self.calls_since_pickle:
-                self.store_state(self.pickled())
+            if self.history.commands:
+                self.set_checkpoint(self.pickled())
         finally:
             self.save_without_pickling()
 
     def pickled(self) -> bytes:
-        """Return the current state, pickled. If it cannot be copied, raise a UsageError that names the attribute."""
         self.drop_values_cached_by_reads()
-        if self.record.watched:
-            self.use_modules()
-        began = self.group.clock()
-        state = pack_loadable_state(self.value) if self.record.watched else pack_state(self.value)
-        self.pickle_ns = self.group.clock() - began
-        return state
+        if not self.record.watched:
+            return pack_state(self.value)
+        self.use_modules()
+        return pack_loadable_state(self.value)
 
-    def store_state(self, state: bytes) -> None:
-        """Store a pickle of the current state in the record, and discard the calls that it now includes."""
+    def set_checkpoint(self, state: bytes) -> None:
+        super().set_checkpoint(state)
         self.group.size += len(state) - len(self.record.state)
-        self.record.state, self.record.since, self.calls_since_pickle, self._results = state, b"", [], {}
+        self.record.state = state
+        self.record.since = b""
 
-    def mark(self) -> PickleMark:
-        """Return what `store_earlier_state` needs to know about the current state."""
-        return PickleMark(self.calls_since_pickle, len(self.calls_since_pickle), self.unsaved_bytes)
-
-    def store_earlier_state(self, state: bytes, mark: PickleMark) -> None:
-        """Store a pickle of the state at a `mark` and keep the later calls, unless a newer pickle has been stored."""
-        calls, results = self.calls_since_pickle, self._results
-        if calls is mark.calls:
-            self.store_state(state)
-            self.calls_since_pickle = calls[mark.length :]
-            self._results = {at - mark.length: results[at] for at in range(mark.length, len(calls)) if at in results}
-            # The record still lacks the outbox and those calls.
-            self.unsaved_bytes = max(CALL_OVERHEAD_BYTES, self.unsaved_bytes - mark.unsaved_bytes)
+    def collect_checkpoint(self, waits: bool = False) -> bool:
+        history = self.history
+        is_intact = super().collect_checkpoint(waits)
+        if self.history is not history:  # the record now lacks only the outbox and the calls since the fork
+            self.unsaved_bytes = 1 + min(self.unsaved_bytes, int(history.weight))
+        return is_intact
 
     def save_without_pickling(self) -> None:
         """Save the outbox and the calls since the last pickle in the record. This runs no user code."""
-        record, outbox = self.record, self.outbox.snapshot()
+        record = self.record
+        outbox = self.outbox.snapshot()
         self.group.size += len(outbox) - len(record.mail)
-        record.mail, record.since, self.unsaved_bytes = (
-            outbox,
-            pickle.dumps(self.calls_since_pickle) if self.calls_since_pickle else b"",
-            0,
-        )
+        record.mail = outbox
+        # This form of the calls is stored.
+        calls = [(call.method, call.arguments, call.moment, *call.cancellations) for call in self.history.commands]
+        record.since = pickle.dumps(calls) if calls else b""
+        self.unsaved_bytes = 0
+        self.history.weight = 0  # a state that cannot be pickled is not tried again at once
 
     def execute(self, method: str, arguments: bytes) -> bytes:
         """Call a method and return its packed result.
@@ -230,22 +179,22 @@ class Member(ActorMachine):
             if group.transaction:
                 group.roll_back()
             elif moment is not READ_MOMENT and self.record.atomic:
-                self.undo_call()
+                self.roll_back()
                 # Have the state pickled early, so that the next rollback has no calls to replay.
-                self.unsaved_bytes += REPICKLE_AFTER_BYTES
+                self.history.weight += MIN_HISTORY_BYTES
             elif moment is not READ_MOMENT and not isinstance(error, CodeUnavailable):
-                self._remember(method, arguments, moment)
+                self.remember(method, arguments, None)
             raise
         finally:
             self.running = False
         if group.transaction:
             group.commit(moment)
         elif moment is not READ_MOMENT:
-            self._remember(method, arguments, moment, result)
+            self.remember(method, arguments, result)
         return result
 
     def run(self, method: str, arguments: bytes, moment: Moment) -> bytes:
-        """Call a method in a transaction or a replay. Exceptions propagate, and its messages are not posted yet."""
+        """Call a method in a transaction. Exceptions propagate, and its messages are not posted yet."""
         self.running = True
         try:
             with self.method_context(moment):
@@ -260,7 +209,7 @@ class Member(ActorMachine):
             # Replicas may defer the commands of a member that is not marked ``social`` (N3), so such a member must not
             # reach others. During a replay, raise too: calls that reached other members are never replayed, so this one
             # got the same error originally.
-            if not self.record.social or self._is_replaying:
+            if not self.record.social or self.is_rolling_back:
                 raise not_in_pool_error(name)
             self.group.transaction.setdefault(self.record.origin, self)
         try:
@@ -274,7 +223,7 @@ class Member(ActorMachine):
         if reason := missing_field_error(value):
             self._load_version(b"")
             raise EnvironmentProblem(f"nothing was upgraded: {reason}")
-        self.store_state(pack_state(value))
+        self.set_checkpoint(pack_state(value))
         self.pooled, self.record.key = read_class(version), pooled_class_key(version)
         self._set_state(value, b"")
         # Commit the upgrade as a transaction, so that it is not added to the calls that a rollback replays.
@@ -333,11 +282,12 @@ class MemberGroup(ABC):
     @property
     def is_slow_to_pickle(self) -> bool:
         """Whether the members that have changed since their last pickle are, together, enough work for a fork."""
-        costs_ns = accumulate(member.pickle_ns for member in self.loaded.values() if member.calls_since_pickle)
-        return self.size >= MIN_SLOW_PICKLE_BYTES and any(total_ns >= SLOW_PICKLE_NS for total_ns in costs_ns)
+        costs = accumulate(member.cost for member in self.loaded.values() if member.history.commands)
+        return any(total >= MIN_BACKGROUND_BYTES for total in costs)
 
-    def before_rollback(self, member: Member) -> None:  # noqa: B027
-        """Give a member's record the pickle from which a rollback has to start."""
+    @abstractmethod
+    def wait_for_pickle(self, member: Member, call: BackgroundCall) -> int:
+        """Wait for a background pickle, and return its size. The wait does not count towards a call's deadline."""
 
     def record_command(self, member: Member, time: int) -> None:
         """Record that a member has executed a command at the log time ``time``."""
@@ -426,12 +376,12 @@ class MemberGroup(ABC):
         # Any participant may have passed a handle to any other, so if one can reach other members, all can.
         social = any(member.record.social for member in participants.values())
         for member, state in zip(participants.values(), states, strict=True):
-            member.store_state(state)
+            member.set_checkpoint(state)
             member.record.social = social
             member.record.has_transacted |= len(participants) > 1
             member.outbox.post(member.outgoing, moment.time_ns)
             member.outgoing = []
-            member.unsaved_bytes += CALL_OVERHEAD_BYTES
+            member.add_unsaved(1)  # the record lacks the outbox
             self.record_command(member, moment.time_ns)
 
     def roll_back(self) -> None:
@@ -442,7 +392,7 @@ class MemberGroup(ABC):
         """
         participants, self.transaction, abort_error, self._abort_error = self.transaction, {}, self._abort_error, None
         for member in participants.values():
-            member.undo_call()
+            member.roll_back()
         if isinstance(abort_error, CodeUnavailable):
             raise abort_error
 

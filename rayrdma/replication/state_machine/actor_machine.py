@@ -142,8 +142,12 @@ class ActorMachine:
         self._set_state(value, self.version)
         self.outbox = outbox
 
-    def forget_calls(self) -> None:
-        """Make sure that no rollback replays the calls so far, because they may not be repeatable."""
+    def forget_calls(self, may_fork: bool = False) -> None:
+        """Make sure that no rollback replays the calls so far, because they may not be repeatable.
+
+        Args:
+            may_fork: whether a costly state may be copied in the background. If that fails, the calls are replayed.
+        """
 
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Execute a command or read with packed arguments. Return its result or exception, packed for `unpack`."""

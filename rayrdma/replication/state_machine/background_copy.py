@@ -5,6 +5,7 @@ Such a state machine keeps its old copy and all commands until the new copy has 
 
 from __future__ import annotations
 
+import pickle
 import struct
 from collections.abc import Callable, Sequence
 from types import FunctionType
@@ -65,9 +66,15 @@ def begin_copy(
     return None if (call := fork(pieces, size)) is None else BackgroundCopy(call, position)
 
 
-def is_worth_a_fork(value: Any, previous_bytes: int) -> bool:
-    """Return whether to copy a state in the background, given the size of its previous copy."""
-    return previous_bytes >= MIN_BACKGROUND_BYTES or is_slow_to_pickle(value)
+def copy_cost(state: bytes) -> int:
+    """Estimate the work of copying a pickled state, as the size of built-in values that takes as long.
+
+    The estimate counts the opcodes that create instances. The same bytes inside a value only add a little to it.
+    """
+    if len(state) >= MIN_BACKGROUND_BYTES:  # it is costly in any case, and counting would read all of it
+        return len(state)
+    instances = state.count(pickle.NEWOBJ + pickle.MEMOIZE) + state.count(pickle.REDUCE + pickle.MEMOIZE)
+    return len(state) + INSTANCE_COST_BYTES * instances
 
 
 def is_slow_to_pickle(value: Any, max_bytes: int = MIN_BACKGROUND_BYTES) -> bool:

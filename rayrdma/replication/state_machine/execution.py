@@ -22,7 +22,6 @@ class Execution:
         logged_clock_ns: in a replay, how far the leader's execution of the command got; 0 if that is unknown.
         sources: the random generators of the running call. They are created on first use, and reset for each call.
         unreproduced: the actor id and method of each earlier call that a rollback has replayed with another result.
-            The method is empty if the rollback has lost its checkpoint.
         log_time_ns: returns the current log time. None if there is no log.
     """
 

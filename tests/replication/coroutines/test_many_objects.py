@@ -156,4 +156,5 @@ def test_many_instances_are_pickled_in_the_background(machine_class, cls, shape,
     machine.call("fill", pack((shape,)), Moment(1, 1, key=b"key"))
     for slot in range(2, 300):
         machine.call("add", NO_ARGUMENTS, Moment(slot, slot, key=b"key"))
+    machine.forget_calls(may_fork=True)  # an atomic actor knows the cost from its previous checkpoint
     assert machine.fork.count == forks

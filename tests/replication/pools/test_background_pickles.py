@@ -12,7 +12,7 @@ import pytest
 from rayrdma.mutants.diff import read_patches
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.pools import member_calls, member_table, members
-from rayrdma.replication.pools.background_pickles import MAX_FORKS
+from rayrdma.replication.pools.member_table import MAX_FORKS
 from rayrdma.replication.pools.pool_machine import TRANSACTION
 from rayrdma.replication.serde.calls import pack, unpack
 from tests.mutation import rejecting_missing_names
@@ -44,7 +44,7 @@ class Fork:
 
 @pytest.fixture(autouse=True)
 def every_member_is_slow(monkeypatch):
-    monkeypatch.setattr(members.Member, "is_slow_to_pickle", True)
+    monkeypatch.setattr(members.Member, "is_costly", True)
     monkeypatch.setattr(member_calls, "COMMANDS_PER_MAINTENANCE", 3)
 
 
@@ -86,6 +86,7 @@ def test_rollbacks_snapshots_and_reloads_keep_every_call():
 class Clocked:
     def stamp(self):
         self.stamped = next(TICKS)
+        return self.stamped
 
     def fail(self):
         raise ValueError
@@ -105,27 +106,22 @@ def test_a_rollback_replays_no_call_from_before_a_checkpoint():
             for _ in range(1 + calls_during_a_routine_pickle):
                 pool.call(f"stamp@{origin}", pack(()), moment)
                 pool.pack_soon(pool.loaded[origin])
-            pool.loaded[origin].can_fork = True
             pool.checkpoint(pool.loaded[origin])
-        assert sum(bool(each.calls_since_pickle) for each in pool.loaded.values()) == MAX_FORKS, "the checkpoint"
+        assert sum(bool(each.history.commands) for each in pool.loaded.values()) == MAX_FORKS, "the checkpoint"
         for origin in origins:
             stamped = pool.loaded[origin].value.stamped
             pool.call(f"fail@{origin}", pack(()), moment)
             assert pool.loaded[origin].value.stamped == stamped, "the checkpoint"
 
 
-@pytest.mark.parametrize("can_fork", [None, False, True])
-def test_a_checkpoint_is_lost_only_after_a_fork_has_worked_and_is_then_reported(can_fork):
+def test_after_a_failed_checkpoint_a_rollback_reports_a_call_that_it_cannot_repeat():
     led = Led()
     pool, origin = led.pool, led.make(Clocked(), atomic=True)
     pool.in_background, moment = lambda function: EndlessFork(list), Moment(led.time, 1, key=b"key")
     pool.call(f"stamp@{origin}", pack(()), moment)
-    member = pool.loaded[origin]
-    member.can_fork, stamped = can_fork, member.value.stamped
-    pool.checkpoint(member)
+    pool.checkpoint(pool.loaded[origin])
     pool.call(f"fail@{origin}", pack(()), moment)
-    assert pool.execution.unreproduced == ([(origin, "")] if can_fork else [])
-    assert can_fork or member.value.stamped == stamped
+    assert pool.execution.unreproduced == [(origin, "stamp")]
 
 
 def test_removing_a_member_releases_its_fork():

@@ -21,6 +21,7 @@ from rayrdma.replication.executor.factory import NO_HOST
 from rayrdma.replication.pools import member_calls, member_table, members, pool_machine
 from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, STOP_MEMBER, TRANSACTION
 from rayrdma.replication.serde.calls import error_in, pack, unpack
+from rayrdma.replication.state_machine import unit
 from rayrdma.replication.state_machine.context import call_within_pool
 from tests.mutation import rejecting_missing_names
 from tests.replication.pool_members import ROOMY, Led, making
@@ -204,7 +205,7 @@ def test_a_mistake_is_caught(mistake):
         mistake.name,
         mistake.edits,
         {},
-        parts=(members, member_table, member_calls, pool_machine, member_checks),
+        parts=(unit, members, member_table, member_calls, pool_machine, member_checks),
     )
     with rejecting_missing_names(), pytest.raises(AssertionError, match=mistake.told_by):  # noqa: PT012
         for seed in range(2_000):

@@ -13,8 +13,8 @@ from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.deferred_digest import DeferredDigest
 from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine import atomic
-from rayrdma.replication.state_machine.atomic import COMMANDS_PER_CHECKPOINT, AtomicMachine
+from rayrdma.replication.state_machine import unit
+from rayrdma.replication.state_machine.atomic import MAX_UNFIT_HISTORY, AtomicMachine
 from tests.mutation import rejecting_missing_names
 from tests.replication.forks import Ballast, Forks
 from tests.simulation.mutants.mutant import Mutant
@@ -22,7 +22,8 @@ from tests.simulation.test_execution_rules import install
 
 pytestmark = [pytest.mark.live, pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")]
 OUTSIDE = count()
-ARGUMENT = bytes(20_000)
+COMMANDS_PER_CHECKPOINT = 64
+ARGUMENT = bytes(1 << 14)
 """Large enough to make a checkpoint due every `COMMANDS_PER_CHECKPOINT` calls."""
 
 
@@ -73,40 +74,28 @@ def test_rollbacks_are_exact_before_during_and_after_a_checkpoint(failure, calls
     for _ in range(300 // calls):
         replica.call("add", ARGUMENT, times=calls)
         replica.check_rollback()
-        assert len(replica.machine._history.commands) < 2 * COMMANDS_PER_CHECKPOINT
+        assert len(replica.machine.history.commands) < 2 * COMMANDS_PER_CHECKPOINT
     assert Ballast.pickles == (4 if failure else 0)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("call_ns", "checkpoints"), [(0, 0), (10**6, 3)])
+@pytest.mark.parametrize(("call_ns", "checkpoints"), [(0, 0), (350_000, 3)])
 def test_only_slow_calls_get_frequent_checkpoints(call_ns, checkpoints):
     Replica(forks := Forks(), count(0, call_ns).__next__).call("add", times=200)
     assert forks.count == checkpoints
 
 
-@pytest.mark.parametrize("is_idle", [False, True])
-def test_no_rollback_replays_many_old_calls(monkeypatch, is_idle):
-    if is_idle:  # then the size of the state does not matter
-        monkeypatch.setattr(atomic, "AGE_NS_PER_BYTE", 10**6)
-    (replica := Replica(Forks())).call("draw")
-    replica.call("add", times=COMMANDS_PER_CHECKPOINT - 1, time_ns=1 if is_idle else 2 * atomic.MIN_AGE_NS)
-    drawn = replica.machine.value.drawn
-    with pytest.raises(KeyError):
-        replica.call("fail", time_ns=2 * atomic.MIN_AGE_NS)
-    assert replica.machine.value.drawn == drawn
-
-
 def test_a_rollback_repeats_few_calls_if_a_method_is_unfit_for_replay():
     (replica := Replica(Forks())).executor.findings["Ledger.add"] = "writes a file"
     replica.call("add", times=300)
-    assert len(replica.machine._history.commands) <= COMMANDS_PER_CHECKPOINT
+    assert len(replica.machine.history.commands) <= MAX_UNFIT_HISTORY
 
 
 @pytest.mark.slow
 def test_calls_wait_for_a_checkpoint_that_they_have_outrun(monkeypatch):
-    monkeypatch.setattr(atomic, "MAX_BACKLOG_BYTES", 10 * len(ARGUMENT))
+    monkeypatch.setattr(unit, "MAX_HISTORY_BYTES", 10 * len(ARGUMENT))
     (replica := Replica(Forks(math.inf))).call("add", ARGUMENT, times=300)
-    assert len(replica.machine._history.commands) <= COMMANDS_PER_CHECKPOINT + 10
+    assert len(replica.machine.history.commands) <= 40
 
 
 @pytest.mark.slow
@@ -121,9 +110,10 @@ def test_no_rollback_replays_a_call_that_a_background_digest_covers():
         assert (digest.result(), Ballast.pickles) == (expected, 0)
 
 
-def test_a_failed_checkpoint_yields_no_digest_and_keeps_the_previous_one():
+def test_a_failed_checkpoint_keeps_the_previous_one():
     (replica := Replica(forks := Forks())).call("draw")
     assert replica.begin_digest().result()
+    replica.machine.history.pending.call.wait()
     forks.failure = "failed child"
     digest = replica.begin_digest()
     replica.call("add")
@@ -141,7 +131,7 @@ def test_a_digest_in_the_foreground_supersedes_a_pending_checkpoint():
 
 def check_all_rollbacks():
     test_no_rollback_replays_a_call_that_a_background_digest_covers()
-    test_a_failed_checkpoint_yields_no_digest_and_keeps_the_previous_one()
+    test_a_failed_checkpoint_keeps_the_previous_one()
     test_a_digest_in_the_foreground_supersedes_a_pending_checkpoint()
 
 

@@ -4,9 +4,7 @@ import pytest
 
 import rayrdma
 from rayrdma.replication.consensus.interface import StateTooLarge
-from rayrdma.replication.executor import member_checks
 from rayrdma.replication.executor.executor import Executor
-from rayrdma.replication.pools import members
 
 
 class Row:
@@ -38,8 +36,6 @@ def test_only_a_quick_state_is_checked_again(world, pool, rows):
     infos, has_digest, original = [], [], Executor.execute_first
     world.linker.patch(Executor, "execute_first", execute_first)
     is_slow = rows > 10
-    world.linker.patch(members, "SLOW_PICKLE_NS", 0)  # as on a busy node, where any pickle may take long
-    world.linker.patch(member_checks, "VERY_SLOW_PICKLE_NS", 0)
     table = rayrdma.replicated(pool=pool)(Table).remote(rows)
     for _ in range(3):
         table.add()

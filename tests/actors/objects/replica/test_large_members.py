@@ -9,7 +9,6 @@ import pytest
 
 import rayrdma
 from rayrdma.replication.consensus.snapshots import Snapshots
-from rayrdma.replication.executor import member_checks
 from rayrdma.replication.executor.auditor import Auditor
 from rayrdma.replication.pools import members
 from tests.actors.objects.replica.test_large_states import break_forks
@@ -67,8 +66,8 @@ class Large:
     def get(self):
         return self.items
 
-    def hide_generator(self):
-        self.items.append(letter for letter in "abc")
+    def hide_generator(self, count=1):
+        self.items += [(letter for letter in "abc")] * count
 
     def clear(self):
         self.items.clear()
@@ -85,16 +84,13 @@ class Large:
 class Scene:
     """Two members that count as slow to pickle, and for each pickle of them whether a fork made it."""
 
-    def __init__(self, world, failure=None, size=BALLAST_BYTES, **options):
+    def __init__(self, world, failure=None, **options):
         break_forks(world, failure)
-        world.linker.patch(members, "SLOW_PICKLE_NS", 0)
-        world.linker.patch(member_checks, "FORKED_CHECK_NS", 0)
         create = partial(rayrdma.replicated(**options)(Large).options, pool="pool", storage_path=world.disk.path)
-        world.linker.patch(member_checks, "CHECK_TIME_DIVISOR", 10**9)
         self.world, self.count, self.forked = world, 0, []
         self.actors = [create(name=name).remote() for name in "ab"]
         for actor in self.actors:
-            actor.grow(size)
+            actor.grow()
             actor.status()  # makes every replica measure it
         self.add(150)
         fork, pickled, depth = Auditor._fork, members.Member.pickled, []
@@ -137,9 +133,8 @@ def test_a_rollback_keeps_the_calls_that_ran_during_a_pickle(world, failure):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("atomic", [False, True])
-@pytest.mark.parametrize("size", [BALLAST_BYTES // 4, BALLAST_BYTES])
-def test_no_large_member_or_snapshot_is_pickled_in_the_foreground(world, size, atomic):
-    scene, adopt, adopted = Scene(world, size=size, atomic=atomic), Snapshots._adopt_draft, []
+def test_no_large_member_or_snapshot_is_pickled_in_the_foreground(world, atomic):
+    scene, adopt, adopted = Scene(world, atomic=atomic), Snapshots._adopt_draft, []
     world.linker.patch(Snapshots, "_adopt_draft", lambda *args: adopted.append(adopt(*args)))
     scene.add(400, ARGUMENT[:2_000])  # until the pool has its first snapshot
     scene.forked.clear()
@@ -152,13 +147,13 @@ def test_no_large_member_or_snapshot_is_pickled_in_the_foreground(world, size, a
 
 @pytest.mark.slow
 @pytest.mark.parametrize("atomic", [False, True])
-def test_the_first_calls_of_a_method_pickle_nothing_in_the_foreground(world, atomic):
+def test_only_the_first_call_of_a_method_pickles_in_the_foreground(world, atomic):
     scene = Scene(world, atomic=atomic)
     for _ in range(5):
         scene.count += 1
         for actor in scene.actors:
             actor.increment()
-    assert {*scene.forked} == {True}
+    assert 1 <= scene.forked.count(False) <= 2
     scene.check_recovery()
 
 
@@ -207,19 +202,6 @@ def test_a_members_first_transaction_replays_no_earlier_call(world, monkeypatch)
 
 
 @pytest.mark.slow
-def test_a_call_is_kept_with_a_warning_if_its_savepoint_is_lost(world, monkeypatch):
-    actor, warnings = Scene(world).actors[0], []
-    note_a_setting_that_changes(actor, monkeypatch, 7)
-    fail_later_forks(world)
-    world.linker.patch(member_checks, "warn_safely", warnings.append)
-    actor.count_instance()
-    assert "Large.count_instance has changed" in warnings[0]
-    with pytest.raises(rayrdma.UsageError, match="class attribute"):
-        actor.count_instance()
-    assert actor.get() == ["old"] * 7
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("forks_fail", [False, True])
 def test_a_deterministic_member_survives_a_rollback_to_a_lost_checkpoint(world, forks_fail):
     scene = Scene(world, atomic=True)
@@ -227,6 +209,7 @@ def test_a_deterministic_member_survives_a_rollback_to_a_lost_checkpoint(world, 
         fail_later_forks(world)
         scene.actors[0].clear()
     else:
+        scene.actors[0].hide_generator(0)  # only a first call is checked
         scene.actors[0].hide_generator()
     with pytest.raises((ZeroDivisionError, rayrdma.UsageError)):
         scene.actors[0].add(divisor=0)
@@ -238,9 +221,10 @@ def test_a_deterministic_member_survives_a_rollback_to_a_lost_checkpoint(world, 
 @pytest.mark.slow
 def test_a_value_that_the_check_misses_stops_writes_until_it_is_removed(world):
     scene = Scene(world)
+    scene.actors[0].hide_generator(0)  # only a first call is checked
     scene.actors[0].hide_generator()
     with pytest.raises(rayrdma.UsageError, match="items"):
-        scene.add(100)
+        scene.add(200, ARGUMENT)
     scene.count -= 1
     scene.actors[0].clear()
     scene.add(1)

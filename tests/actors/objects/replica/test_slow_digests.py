@@ -8,7 +8,6 @@ import pytest
 import rayrdma
 from rayrdma.actors.objects.services import member_move
 from rayrdma.replication.executor import stand_alone
-from rayrdma.replication.pools import members
 from rayrdma.replication.serde.digest import MAX_QUICK_ITEMS, is_quick_to_digest
 from rayrdma.testing.world import host
 from tests.actors.objects.directory import test_name_races
@@ -75,7 +74,6 @@ def test_background_digests_do_not_delay_the_audits_of_a_neighbour(world):
 @pytest.mark.parametrize("pool", [None, "pool"])
 def test_a_rollback_does_not_take_a_varying_result_for_a_divergence(world, pool):
     world.linker.patch(host, "FORKED_CALL_NS", 2_000_000_000)
-    world.linker.patch(members, "SLOW_PICKLE_NS", 0)
     actor = rayrdma.replicated(atomic=True, pool=pool)(Rows).remote()
     actor.grow(1500, 6000)
     assert actor.add() == 1

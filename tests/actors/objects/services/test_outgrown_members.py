@@ -12,7 +12,7 @@ from rayrdma.actors.objects.services import member_move, pool_controller
 from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.executor import member_checks, pooled
-from rayrdma.replication.pools import member_table, members
+from rayrdma.replication.pools import member_table
 from tests.actors.objects.directory.test_name_races import before, wait_for
 
 LIMIT = 20_000
@@ -143,23 +143,7 @@ class GrowsAGenerator:
 
 def test_a_large_primitive_refuses_a_value_that_it_could_not_copy(world):
     entries = rayrdma.Dict(pool="pool")
-    entries["large"] = bytes(2 * member_checks.MAX_CHECKED_PRIMITIVE_BYTES)
+    entries["large"] = bytes(1 << 19)
     with pytest.raises(rayrdma.UsageError, match="numbers cannot be copied"):
         entries["bad"] = GrowsAGenerator()
     assert "bad" not in entries
-
-
-class Thinker(Hoard):
-    def think(self):
-        time.sleep(0.002)
-
-
-def test_slow_calls_of_a_large_member_are_not_each_followed_by_a_check(world):
-    thinker, checks, check = rayrdma.replicated(pool="pool")(Thinker).remote(), [], member_checks.MemberChecks._measure
-    thinker.add(2 << 20)
-    world.linker.patch(member_checks.MemberChecks, "_measure", lambda *args: checks.append(args) or check(*args))
-    pickled = members.pack_loadable_state
-    world.linker.patch(members, "pack_loadable_state", lambda value: time.sleep(0.008) or pickled(value))
-    for _ in range(200):
-        thinker.think()
-    assert 10 < len(checks) < 30
