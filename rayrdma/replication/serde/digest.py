@@ -124,7 +124,7 @@ def is_quick_to_digest(value: Any) -> bool:
         for part in found:  # the loop appends to the list
             if isinstance(part, dict | set | frozenset) and len(part) > MAX_QUICK_ITEMS:  # too slow even to decompose
                 return False
-            content = () if _is_buffer(part) else decompose_part(part)[1]  # decomposing a buffer would copy it
+            content = () if is_buffer(part) else decompose_part(part)[1]  # decomposing a buffer would copy it
             if (items := items + len(content)) > MAX_QUICK_ITEMS:
                 return False
             for each in () if MARSHAL_TYPES.issuperset(map(type, content)) else content:
@@ -136,7 +136,7 @@ def is_quick_to_digest(value: Any) -> bool:
     return True
 
 
-def _is_buffer(part: Any) -> bool:
+def is_buffer(part: Any) -> bool:
     """Return whether a part is an array or a tensor that contains no Python objects."""
     kind = type(part)
     if issubclass(kind, getattr(sys.modules.get("numpy"), "ndarray", ())):

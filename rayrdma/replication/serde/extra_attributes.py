@@ -1,28 +1,36 @@
 """Keeps the attributes that a ``__reduce__`` omits, which pickle would drop silently.
 
 An array or a data frame reduces itself to its content, and so loses the attributes that a subclass or the user has
-added. A class that reduces itself to a call of its constructor loses whatever has changed since. Stored pickles refer
-to the two ``set_state_and_`` functions by name.
+added. A class that reduces itself to a call of its constructor loses whatever has changed since.
+
+The parts that such a constructor builds may refer to each other, so a copy never replaces only some of them. If they
+turn out to differ from the original's, loading the copy warns, with the attribute's name.
+
+Stored pickles refer to the two ``set_state_and_`` functions by name.
 """
 
 from __future__ import annotations
 
+import dis
 import pickle
+import sys
 from contextlib import suppress
 from enum import Enum
 from functools import cache
-from types import BuiltinMethodType, MethodType, ModuleType, SimpleNamespace
+from types import BuiltinMethodType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any
 
 import cloudpickle
 
 from rayrdma.replication.serde.definitions import names_used_by
-from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.digest import decompose_part, digest, is_buffer
 from rayrdma.replication.serde.pickling import CloudPickler
-from rayrdma.replication.serde.refusals import LosesDetail
+from rayrdma.replication.serde.refusals import LosesDetail, warn_safely
 from rayrdma.replication.serde.state_parts import LOCK_TYPES
 
 _SCALAR_TYPES = type(None), bool, int, float, str, bytes
+_EXPECTED = "digests of the rebuilt attributes"
+"""A key among the attributes in a stored pickle, which is no attribute itself."""
 _TRUSTED_PACKAGES = "rayrdma", "ray", "builtins", "pandas"
 """The packages whose own classes omit only what their copies recreate."""
 
@@ -44,34 +52,65 @@ def may_omit_attributes(kind: type) -> bool:
 
 def reduce_with_omitted(part: Any, is_array: bool = False) -> Any:
     """Reduce an instance of a class for which `may_omit_attributes` is true, with the attributes that it omits."""
-    kind, attributes = type(part), vars(part)
-    if not is_array:
-        attributes = {name: value for name, value in attributes.items() if not _is_derived(kind, name, value)}
-    if not attributes:
+    kind: type = type(part)
+    if not vars(part):
         return NotImplemented
     reduced = part.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
-    state = reduced[2] if type(reduced) is tuple and len(reduced) > 2 else None
-    # Anything else may load as an object that already exists, such as a logger or numpy.ma.masked.
-    if isinstance(reduced, str) or not (state is not None if is_array else reduced[0] is kind):
+    if isinstance(reduced, str):
         return reduced
-    is_deliberate = not is_array and (type(state) is dict or "__getstate__" in vars(kind))
-    if is_deliberate or (type(state) is tuple and any(each is vars(part) for each in state)):
+    state = reduced[2] if len(reduced) > 2 else None
+    if type(state) is tuple and any(each is vars(part) for each in state):
         return reduced
-    setter = set_state_and_attributes if is_array else set_state_and_changed_attributes
-    return with_attributes(reduced, _copyable(part, attributes), setter)
+    if is_array:  # without a state, it loads as an object that already exists, such as numpy.ma.masked
+        return reduced if state is None else with_attributes(reduced, _copyable(part, vars(part)))
+    if type(state) is dict or "__getstate__" in vars(kind):  # it omits attributes on purpose
+        return reduced
+    # A function may return an object that already exists, such as a logger, which must not be changed.
+    rebuilt = _rebuilt_attributes(part) if reduced[0] is kind else vars(part)
+    attributes = _copyable(part, {name: value for name, value in vars(part).items() if name not in rebuilt})
+    if rebuilt and not _is_of_library(_reducing_class(kind)):  # nobody can act on a warning about a library's caches
+        attributes[_EXPECTED] = {name: _content_digest(value, part) for name, value in rebuilt.items()}
+    return with_attributes(reduced, attributes, set_state_and_changed_attributes)
 
 
-def _is_derived(kind: type, name: str, value: Any) -> bool:
-    """Return whether an attribute belongs to the internals that a class's ``__reduce__`` rebuilds."""
-    if type(value) in (MethodType, BuiltinMethodType):  # as in ``self.find = self._index.find``
-        return name in names_used_by(kind, "__init__")
-    author = _reducing_class(kind)
-    return name.startswith("_") and name in _names_of_author(author)
+def _rebuilt_attributes(part: Any) -> dict[str, Any]:
+    """Return the attributes that a copy gets from its constructor alone.
+
+    Those are the private attributes of the class that defines ``__reduce__``, and whatever may be linked with them.
+    """
+    known = _attributes_set_by(_reducing_class(type(part)))
+    own = {name: value for name, value in vars(part).items() if name in known}
+    rebuilt = {name: value for name, value in own.items() if name.startswith("_")}
+    if all(type(value) in _SCALAR_TYPES for value in rebuilt.values()):
+        return rebuilt
+    linkable = {id(value) for value in own.values() if type(value) not in _SCALAR_TYPES}
+    for name, value in vars(part).items():
+        target = value.__self__ if type(value) in (MethodType, BuiltinMethodType) else value
+        if id(value) in linkable or id(target) in linkable:
+            rebuilt[name] = value
+    return rebuilt
 
 
 @cache
-def _names_of_author(author: type) -> frozenset[str]:
-    return names_used_by(author, *dir(author))
+def _is_of_library(kind: type) -> bool:
+    file = getattr(sys.modules.get(kind.__module__), "__file__", None) or ""
+    return "-packages/" in file or kind.__module__.partition(".")[0] in sys.stdlib_module_names
+
+
+def _content_digest(value: Any, owner: Any) -> int:
+    """Return the digest of an attribute, or 0 if it has none. It leaves out arrays, which may map huge files."""
+    with suppress(Exception):
+        return digest(value, lambda part: ("omitted", []) if part is owner or is_buffer(part) else decompose_part(part))
+    return 0
+
+
+@cache
+def _attributes_set_by(author: type) -> frozenset[str]:
+    """Return the attributes that a class's methods assign, and the private ones that they use in any way."""
+    functions = (each for base in author.__mro__ for each in vars(base).values() if type(each) is FunctionType)
+    steps = [step for function in functions for step in dis.get_instructions(function)]
+    assigned = {step.argval for step in steps if step.opname == "STORE_ATTR"}
+    return frozenset(assigned | {name for name in names_used_by(author, *dir(author)) if name.startswith("_")})
 
 
 def _copyable(part: Any, attributes: dict[str, Any]) -> dict[str, Any]:
@@ -120,21 +159,15 @@ def with_attributes(reduced: tuple[Any, ...], attributes: dict[str, Any], setter
 
 
 def set_state_and_changed_attributes(part: Any, both: tuple[Any, dict[str, Any]]) -> None:
-    """Do what `set_state_and_attributes` does, but keep the equal values that the constructor has created.
-
-    The instance's other attributes may refer to those.
-    """
-    state, attributes = both
-    set_state_and_attributes(part, (state, {}))
-    for name, value in attributes.items():
-        if name not in vars(part) or not _is_equal(vars(part)[name], value):
-            vars(part)[name] = value
-
-
-def _is_equal(first: Any, second: Any) -> bool:
-    with suppress(Exception):  # a value that refers to its owner's container is not complete yet
-        return type(first) is type(second) and digest(first) == digest(second)
-    return False
+    """Do what `set_state_and_attributes` does, and warn of each other attribute that differs from the original's."""
+    expected = both[1].pop(_EXPECTED, {})
+    set_state_and_attributes(part, both)
+    for name, original in expected.items():
+        if original and _content_digest(vars(part).get(name), part) != original:
+            warn_safely(
+                f"{type(part).__name__}.{name} is not copied faithfully, because __reduce__ omits it, so a restart "
+                "resets it; return it from __reduce__, or define __getstate__ if that is intended"
+            )
 
 
 def set_state_and_attributes(part: Any, both: tuple[Any, dict[str, Any]]) -> None:

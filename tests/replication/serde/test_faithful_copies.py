@@ -90,6 +90,9 @@ class Index:
     def __reduce__(self):
         return type(self), (tuple(self._keys),)
 
+    def depth(self):
+        return np.log(len(self._keys))  # this does not make an attribute called log its own
+
 
 class CountingIndex(Index):
     def __init__(self, keys=()):
@@ -103,6 +106,40 @@ def test_what_a_constructor_rebuilds_stays_connected():
     copy = copied(index=index).index
     copy.keys.append(2)
     assert (copy.count(2), copy._keys, copy._hits) == (1, [1, 2], 5)
+
+
+class Buffered:
+    def __init__(self):
+        self.buffer = []
+        self.push = self.buffer.append
+
+    def __reduce__(self):
+        return Buffered, ()
+
+
+@pytest.mark.parametrize("items", [[], [1]])
+def test_restored_attributes_keep_their_links(items):
+    buffered, index = Buffered(), Index()
+    buffered.buffer += items
+    index.log = buffered.buffer
+    copy = copied(buffered=buffered, index=index, log=index.log)
+    copy.buffered.push(2)
+    assert copy.buffered.buffer == copy.index.log == copy.log == [*items, 2]
+
+
+class Quota:
+    def __init__(self):
+        self._used = 0
+
+    def __reduce__(self):
+        return Quota, ()
+
+
+def test_a_private_attribute_that_a_copy_resets_is_named():
+    quota = copied(quota=Quota()).quota
+    quota._used += 1
+    with pytest.warns(UserWarning, match=r"^Quota\._used is not copied faithfully.*; return it from __reduce__"):
+        copied(quota=quota)
 
 
 def test_an_attribute_that_no_copy_can_have_is_refused():
