@@ -34,9 +34,13 @@ def watching_settings(cls: type) -> Iterator[list[Any]]:
         UsageError: the constructor has changed a setting that the actor cannot keep.
     """
     instances: list[Any] = []
-    before, decimal_before = read_settings(), settings_of(decimal.getcontext())
+    before = read_settings()
+    context = decimal.getcontext()
+    if settings_of(context) == DEFAULT_SETTINGS:  # it may be older than a change to decimal.DefaultContext
+        context = decimal.Context()
+    decimal_before = settings_of(context)
     try:
-        with decimal.localcontext():
+        with decimal.localcontext(context):
             yield instances
             decimal_after = settings_of(decimal.getcontext())
     finally:
@@ -49,9 +53,7 @@ def watching_settings(cls: type) -> Iterator[list[Any]]:
         )
     # The class may have set what this thread already had, so a comparison alone is not enough.
     if _sets_decimal_context(cls) or decimal_after != decimal_before:
-        # This thread's context may be older than a change to decimal.DefaultContext.
-        is_unchanged = decimal_after == DEFAULT_SETTINGS
-        keep_settings(instances[0], settings_of(decimal.Context()) if is_unchanged else decimal_after)
+        keep_settings(instances[0], decimal_after)
 
 
 @lru_cache(maxsize=256)

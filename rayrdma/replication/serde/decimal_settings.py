@@ -44,19 +44,20 @@ def _apply(settings: Settings, context: Context) -> Context:
     return context
 
 
-def kept_settings(value: Any) -> Settings:
-    """Return the settings that an actor's instance holds."""
+def kept_settings(value: Any) -> Settings | None:
+    """Return the settings that an actor's instance holds; None if it follows ``decimal.DefaultContext``."""
     try:
         return object.__getattribute__(value, DECIMAL_ATTRIBUTE)  # type: ignore[no-any-return]
     except AttributeError:
-        return DEFAULT_SETTINGS
+        return None
 
 
-def keep_settings(value: Any, settings: Settings) -> None:
+def keep_settings(value: Any, settings: Settings | None) -> None:
     """Store settings in an actor's instance. If its copies would lose them, warn instead."""
     if settings == kept_settings(value):
         return
-    if settings != DEFAULT_SETTINGS:
+    # Even the default settings must be stored if decimal.DefaultContext has others.
+    if settings is not None and not settings == DEFAULT_SETTINGS == settings_of(Context()):
         with suppress(Exception):
             object.__setattr__(value, DECIMAL_ATTRIBUTE, settings)
             if kept_settings(copy(value)) == settings:
@@ -85,9 +86,9 @@ class ActorDecimals:
 
     def _reset(self, value: Any) -> None:
         settings = kept_settings(value)
-        self.is_default = settings == DEFAULT_SETTINGS
+        self.is_default = settings is None
         # The class's module may have changed decimal.DefaultContext, from which a new context takes its settings.
-        self._fields = _fields_of(_apply(settings_of(Context()) if self.is_default else settings, self.context))
+        self._fields = _fields_of(_apply(settings or settings_of(Context()), self.context))
         self._unchanged = self.context.copy()
 
     def enter(self) -> Context:

@@ -9,7 +9,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.serde.awaitables import loading_into
 from rayrdma.replication.serde.conversion import SerializedInstance
-from rayrdma.replication.serde.decimal_settings import DEFAULT_SETTINGS, keep_settings, kept_settings
+from rayrdma.replication.serde.decimal_settings import keep_settings, kept_settings
 from rayrdma.replication.serde.values import check_copyable
 from rayrdma.replication.state_machine.context import MethodContext
 from rayrdma.replication.state_machine.outbox_upgrade import check_pending_messages
@@ -62,7 +62,7 @@ def convert_state(
                 "nothing was upgraded, because an attribute, a task or a callback refers to the instance that migrate "
                 "replaces; convert the state in __setstate__ instead"
             )
-        if kept_settings(value) == DEFAULT_SETTINGS:  # `migrate` returns a new instance
+        if kept_settings(value) is None:  # `migrate` returns a new instance
             keep_settings(value, kept_settings(actor.value))
         check_copyable(value)
         if dry_run:

@@ -85,6 +85,28 @@ def test_a_changed_default_context_applies(monkeypatch):
         assert rayrdma.replicated(Till).remote().cents() == "0.13"
 
 
+class Divider:
+    def __init__(self, digits):
+        self.set_digits(digits)
+
+    def set_digits(self, digits):
+        decimal.getcontext().prec = digits
+
+    def digits(self):
+        return len(str(decimal.Decimal(1) / 3)) - 2
+
+
+def test_the_standard_precision_overrides_a_changed_default(monkeypatch):
+    decimal.getcontext()  # otherwise this thread would keep the changed default
+    monkeypatch.setattr(decimal.DefaultContext, "prec", 6)
+    with SimulatedCluster():
+        divider = rayrdma.replicated(Divider).remote(28)
+        assert divider.digits() == 28
+        for digits in 10, 28:
+            divider.set_digits(digits)
+            assert divider.digits() == digits
+
+
 def test_the_context_is_no_part_of_a_digest_because_stored_digests_lack_it():
     assert digest(construct(Till, (decimal.ROUND_HALF_UP,), {})) == digest(Till())
 
