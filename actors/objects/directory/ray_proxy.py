@@ -15,14 +15,13 @@ from typing import Any
 
 import ray
 from ray.actor import ActorHandle
-from ray.exceptions import GetTimeoutError, RayActorError, RayError
+from ray.exceptions import RayActorError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.common.scheduler import Job
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.killing import end_actor, restart_actor
-from rayrdma.actors.objects.directory.namespaces import running_actor_names
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS
 from rayrdma.actors.objects.hosting.gateway import ray_method
 from rayrdma.actors.objects.hosting.reservation import environment_options
@@ -38,9 +37,7 @@ from rayrdma.replication.state_machine.context import forbid_call_in_method
 from rayrdma.storage.journal import Moved
 
 IDENTITY_GROUP = "identity"
-"""Ray's concurrency group in which a proxy reports its actor id, even while it waits for a slow call."""
-IDENTITY_TIMEOUT_S = 2.0
-"""How long a proxy has to report its actor id. If its node is lost, Ray needs a minute to notice that."""
+"""Ray's concurrency group in which a proxy reports its actor, even while it waits for a slow call."""
 STOP_CHECK_INTERVAL_S = 1.0
 """How often a proxy checks whether its actor has stopped, for example because of its ttl."""
 _own_proxies: dict[str, tuple[Any, Any]] = per_process(dict)
@@ -62,10 +59,6 @@ class Proxy:
         if "_rayrdma_router" in vars(self) and not name.startswith(("__ray", "_ray")):
             raise AttributeError(f"cannot set {name} on an actor's proxy; use the handle from rayrdma.get_actor")
         super().__setattr__(name, value)
-
-    @ray_method(concurrency_group=IDENTITY_GROUP)  # type: ignore[untyped-decorator]
-    def _rayrdma_actor_id(self) -> str:
-        return self._rayrdma_router.ref.spec.origin
 
     @ray_method(concurrency_group=IDENTITY_GROUP)  # type: ignore[untyped-decorator]
     def _rayrdma_ref(self) -> ActorRef:
@@ -116,18 +109,12 @@ def _find(name: str, namespace: str | None) -> Any:
 
 
 def _is_proxy(actor: Any) -> bool:
-    return isinstance(actor, ActorHandle) and Proxy._rayrdma_actor_id.__name__ in dir(actor)
+    return isinstance(actor, ActorHandle) and Proxy._rayrdma_ref.__name__ in dir(actor)
 
 
-def _serves(proxy: Any, ref: ActorRef) -> bool | None:
-    """Return whether a proxy belongs to this actor, or None if it does not respond."""
-    try:
-        request = proxy._rayrdma_actor_id.options(max_task_retries=-1).remote()
-        return bool(ray.get(request, timeout=IDENTITY_TIMEOUT_S) == ref.spec.origin)
-    except GetTimeoutError:
-        return None
-    except RayError:
-        return False
+def _label(ref: ActorRef) -> str:
+    """Return the name of a method that only this actor's proxy has. A handle shows it even if the proxy is silent."""
+    return f"_rayrdma_serves_{ref.spec.origin}"
 
 
 def check_ray_name_is_free(name: str, namespace: str | None) -> None:
@@ -145,14 +132,14 @@ def publish_proxy(ref: ActorRef) -> None:
     if spec.namespace is None or ref.method_suffix or spec.birth in _own_proxies:
         return
     if (actor := _find(ref.name, spec.namespace)) is not None:
-        if not _is_proxy(actor) or _serves(actor, ref) is not False:
+        if not _is_proxy(actor) or _label(ref) in dir(actor):
             return
         _kill_only_proxy(actor)  # it belongs to an earlier actor of this name
     returns = dict(spec.returns)
     callable_names = (name for name in spec.reads if not spec.is_property(name))
     methods = {name: _forwarder(name, returns.get(name, 1), bool(spec.waits)) for name in callable_names}
     name, namespace = _ray_name(ref.name, spec.namespace)
-    members = {"__module__": __name__, "_rayrdma_hook": _HooksKillOnLoad(), **methods}
+    members = {"__module__": __name__, "_rayrdma_hook": _HooksKillOnLoad(), _label(ref): lambda _: None, **methods}
     cls = type(spec.kind.rpartition(".")[2], (Proxy,), members)
     proxy = (
         ray.remote(concurrency_groups={IDENTITY_GROUP: 1})(cls)
@@ -180,10 +167,7 @@ def withdraw_proxy(ref: ActorRef) -> None:
     connected, proxy = _own_proxies.pop(ref.spec.birth, (None, None))
     if connected != connection():
         found = _find(ref.name, ref.spec.namespace)
-        is_own = _is_proxy(found) and _serves(found, ref)
-        if is_own is None:  # it can be another actor's only if one has taken the name
-            is_own = ref.name not in running_actor_names()
-        proxy = found if is_own else None
+        proxy = found if _label(ref) in dir(found) else None
     if proxy is not None:
         _kill_only_proxy(proxy)
 
@@ -205,8 +189,7 @@ def kill_replicated(real: Callable[..., None], actor: Any, *, no_restart: bool =
             return restart_actor(ref)
         end_actor(ref)
         return withdraw_proxy(ref)
-    # The proxies of release b1d32aa9 cannot name their actors.
-    if not _spares_actor.get() and _is_proxy(actor) and Proxy._rayrdma_ref.__name__ in dir(actor):
+    if not _spares_actor.get() and _is_proxy(actor):
         with contextlib.suppress(RayActorError):  # it has been killed already
             ref = ray.get(actor._rayrdma_ref.options(max_task_retries=-1).remote())
             if not no_restart:

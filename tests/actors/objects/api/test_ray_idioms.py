@@ -1,9 +1,11 @@
 """Ray's own idioms work unchanged: names, ``ray.kill``, ``current_actor``, and a caller that ends."""
 
 import asyncio
+import contextlib
 import gc
 import logging
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -287,3 +289,23 @@ def test_timeouts_and_failovers_work_while_the_clock_is_frozen(create):
         assert tally.add() == 1
         os.kill(leader, 9)
         assert tally.add() == 2
+
+
+def test_a_new_actor_replaces_the_silent_proxy_of_an_earlier_one(create):
+    class Named:
+        def __init__(self, label):
+            self.label = label
+
+        def get(self):
+            return self.label
+
+    old = create(Named, "old", name="silent", lifetime="detached")
+    pid = ray.get(ray.get_actor("silent").__ray_call__.remote(lambda _: os.getpid()))
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        old._info.stop()  # as when its ttl expires, which leaves the proxy to exit by itself
+        create(Named, "new", name="silent")
+        assert ray.get(ray.get_actor("silent").get.remote(), timeout=60) == "new"
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGCONT)
