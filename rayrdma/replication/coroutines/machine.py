@@ -454,6 +454,13 @@ class CoroutineMachine(ActorMachine):
         assert self.scheduler is not None
         loop, original = self.scheduler.loop, load_state(state, type(value))
         wrong = (families.keys() - loop.tasks.keys()) | tasks_with_other_timers(old.loop, loop)
+        # The changes before a wait are undone, so the code after it would miss an attribute that is new.
+        for name in sorted(getattr(value, "__dict__", {}).keys() - getattr(original, "__dict__", {}).keys()):
+            if not (wrong or name.startswith("_rayrdma") or name in self._cached_property_names):
+                raise UsageError(
+                    f"nothing was upgraded, because the new version creates the attribute {name} before a wait that "
+                    "has already begun; set it in __setstate__, or let the waiting calls and tasks finish"
+                )
         if not wrong and digest(value) != digest(original):
             wrong = self._undo_and_find_dependent_tasks(state)
             wrong = wrong if digest(value) == digest(original) else {*families}

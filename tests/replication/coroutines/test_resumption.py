@@ -83,3 +83,10 @@ def test_any_other_upgrade_resumes_the_task(old, new):
     upgrade(actor)
     actor.restore()
     check_ends_after(actor, 7)
+
+
+def test_an_upgrade_that_creates_an_attribute_before_the_wait_is_refused():
+    actor = waiting(WAIT, f"self.seen = [] | {WAIT} | self.seen.append(1)")
+    with pytest.raises(rayrdma.UsageError, match=r"^nothing was upgraded, .* the attribute seen before"):
+        upgrade(actor)
+    check_ends_after(actor, 7)
