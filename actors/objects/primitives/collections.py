@@ -13,7 +13,7 @@ from rayrdma.actors.objects.primitives.claims import Claim
 # Actors stored by earlier releases refer to the queue classes through this module, so it must keep exporting them.
 from rayrdma.actors.objects.primitives.queue_state import Items as Items
 from rayrdma.actors.objects.primitives.queues import Queue as Queue
-from rayrdma.replication.serde.script_classes import stored_key
+from rayrdma.replication.serde.script_keys import stored_key, stored_keys
 
 
 class Agreements:
@@ -87,6 +87,7 @@ class Count:
 
     def add(self, amount: int, once: Any) -> int:
         """Add ``amount`` and return the new total. If the key ``once`` is known, only return its first call's total."""
+        once = stored_key(self, once, self.counted, adds=True)
         if once is not None and once in self.counted:
             first_total = self.counted[once]
             return self.value if first_total is None else first_total
@@ -158,7 +159,7 @@ class Entries:
     @read
     def get(self, key: Any) -> Any:
         """Return the value of a key, or raise KeyError."""
-        return self.entries[stored_key(key, self.entries)]
+        return self.entries[stored_key(self, key, self.entries)]
 
     @read
     def copy(self) -> dict[Any, Any]:
@@ -172,16 +173,15 @@ class Entries:
 
     def update(self, entries: dict[Any, Any]) -> None:
         """Set all of the given entries."""
-        for key, value in entries.items():
-            self.entries[stored_key(key, self.entries)] = value
+        self.entries.update(zip(stored_keys(self, entries, self.entries, adds=True), entries.values(), strict=True))
 
     def setdefault(self, key: Any, value: Any) -> Any:
         """Return the value of a key, after setting it to ``value`` if the key was missing."""
-        return self.entries.setdefault(stored_key(key, self.entries), value)
+        return self.entries.setdefault(stored_key(self, key, self.entries, adds=True), value)
 
     def pop(self, key: Any) -> Any:
         """Remove a key and return its value, or raise KeyError."""
-        return self.entries.pop(stored_key(key, self.entries))
+        return self.entries.pop(stored_key(self, key, self.entries))
 
     def popitem(self) -> tuple[Any, Any]:
         """Remove and return the most recently inserted entry, or raise KeyError."""
@@ -189,7 +189,7 @@ class Entries:
 
     def delete(self, key: Any) -> None:
         """Remove a key without returning its value, which the caller may be unable to unpickle."""
-        del self.entries[stored_key(key, self.entries)]
+        del self.entries[stored_key(self, key, self.entries)]
 
     def put_back(self, key: Any, value: Any) -> None:
         """Undo `pop`, unless the key has been set again."""

@@ -20,7 +20,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.event_loop.origins import name_of
 from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.pickling import CloudPickler
-from rayrdma.replication.serde.script_classes import successor_of
+from rayrdma.replication.serde.script_classes import has_stable_id, successor_of
 from rayrdma.replication.serde.state import state_pieces
 
 
@@ -170,7 +170,18 @@ def _counterpart(named: dict[str, Any], kind: type) -> type:
     found = named.get(first)
     for name in others:
         found = getattr(found, name, None)
-    return found if isinstance(found, type) else kind
+    if not isinstance(found, type):
+        return kind
+    # Upgrades that a release has stored must replay as they ran, and their classes have random ids.
+    if issubclass(kind, tuple) and has_stable_id(found):
+        old_fields = getattr(kind, "_fields", ())
+        for position, field in enumerate(getattr(found, "_fields", ())):
+            if field in old_fields and old_fields.index(field) != position:
+                raise UsageError(
+                    f"{kind.__name__}.{field} has another position now, so it would get another field's value; keep "
+                    "the order of the fields, and add new ones at the end"
+                )
+    return found
 
 
 def missing_field_error(value: Any) -> str:

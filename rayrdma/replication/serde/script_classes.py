@@ -13,7 +13,7 @@ from __future__ import annotations
 import pickle
 import secrets
 import sys
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import Enum, Flag
 from functools import lru_cache, partial, reduce
@@ -34,26 +34,27 @@ CLASS_BY_VALUE = b"_make_skeleton_"
 SCRIPT_MODULES = "__main__", "__mp_main__"
 ID_PREFIX = "script"
 NAME_KEY_CHARS = len(ID_PREFIX) + 10
-"""The length of a *name key*: the start of an id, which depends only on the class's qualified name."""
+"""The length of a *name key*: the start of an id, which depends only on the class's name (see `_key_of_class`)."""
 _CACHES = frozenset({"__annotations__", "__annotations_cache__", "__annotate_func__", "__msgspec_cache__"})
 """The attributes that a class gets or loses while it is used or copied."""
 Table: TypeAlias = dict[str, list[type]]
 """The classes of a receiver by their name keys. The preferred one comes last."""
 
 
-def _is_of_script(cls: type) -> bool:
+def is_of_script(cls: type) -> bool:
+    """Return whether a class belongs to a script or a notebook, and is identified by its name."""
     # Each call of a function creates another class, which its name does not identify.
     return cls.__module__ in SCRIPT_MODULES and "<locals>" not in cls.__qualname__
 
 
 def assign_id(cls: type) -> None:
     """Give a script's class its id, unless it has one. Call this before cloudpickle would choose a random one."""
-    if _is_of_script(cls) and cls not in cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS:
+    if is_of_script(cls) and cls not in cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS:
         try:
             definition = digest(cls, _decompose)
         except Exception:  # it refers to a value that only cloudpickle can traverse; its name still identifies it
             definition = secrets.randbits(64)
-        class_id = f"{_key_of_name(cls.__qualname__)}{definition:016x}"
+        class_id = f"{_key_of_class(cls)}{definition:016x}"
         with cloudpickle._DYNAMIC_CLASS_TRACKER_LOCK:
             cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS[cls] = class_id
             cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID[class_id] = cls
@@ -63,13 +64,40 @@ def reduce_member(member: Enum) -> Any:
     """Reduce a member of a script's Enum to its name. Its value may be another member's in the receiver's version."""
     cls = type(member)
     assign_id(cls)
-    if not _id_of(cls).startswith(ID_PREFIX):  # upgrades that a release has stored must replay as they ran
+    if not has_stable_id(cls):  # upgrades that a release has stored must replay as they ran
         return NotImplemented
     if member._name_ in cls.__members__:
-        return getattr, (cls, member._name_)
+        return find_member, (cls, member._name_, member._value_, _member_names(cls))
     if isinstance(member, Flag) and (flags := [*member]) and reduce(or_, flags) == member:
         return reduce, (or_, flags)
     return NotImplemented
+
+
+@lru_cache(maxsize=256)
+def _member_names(cls: type[Enum]) -> tuple[str, ...]:
+    """Return the same tuple for each member, so that a pickle contains it only once."""
+    return tuple(cls.__members__)
+
+
+def find_member(cls: type[Enum], name: str, value: Any, senders_names: tuple[str, ...]) -> Enum:
+    """Return the member that stands for one of another version of an Enum. Stored pickles refer to this function."""
+    if name in cls.__members__:
+        return cls[name]
+    for member in cls.__members__.values():
+        if member._value_ == value and member._name_ not in senders_names:  # it has been renamed
+            return member
+    raise AttributeError(f"the receiver's version of {cls.__name__} has no member {name}, so add that member there")
+
+
+def convert_member(member: Enum, cls: Any) -> Any:
+    """Return the member of another version of a script's Enum that a pickle of ``member`` would load as."""
+    reduced = reduce_member(member)
+    if reduced is NotImplemented:
+        return cls(member._value_)
+    function, arguments = reduced
+    if function is find_member:
+        return find_member(cls, *arguments[1:])
+    return reduce(or_, [convert_member(flag, cls) for flag in arguments[1]])
 
 
 def _decompose(part: Any) -> tuple[str, Any]:
@@ -89,20 +117,31 @@ def _key_of_name(qualified_name: str) -> str:
     return f"{ID_PREFIX}{blake2b(qualified_name.encode()).hexdigest()}"[:NAME_KEY_CHARS]
 
 
+def _key_of_class(cls: type) -> str:
+    # A named tuple's values are positional, so one with other fields is another class.
+    fields = getattr(cls, "_fields", ()) if issubclass(cls, tuple) else ()
+    return _key_of_name(" ".join((cls.__qualname__, *map(str, fields))))
+
+
+def has_stable_id(cls: type) -> bool:
+    """Return whether a class has an id from `assign_id`. The classes that releases have stored have random ones."""
+    return _id_of(cls).startswith(ID_PREFIX)
+
+
 def _id_of(cls: type) -> str:
     return cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS.get(cls, "")  # type: ignore[no-any-return]
 
 
-def _name_key(cls: type) -> str:
+def name_key(cls: type) -> str:
     """Return a class's name key. A copy of a nested class has lost its qualified name, but not its id."""
     class_id = _id_of(cls)
-    return class_id[:NAME_KEY_CHARS] if class_id.startswith(ID_PREFIX) else _key_of_name(cls.__qualname__)
+    return class_id[:NAME_KEY_CHARS] if class_id.startswith(ID_PREFIX) else _key_of_class(cls)
 
 
 def _table(classes: Iterable[type]) -> Table:
     table: Table = {}
-    for cls in filter(_is_of_script, classes):
-        table.setdefault(_name_key(cls), []).append(cls)
+    for cls in filter(is_of_script, classes):
+        table.setdefault(name_key(cls), []).append(cls)
     return table
 
 
@@ -133,7 +172,7 @@ def _classes_of_caller() -> Table:
 def _defined_in(owner: Any, prefix: str) -> Iterator[type]:
     for name, value in [*vars(owner).items()]:
         cls = value if issubclass(type(value), type) else _decorated_class(value)
-        if cls is not None and cls.__qualname__ == f"{prefix}{name}" and _is_of_script(cls):
+        if cls is not None and cls.__qualname__ == f"{prefix}{name}" and is_of_script(cls):
             yield cls
             yield from _defined_in(cls, f"{cls.__qualname__}.")
 
@@ -146,32 +185,9 @@ def _decorated_class(value: Any) -> type | None:
 
 def successor_of(cls: type, kind: type) -> type | None:
     """Return the class of the same name that is shipped with the actor's class ``kind``, if there is one."""
-    candidates = _classes_of_actor(kind).get(_name_key(cls), []) if _is_of_script(cls) else []
-    if hasattr(cls, "_fields"):  # a factory may have given another named tuple the same name
-        candidates = [each for each in candidates if getattr(each, "_fields", None) == cls._fields]
+    candidates = _classes_of_actor(kind).get(name_key(cls), []) if is_of_script(cls) else []
     # Upgrades that a release has stored must replay as they ran, and their classes have random ids.
-    return next((each for each in reversed(candidates) if _id_of(each).startswith(ID_PREFIX)), None)
-
-
-def stored_key(key: Any, stored: Collection[Any]) -> Any:
-    """Return the stored key that equals ``key`` apart from an edit of its script's class, or else ``key``."""
-    cls = type(key)
-    if cls.__module__ not in SCRIPT_MODULES or key in stored:
-        return key
-    # Calls that a release has stored must replay as they ran, and their classes have random ids.
-    if not _id_of(cls).startswith(ID_PREFIX):
-        return key
-    loaded = [*cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS]
-    versions = {each for each in loaded if each is not cls and each.__name__ == cls.__name__}
-    if not versions:  # the usual case, which needs no search
-        return key
-    wanted = _content_of(key)
-    earlier = (each for each in stored if type(each) in versions)
-    return next((each for each in earlier if _content_of(each) == wanted), key)
-
-
-def _content_of(key: Any) -> object:
-    return key._name_ if isinstance(key, Enum) else digest(key)
+    return next((each for each in reversed(candidates) if has_stable_id(each)), None)
 
 
 class ReceivingUnpickler(pickle.Unpickler):
@@ -219,19 +235,12 @@ class ReceivingUnpickler(pickle.Unpickler):
             return None
         # Another script may use the name for something else.
         alike = [cls for cls in self._table.get(key, ()) if _base_names(cls) == _names(bases)]
-        if _names(bases) == ["tuple"]:  # a named tuple's values are positional, and a factory may reuse its name
-            alike = [cls for cls in alike if _has_id(cls, class_id)]
         if not alike:
             return None
         same = [cls for cls in alike if _id_of(cls) == class_id]
         own = (same or alike)[-1]
         self._own.add(own)
         return own
-
-
-def _has_id(cls: type, class_id: str) -> bool:
-    assign_id(cls)
-    return _id_of(cls) == class_id
 
 
 def _base_names(cls: type) -> list[str]:

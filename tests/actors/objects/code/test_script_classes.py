@@ -100,6 +100,72 @@ with SimulatedCluster() as cluster:
     table["row"] = (lambda: collections.namedtuple("Row", "city zip"))()("Rome", 100)
     assert table["row"].city == "Rome"
 """
+EDITS = """
+import dataclasses, enum, linecache, typing
+import pytest, rayrdma
+from rayrdma.testing import SimulatedCluster
+
+CELL = '''
+class Stage(enum.Enum): OPEN = 1; CANCELED = 2
+class Rights(enum.Flag): READ = 1; WRITE = 2
+class Level(enum.IntEnum): LOW = 1; HIGH = 2
+class Point(typing.NamedTuple): lat: int; lon: int
+
+@dataclasses.dataclass(frozen=True)
+class Key: stage: Stage
+
+class Box:
+    def keep(self, value): self.value = value
+    def holds_current_class(self): return isinstance(self.value, (Stage, Point))
+'''
+
+def run_cell(*edits):
+    source = CELL
+    for old, new in edits:
+        source = source.replace(old, new)
+    file = f"<cell {len(linecache.cache)}>"
+    linecache.cache[file] = len(source), None, source.splitlines(True), file
+    exec(compile(source, file, "exec"), globals())
+
+def keys():
+    return Stage(2), ("eu", Stage.OPEN), Key(Stage.OPEN), frozenset([Stage.OPEN]), Rights(3), Level.LOW
+
+with SimulatedCluster() as cluster:
+    run_cell()
+    table, counter = rayrdma.Dict("table"), rayrdma.Counter("counter")
+    box = rayrdma.replicated(Box).options(name="box").remote()
+    table.update(dict.fromkeys(keys(), Point(lat=1, lon=2)))
+    counter.add(once=Key(Stage.OPEN))
+    box.keep(Stage.CANCELED)
+
+    run_cell(("lat: int; lon: int", "lon: int; lat: int"))
+    assert table[Stage(2)].lat == 1
+
+    for more in "; NEW = 4", "; NEW = 4; NEWER = 8":
+        run_cell(("CANCELED", "CANCELLED"), ("= 2", f"= 2{more}"))
+        table.update(dict.fromkeys([*keys(), Stage.NEW], more))
+        cluster.restart()
+        assert len(table) == 7 and dict(table) == dict.fromkeys([*keys(), Stage.NEW], more)
+        assert counter.add(once=Key(Stage.OPEN)) == 1
+    with pytest.raises(AttributeError, match="Stage has no member NEW"):
+        box.keep(Stage.NEW)
+    box.upgrade(Box)
+    assert box.holds_current_class()
+
+    box.keep(Point(1, 2))
+    run_cell(("lat: int; lon: int", "lon: int; lat: int"))
+    with pytest.raises(rayrdma.UsageError, match="Point.lon has another position"):
+        box.upgrade(Box)
+
+    run_cell(("LOW = 1; HIGH = 2", "LOW = 2; HIGH = 3"), ("stage: Stage", "stage: Stage; zone: str = 'eu'"))
+    for key, cause in (Level.LOW, "Level.LOW has another value"), (Key(Stage.OPEN), "Key has other fields"):
+        with pytest.raises(rayrdma.UsageError, match=cause):
+            table.update({"first": 0, key: 0})
+    assert len(table) == 7
+    table.clear()
+    table[Key(Stage.OPEN)] = 1
+    assert table[Key(Stage.OPEN)] == 1
+"""
 ON_RAY = """
 import enum
 import ray, rayrdma
@@ -131,6 +197,10 @@ finally:
 @pytest.mark.parametrize("pool", ["", "pool"])
 def test_a_class_is_the_same_after_its_definition_has_run_again(pool):
     subprocess.run([sys.executable, "-c", PROGRAM, pool], check=True)
+
+
+def test_an_edit_is_followed_or_refused():
+    subprocess.run([sys.executable, "-c", EDITS], check=True)
 
 
 @pytest.mark.live
