@@ -11,13 +11,14 @@ Stored pickles refer to the two ``set_state_and_`` functions by name.
 
 from __future__ import annotations
 
-import dis
+import gc
 import pickle
 import sys
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from enum import Enum
 from functools import cache
-from types import BuiltinMethodType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any
 
 import cloudpickle
@@ -29,6 +30,7 @@ from rayrdma.replication.serde.refusals import LosesDetail, warn_safely
 from rayrdma.replication.serde.state_parts import LOCK_TYPES
 
 _SCALAR_TYPES = type(None), bool, int, float, str, bytes
+_UNCHANGING_TYPES = (*_SCALAR_TYPES, type, Enum, FunctionType, ModuleType)
 _EXPECTED = "digests of the rebuilt attributes"
 """A key among the attributes in a stored pickle, which is no attribute itself."""
 _TRUSTED_PACKAGES = "rayrdma", "ray", "builtins", "pandas"
@@ -66,29 +68,43 @@ def reduce_with_omitted(part: Any, is_array: bool = False) -> Any:
     if type(state) is dict or "__getstate__" in vars(kind):  # it omits attributes on purpose
         return reduced
     # A function may return an object that already exists, such as a logger, which must not be changed.
-    rebuilt = _rebuilt_attributes(part) if reduced[0] is kind else vars(part)
+    rebuilt = _rebuilt_attributes(part, reduced) if reduced[0] is kind else vars(part)
     attributes = _copyable(part, {name: value for name, value in vars(part).items() if name not in rebuilt})
     if rebuilt and not _is_of_library(_reducing_class(kind)):  # nobody can act on a warning about a library's caches
         attributes[_EXPECTED] = {name: _content_digest(value, part) for name, value in rebuilt.items()}
     return with_attributes(reduced, attributes, set_state_and_changed_attributes)
 
 
-def _rebuilt_attributes(part: Any) -> dict[str, Any]:
+def _rebuilt_attributes(part: Any, reduced: tuple[Any, ...]) -> dict[str, Any]:
     """Return the attributes that a copy gets from its constructor alone.
 
-    Those are the private attributes of the class that defines ``__reduce__``, and whatever may be linked with them.
+    Those are the private attributes of the class that defines ``__reduce__``, and any that share an object with them.
     """
-    known = _attributes_set_by(_reducing_class(type(part)))
-    own = {name: value for name, value in vars(part).items() if name in known}
-    rebuilt = {name: value for name, value in own.items() if name.startswith("_")}
-    if all(type(value) in _SCALAR_TYPES for value in rebuilt.values()):
-        return rebuilt
-    linkable = {id(value) for value in own.values() if type(value) not in _SCALAR_TYPES}
+    private = _private_names_of(_reducing_class(type(part)))
+    rebuilt = {name: value for name, value in vars(part).items() if name in private}
+    roots = {id(value): value for value in rebuilt.values() if not isinstance(value, _UNCHANGING_TYPES)}
+    internals = None
     for name, value in vars(part).items():
-        target = value.__self__ if type(value) in (MethodType, BuiltinMethodType) else value
-        if id(value) in linkable or id(target) in linkable:
+        if not roots or name in rebuilt or isinstance(value, _UNCHANGING_TYPES):
+            continue
+        reached = _reachable([value], ends={id(part), *roots})
+        if internals is None and reached.isdisjoint(roots):  # this search is slow, so a direct link avoids it
+            # What the constructor is given, such as a container's items, is not rebuilt.
+            given = _reachable(reduced[1:3], ends={id(part)})
+            internals = _reachable(roots.values(), ends={id(part)}) - given - {id(part)}
+        if not (reached.isdisjoint(roots) and reached.isdisjoint(internals or ())):
             rebuilt[name] = value
     return rebuilt
+
+
+def _reachable(values: Iterable[Any], ends: Collection[int]) -> set[int]:
+    """Return the ids of the mutable objects in some values, without looking into those whose ids are ``ends``."""
+    found: dict[int, Any] = {}
+    while values:
+        new = {id(each): each for each in values if id(each) not in found and not isinstance(each, _UNCHANGING_TYPES)}
+        found |= new
+        values = gc.get_referents(*(each for key, each in new.items() if key not in ends))
+    return {key for key, each in found.items() if type(each) not in (tuple, frozenset)}
 
 
 @cache
@@ -105,12 +121,8 @@ def _content_digest(value: Any, owner: Any) -> int:
 
 
 @cache
-def _attributes_set_by(author: type) -> frozenset[str]:
-    """Return the attributes that a class's methods assign, and the private ones that they use in any way."""
-    functions = (each for base in author.__mro__ for each in vars(base).values() if type(each) is FunctionType)
-    steps = [step for function in functions for step in dis.get_instructions(function)]
-    assigned = {step.argval for step in steps if step.opname == "STORE_ATTR"}
-    return frozenset(assigned | {name for name in names_used_by(author, *dir(author)) if name.startswith("_")})
+def _private_names_of(author: type) -> frozenset[str]:
+    return frozenset(name for name in names_used_by(author, *dir(author)) if name.startswith("_"))
 
 
 def _copyable(part: Any, attributes: dict[str, Any]) -> dict[str, Any]:

@@ -127,6 +127,28 @@ def test_restored_attributes_keep_their_links(items):
     assert copy.buffered.buffer == copy.index.log == copy.log == [*items, 2]
 
 
+class Rows:
+    def __init__(self):
+        self._rows, self.notes = {"a": []}, []
+
+    def __reduce__(self):
+        return type(self), ()
+
+
+class FirstRow(Rows):
+    def __init__(self):
+        super().__init__()
+        self.first, self.all = self._rows["a"], self._rows.values()
+
+
+def test_only_what_shares_an_object_with_a_private_attribute_is_rebuilt():
+    rows = FirstRow()
+    rows.notes.append("kept")
+    copy = copied(rows=rows).rows
+    copy.first.append(1)
+    assert (copy._rows, [*copy.all], copy.notes) == ({"a": [1]}, [[1]], ["kept"])
+
+
 class Quota:
     def __init__(self):
         self._used = 0
