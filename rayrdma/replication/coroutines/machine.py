@@ -456,7 +456,7 @@ class CoroutineMachine(ActorMachine):
         wrong = (families.keys() - loop.tasks.keys()) | tasks_with_other_timers(old.loop, loop)
         # The changes before a wait are undone, so the code after it would miss an attribute that is new.
         for name in sorted(getattr(value, "__dict__", {}).keys() - getattr(original, "__dict__", {}).keys()):
-            if not (wrong or name.startswith("_rayrdma") or name in self._cached_property_names):
+            if not (wrong or name.startswith("_rayrdma") or hasattr(type(value), name)):
                 raise UsageError(
                     f"nothing was upgraded, because the new version creates the attribute {name} before a wait that "
                     "has already begun; set it in __setstate__, or let the waiting calls and tasks finish"
