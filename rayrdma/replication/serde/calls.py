@@ -19,7 +19,7 @@ from rayrdma.model.regions import ENCODE, Record
 from rayrdma.model.source_location import protocol_source_location
 from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
 from rayrdma.replication.serde.payloads import mentions, ranges_without_payloads
-from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE
+from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, MissingMember
 from rayrdma.replication.serde.values import MSGPACK_TYPES, PICKLE_PREFIX, dump, load, load_received
 
 NO_ARGUMENTS = ENCODE(((), {}))
@@ -94,6 +94,8 @@ def unpack(answer: bytes, kind: type | None = None) -> Any:
     """
     try:
         value = load_received(answer, kind)
+    except MissingMember as error:
+        raise AttributeError(f"the call was executed, but its result cannot be loaded, because {error}") from None
     except Exception as error:
         raise load_error_type(error)(
             f"the call was executed, but this process cannot load its result: {error}; install the result's classes "

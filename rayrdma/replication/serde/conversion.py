@@ -20,7 +20,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.event_loop.origins import name_of
 from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.pickling import CloudPickler
-from rayrdma.replication.serde.script_classes import has_stable_id, successor_of
+from rayrdma.replication.serde.script_classes import has_stable_id, positional_fields, successor_of
 from rayrdma.replication.serde.state import state_pieces
 
 
@@ -173,15 +173,24 @@ def _counterpart(named: dict[str, Any], kind: type) -> type:
     if not isinstance(found, type):
         return kind
     # Upgrades that a release has stored must replay as they ran, and their classes have random ids.
-    if issubclass(kind, tuple) and has_stable_id(found):
-        old_fields = getattr(kind, "_fields", ())
-        for position, field in enumerate(getattr(found, "_fields", ())):
-            if field in old_fields and old_fields.index(field) != position:
-                raise UsageError(
-                    f"{kind.__name__}.{field} has another position now, so it would get another field's value; keep "
-                    "the order of the fields, and add new ones at the end"
-                )
+    if has_stable_id(found) and not _keeps_positions(kind, found):
+        raise UsageError(
+            f"{kind.__name__} is pickled without the names of its fields, so its instances do not fit the new "
+            "version; keep its fields, or give the new class another name and convert the instances in migrate"
+        )
     return found
+
+
+def _keeps_positions(old: type, new: type) -> bool:
+    """Return whether each value that is pickled by position reaches the same field, or one that has been renamed."""
+    old_fields = positional_fields(old)
+    new_fields = positional_fields(new)
+    if not new_fields:  # such a class may convert the old state in its own __setstate__
+        return True
+    required = len(new_fields) - len(getattr(new, "_field_defaults", ()))
+    if not required <= len(old_fields) <= len(new_fields):
+        return False
+    return all(old_fields.index(name) == position for position, name in enumerate(new_fields) if name in old_fields)
 
 
 def missing_field_error(value: Any) -> str:

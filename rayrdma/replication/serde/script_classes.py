@@ -41,6 +41,10 @@ Table: TypeAlias = dict[str, list[type]]
 """The classes of a receiver by their name keys. The preferred one comes last."""
 
 
+class MissingMember(AttributeError):
+    """A value has an Enum member that the receiver's version of the script lacks. The message has the remedy."""
+
+
 def is_of_script(cls: type) -> bool:
     """Return whether a class belongs to a script or a notebook, and is identified by its name."""
     # Each call of a function creates another class, which its name does not identify.
@@ -79,18 +83,32 @@ def _member_names(cls: type[Enum]) -> tuple[str, ...]:
     return tuple(cls.__members__)
 
 
+def _members_with_aliases(cls: type[Enum]) -> dict[str, Enum]:
+    # In cloudpickle's copy of an Enum, an alias is only a class attribute.
+    return {name: each for name, each in vars(cls).items() if type(each) is cls} | dict(cls.__members__)
+
+
 def find_member(cls: type[Enum], name: str, value: Any, senders_names: tuple[str, ...]) -> Enum:
     """Return the member that stands for one of another version of an Enum. Stored pickles refer to this function."""
-    if name in cls.__members__:
-        return cls[name]
-    for member in cls.__members__.values():
-        if member._value_ == value and member._name_ not in senders_names:  # it has been renamed
-            return member
-    raise AttributeError(f"the receiver's version of {cls.__name__} has no member {name}, so add that member there")
+    members = cls.__members__ if name in cls.__members__ else _members_with_aliases(cls)
+    if name in members:
+        return members[name]
+    # The member may have been renamed. An equal number is no sign of that, because auto() passes numbers on.
+    if not isinstance(value, int):
+        for member in cls.__members__.values():
+            if member._value_ == value and member._name_ not in senders_names:
+                return member
+    raise MissingMember(
+        f"the receiver's {cls.__name__} has no member {name}; upgrade the actor if that member is new, or keep it, "
+        "if necessary as an alias"
+    )
 
 
 def convert_member(member: Enum, cls: Any) -> Any:
-    """Return the member of another version of a script's Enum that a pickle of ``member`` would load as."""
+    """Return the member of another version of a script's Enum that stands for ``member``."""
+    for name, each in _members_with_aliases(type(member)).items():  # the other version may know it by an alias
+        if each is member and name in cls.__members__ and member._name_ not in cls.__members__:
+            return cls[name]
     reduced = reduce_member(member)
     if reduced is NotImplemented:
         return cls(member._value_)
@@ -117,10 +135,18 @@ def _key_of_name(qualified_name: str) -> str:
     return f"{ID_PREFIX}{blake2b(qualified_name.encode()).hexdigest()}"[:NAME_KEY_CHARS]
 
 
+def positional_fields(cls: type) -> tuple[str, ...]:
+    """Return a class's fields if its pickles omit their names, as for a named tuple or a frozen, slotted dataclass."""
+    if issubclass(cls, tuple):
+        return tuple(map(str, getattr(cls, "_fields", ())))
+    if getattr(cls.__getstate__, "__module__", None) == "dataclasses":
+        return tuple(getattr(cls, "__dataclass_fields__", ()))
+    return ()
+
+
 def _key_of_class(cls: type) -> str:
-    # A named tuple's values are positional, so one with other fields is another class.
-    fields = getattr(cls, "_fields", ()) if issubclass(cls, tuple) else ()
-    return _key_of_name(" ".join((cls.__qualname__, *map(str, fields))))
+    # With other positional fields, it has to be another class, or it would mix up the values.
+    return _key_of_name(" ".join((cls.__qualname__, *positional_fields(cls))))
 
 
 def has_stable_id(cls: type) -> bool:

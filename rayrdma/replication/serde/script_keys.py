@@ -10,18 +10,29 @@ from __future__ import annotations
 import pickle
 from collections.abc import Collection
 from contextlib import suppress
+from datetime import date
+from decimal import Decimal
 from enum import Enum
 from io import BytesIO
 from types import FunctionType
 from typing import Any
+from uuid import UUID
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.digest import MARSHAL_TYPES
-from rayrdma.replication.serde.script_classes import convert_member, has_stable_id, is_of_script, name_key
+from rayrdma.replication.serde.script_classes import (
+    SCRIPT_MODULES,
+    convert_member,
+    has_stable_id,
+    is_of_script,
+    name_key,
+    positional_fields,
+)
 
 CLASSES_ATTRIBUTE = "key_classes"
 """The attribute of a primitive's state that lists those classes, once a key has had one. Stored states contain it."""
+_COMMON_TYPES = MARSHAL_TYPES | {UUID, date, Decimal}
 _REMEDY = "undo that edit or use a new primitive, and prefer keys of built-in types"
 
 
@@ -60,7 +71,7 @@ class _Filler(pickle.Unpickler):
 
 def stored_key(owner: Any, key: Any, stored: Collection[Any], adds: bool = False) -> Any:
     """Do what `stored_keys` does, for one key."""
-    return key if type(key) in MARSHAL_TYPES else stored_keys(owner, (key,), stored, adds)[0]
+    return key if type(key) in _COMMON_TYPES else stored_keys(owner, (key,), stored, adds)[0]
 
 
 def stored_keys(owner: Any, keys: Collection[Any], stored: Collection[Any], adds: bool = False) -> list[Any]:
@@ -74,10 +85,10 @@ def stored_keys(owner: Any, keys: Collection[Any], stored: Collection[Any], adds
         UsageError: a key's class has been edited so that it cannot be compared with the stored keys.
     """
     converted = [*keys]
+    if _is_without_script_classes(converted):
+        return converted
     known = None
     for position, key in enumerate(converted):
-        if _is_builtin(key):
-            continue
         template = _Template(key)
         # Calls that a release has stored must replay as they ran, and their classes have random ids.
         if not any(map(has_stable_id, _script_classes_in(template.gaps))):
@@ -98,11 +109,20 @@ def _classes_of_keys(owner: Any, stored: Collection[Any]) -> list[type]:
     listed: list[type] | None = getattr(owner, CLASSES_ATTRIBUTE, None)
     if listed is not None and stored:  # a release kept no list, and an empty primitive accepts any edit
         return listed
-    return _script_classes_in([gap for key in stored if not _is_builtin(key) for gap in _Template(key).gaps])
+    if _is_without_script_classes([*stored]):
+        return []
+    return _script_classes_in([gap for key in stored for gap in _Template(key).gaps])
 
 
-def _is_builtin(key: Any) -> bool:
-    return type(key) in MARSHAL_TYPES or (type(key) is tuple and all(map(_is_builtin, key)))
+def _is_without_script_classes(keys: list[Any]) -> bool:
+    """Return True if a quick test shows that no key contains a class of a script."""
+    if _COMMON_TYPES.issuperset(map(type, keys)):
+        return True
+    try:
+        data = pickle.dumps(keys)
+    except Exception:  # a class that has arrived by value cannot be pickled by name
+        return False
+    return not any(module.encode() in data for module in SCRIPT_MODULES)
 
 
 def _definition_of(part: Any) -> Any:
@@ -119,7 +139,7 @@ def _counterparts(gap: Any, known: list[type]) -> list[Any]:
     cls = _definition_of(gap)
     if not (isinstance(cls, type) and is_of_script(cls)):
         return []
-    versions = [each for each in known if name_key(each) == name_key(cls)]
+    versions = [each for each in known if _are_versions(each, cls)]
     changes = [_breaking_change(each, cls) for each in versions]
     # The newest version decides, because a release may have stored versions that conflict with each other.
     if changes and changes[-1]:
@@ -134,10 +154,34 @@ def _counterparts(gap: Any, known: list[type]) -> list[Any]:
     return members
 
 
+def _are_versions(old: type, new: type) -> bool:
+    # Positional fields are part of a name key. Named tuples need no conversion, because they compare as tuples.
+    if (positional_fields(old) or positional_fields(new)) and not issubclass(new, tuple):
+        return old.__name__ == new.__name__
+    return name_key(old) == name_key(new)
+
+
+def _fields_of(cls: type) -> tuple[Any, ...]:
+    declared: Any = getattr(cls, "__dataclass_fields__", None) or getattr(cls, "model_fields", ())
+    return *declared, bool(getattr(cls, "__slots__", ()))
+
+
+def _equality_of(cls: type) -> tuple[Any, ...]:
+    """Return the code of a class's ``__eq__``, without its position in the file."""
+    code = getattr(cls.__eq__, "__code__", None)
+    if code is None:
+        return ()
+    return code.co_code, code.co_names, [each for each in code.co_consts if type(each) in MARSHAL_TYPES]
+
+
 def _breaking_change(old: type, new: type) -> str:
     """Return how an edit has changed which instances of a class are equal; empty if it has not."""
-    if [*getattr(old, "__dataclass_fields__", ())] != [*getattr(new, "__dataclass_fields__", ())]:
+    if old is new:
+        return ""
+    if _fields_of(old) != _fields_of(new):
         return f"{new.__name__} has other fields now"
+    if _equality_of(old) != _equality_of(new):
+        return f"{new.__name__} has another __eq__ now"
     # The members of such an Enum equal their values, and so also the other version's members with those values.
     if issubclass(old, Enum) and issubclass(new, Enum) and new.__eq__ is not object.__eq__:
         for name, member in new.__members__.items():

@@ -44,7 +44,7 @@ from rayrdma.replication.serde.calls import (
 from rayrdma.replication.serde.decimal_settings import ActorDecimals
 from rayrdma.replication.serde.digest import cached_property_names, decompose_part, digest
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES, mentions
-from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE
+from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, MissingMember
 from rayrdma.replication.serde.values import check_copyable, dump, load, load_received, load_snapshot
 from rayrdma.replication.state_machine.background_copy import Fork
 from rayrdma.replication.state_machine.context import enter_context, forbidden_call_error, leave_context
@@ -298,6 +298,8 @@ class ActorMachine:
                     f"this process cannot load the arguments of a call that was already executed: {error}; "
                     "reinstall the missing module or class"
                 ) from None
+            if isinstance(error, MissingMember):
+                raise AttributeError(f"the call was not executed, because {error}") from None
             raise load_error_type(error)(
                 f"the call was not executed, because the replicas cannot load its arguments: {error}; import their "
                 "classes in the module that defines the actor's class, and upgrade the actor"

@@ -106,13 +106,16 @@ import pytest, rayrdma
 from rayrdma.testing import SimulatedCluster
 
 CELL = '''
-class Stage(enum.Enum): OPEN = 1; CANCELED = 2
+class Stage(enum.Enum): CANCELED = 'c'; OPEN = 2
 class Rights(enum.Flag): READ = 1; WRITE = 2
 class Level(enum.IntEnum): LOW = 1; HIGH = 2
 class Point(typing.NamedTuple): lat: int; lon: int
 
 @dataclasses.dataclass(frozen=True)
 class Key: stage: Stage
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Place: lat: int; lon: int
 
 class Box:
     def keep(self, value): self.value = value
@@ -128,7 +131,7 @@ def run_cell(*edits):
     exec(compile(source, file, "exec"), globals())
 
 def keys():
-    return Stage(2), ("eu", Stage.OPEN), Key(Stage.OPEN), frozenset([Stage.OPEN]), Rights(3), Level.LOW
+    return Stage("c"), ("eu", Stage.OPEN), Key(Stage.OPEN), frozenset([Stage.OPEN]), Rights(3), Level.LOW
 
 with SimulatedCluster() as cluster:
     run_cell()
@@ -137,9 +140,20 @@ with SimulatedCluster() as cluster:
     table.update(dict.fromkeys(keys(), Point(lat=1, lon=2)))
     counter.add(once=Key(Stage.OPEN))
     box.keep(Stage.CANCELED)
+    table["place"] = Place(lat=1, lon=2)
 
     run_cell(("lat: int; lon: int", "lon: int; lat: int"))
-    assert table[Stage(2)].lat == 1
+    assert table[Stage("c")].lat == table.pop("place").lat == 1
+
+    run_cell(("OPEN", "PAID"), ("stage: Stage", "stage: Stage; __eq__ = lambda self, other: True"))
+    assert Stage.PAID not in table
+    with pytest.raises(AttributeError, match="Stage has no member OPEN"):
+        dict(table)
+    with pytest.raises(rayrdma.UsageError, match="Key has another __eq__"):
+        counter.add(once=Key(Stage.PAID))
+
+    run_cell(("OPEN = 2", "BEGUN = 2; OPEN = 2"))
+    assert ("eu", Stage.BEGUN) in table
 
     for more in "; NEW = 4", "; NEW = 4; NEWER = 8":
         run_cell(("CANCELED", "CANCELLED"), ("= 2", f"= 2{more}"))
@@ -152,9 +166,17 @@ with SimulatedCluster() as cluster:
     box.upgrade(Box)
     assert box.holds_current_class()
 
+    box.keep(Stage.OPEN)
+    run_cell(("OPEN = 2", "BEGUN = 2"))
+    with pytest.raises(Exception, match="Stage has no member OPEN; .* as an alias"):
+        box.upgrade(Box)
+    run_cell(("OPEN = 2", "BEGUN = 2; OPEN = 2"))
+    box.upgrade(Box)
+    assert box.holds_current_class()
+
     box.keep(Point(1, 2))
     run_cell(("lat: int; lon: int", "lon: int; lat: int"))
-    with pytest.raises(rayrdma.UsageError, match="Point.lon has another position"):
+    with pytest.raises(rayrdma.UsageError, match="Point is pickled without the names"):
         box.upgrade(Box)
 
     run_cell(("LOW = 1; HIGH = 2", "LOW = 2; HIGH = 3"), ("stage: Stage", "stage: Stage; zone: str = 'eu'"))
