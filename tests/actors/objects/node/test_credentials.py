@@ -47,6 +47,7 @@ def stored_bytes(uri: str) -> bytes:
 
 @pytest.mark.live
 @pytest.mark.skipif(not shutil.which("minio"), reason="needs minio, an S3 server")
+@pytest.mark.slow
 def test_a_secret_is_seen_nowhere_and_can_be_rotated(
     on_ray: str,
     server: Server,  # noqa: F811

@@ -86,6 +86,7 @@ def test_calls_wait_for_a_bucket_and_nothing_is_lost(on_ray: str, server: Server
     shop.stop()
 
 
+@pytest.mark.slow
 def test_a_pool_is_found_in_a_bucket_by_the_name_of_one_of_its_objects(on_ray: str, server: Server) -> None:
     uri = server.uri
     pooled = rayrdma.replicated(storage_path=uri, flush_seconds=0, shares="shops")(Shop)
