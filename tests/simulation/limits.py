@@ -47,6 +47,7 @@ GROUPS = {
     "checks and rollbacks": {
         "auditor.MAX_CALL_DIGEST_BYTES": (2_000, 1 << 16),
         "auditor.MAX_AUDITS_AT_ONCE": (1,),
+        "unit.COMMANDS_PER_CHECKPOINT": (2, 8),
         "unit.MIN_HISTORY_BYTES": (200, 2_000),
         "background_copy.MIN_BACKGROUND_BYTES": (2_000,),
         "tail.MIN_COMMANDS_PER_BASE": (16,),

@@ -11,7 +11,7 @@ from enum import Enum, auto
 
 from rayrdma.replication.consensus.interface import REFUSE, Call, StateTooLarge
 from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES, MethodInfo, Replaced, is_power_of_two, refusal
-from rayrdma.replication.serde.calls import NO_ARGUMENTS, largest_number, pack, raised_in
+from rayrdma.replication.serde.calls import NO_ARGUMENTS, error_in, largest_number, pack, raised_in
 
 MIN_RECHECK_NS = 250_000_000
 RECHECK_NS_PER_BYTE = 16_000
@@ -27,7 +27,7 @@ class Decision(Enum):
 
     SKIP = auto()
     MEASURE = auto()
-    """Measure the state, whose size is only an estimate, and decide again. If the result is the same, check."""
+    """The call may reach the limit, by an estimate of the size. Check it, unless a measurement rules that out."""
     CHECK = auto()
 
 
@@ -77,12 +77,13 @@ def require_room(result: bytes, size_before: int, size_after: int, limit: int) -
         raise refusal(StateTooLarge(size_after, limit))
 
 
-def record_check(info: MethodInfo, command: Call, growth_bytes: int, cost: int) -> None:
+def record_check(info: MethodInfo, command: Call, result: bytes, growth_bytes: int, cost: int) -> None:
     """Record that a call has passed its check, how much it has grown the state, and the new state's `copy_cost`."""
     _, arguments, moment = command
     # Assume at least 1 byte, because a method that doubles the state adds nothing while the state is empty.
     info.bytes_per_call = max(1, growth_bytes - len(arguments) + len(NO_ARGUMENTS))
-    info.number = max(info.number, 2 * largest_number(arguments))
+    if not error_in(result):  # a call that has rejected its number says nothing about smaller ones
+        info.number = max(info.number, 2 * largest_number(arguments))
     if moment.time_ns >= info.recheck_at_ns:
         info.recheck_at_ns = moment.time_ns + max(MIN_RECHECK_NS, RECHECK_NS_PER_BYTE * cost)
 

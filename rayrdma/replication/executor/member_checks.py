@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import UPGRADE, Call, CodeUnavailable, StateTooLarge
 from rayrdma.replication.executor import check_policy
-from rayrdma.replication.executor.check_policy import CHECK, MEASURE, SKIP
+from rayrdma.replication.executor.check_policy import CHECK, SKIP
 from rayrdma.replication.executor.commands import (
     MethodInfo,
     Replaced,
@@ -29,6 +29,7 @@ from rayrdma.replication.pools.member_table import (
     MAX_MEMBER_BYTES,
     MAX_OUTGROWN_BYTES,
     MISSING_IN_POOL_MARKER,
+    size_to_measure_at,
 )
 from rayrdma.replication.pools.members import Member
 from rayrdma.replication.pools.pool_machine import START_MOVE, TRANSACTION, Pool
@@ -136,12 +137,9 @@ class MemberChecks:
         assert member is not None
         info.count_call()
         decision = _decide(info, member, command)
-        if decision is MEASURE:
-            pool.pack(member)
-            decision = _decide(info, member, command)
         # With calls in ``since``, the state cannot be pickled. Only a call that repairs it passes its check.
         if decision is SKIP and not (by_state or full or record.since):
-            member.add_unsaved(info.bytes_per_call)
+            member.unsaved_bytes += info.bytes_per_call
             return None
         check_class = watch_class(member.use_modules(), info) if decision is CHECK else None
         return self._begin_check(info, member, command, check_class, full, limit)
@@ -176,7 +174,7 @@ class MemberChecks:
                 for each in saved.values():
                     pool.replace_record(each)
                 raise
-            check_policy.record_check(info, command, record.size - saved[origin].size, member.cost)
+            check_policy.record_check(info, command, result, record.size - saved[origin].size, member.cost)
 
         def trial(expected: StateDigester) -> bool:
             before = saved[origin]
@@ -226,7 +224,10 @@ def _decide(info: MethodInfo, member: Member, command: Call) -> check_policy.Dec
     record = member.record
     size = record.size + member.unsaved_bytes
     cost = member.cost + len(record.mail) + member.unsaved_bytes
-    return check_policy.decide(info, command, size, cost, record.state_bytes, MAX_MEMBER_BYTES)
+    # The estimate of a method's growth may come from other members, so leave a wide margin. The check that measures a
+    # member also corrects that estimate.
+    limit = min(record.state_bytes // 2, size_to_measure_at(record))
+    return check_policy.decide(info, command, size, cost, limit, MAX_MEMBER_BYTES)
 
 
 def _must_move(size: int, limit: int) -> bool:

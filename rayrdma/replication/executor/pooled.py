@@ -29,7 +29,7 @@ from rayrdma.replication.consensus.interface import (
 )
 from rayrdma.replication.consensus.sessions import replaced
 from rayrdma.replication.executor.auditor import Host
-from rayrdma.replication.executor.check_policy import needs_dry_run
+from rayrdma.replication.executor.check_policy import CHEAP_CHECK_BYTES, needs_dry_run
 from rayrdma.replication.executor.commands import (
     Actors,
     MethodInfo,
@@ -64,7 +64,6 @@ from rayrdma.replication.pools.pool_machine import (
 from rayrdma.replication.serde.calls import error_in, may_import, pack, pack_exception
 from rayrdma.replication.serde.digest import is_quick_to_digest
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.background_copy import copy_cost
 from rayrdma.replication.state_machine.methods import by_state_methods
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.replication.state_machine.outcomes import ReplayDiffers, call_name, method_names, read_outcomes
@@ -417,8 +416,8 @@ class PoolExecutor(Executor):
             return pack_exception(fatal_call_error(call_name(record.kind, called), reason, is_pooled=True))
         calls = self._read_counts[record.key + called] = self._read_counts.get(record.key + called, 0) + 1
         refused_before = pool.refused_reads
-        # The size is a lower bound of the cost, and much quicker to get.
-        is_dry_run = needs_dry_run(calls, record.size) and needs_dry_run(calls, copy_cost(record.state))
+        # A dry run counts towards the read's deadline, so a pool makes only cheap ones.
+        is_dry_run = needs_dry_run(calls, record.size) and record.size < CHEAP_CHECK_BYTES
         result = pool.read(method, arguments, is_dry_run)
         if self._step_down_error is not None:
             raise self._step_down_error

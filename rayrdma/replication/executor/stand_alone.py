@@ -362,7 +362,7 @@ class StandAloneExecutor(Executor):
             self._roll_back(before)
             raise
         self._saved = after if by_state else None
-        check_policy.record_check(info, command, after.size - before.size, self.size + self._instance_cost)
+        check_policy.record_check(info, command, result, after.size - before.size, self.size + self._instance_cost)
 
     def read(self, method: str, arguments: bytes) -> bytes:
         """Execute a read and return its result. Occasional dry runs check that the method changes nothing."""

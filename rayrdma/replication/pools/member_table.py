@@ -32,7 +32,7 @@ from rayrdma.replication.pools.members import (
 from rayrdma.replication.state_machine.actor_machine import lease_seconds_held
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outcomes import ReplayDiffers, call_name, read_outcomes
-from rayrdma.replication.state_machine.unit import call_weight
+from rayrdma.replication.state_machine.unit import MIN_HISTORY_BYTES, call_weight
 from rayrdma.replication.state_machine.verifier import Verifier
 
 CALL_DEADLINE_S = 2.0
@@ -222,7 +222,11 @@ class MemberTable(MemberGroup):
         self.record_command(member, moment.time_ns)
         member.unsaved_bytes += 1 + len(arguments)
         member.history.weight += call_weight(arguments, duration_ns)
-        if member.is_checkpoint_due:
+        if member.history.weight < MIN_HISTORY_BYTES:  # the common case
+            return
+        if member.record.size + member.unsaved_bytes > size_to_measure_at(member.record):
+            self.pack(member)
+        elif member.is_checkpoint_due:
             self.checkpoint(member)
 
     def record_command(self, member: Member, time: int) -> None:
@@ -289,7 +293,7 @@ class MemberTable(MemberGroup):
             raise
         finally:
             self.transaction = transaction
-        member.add_unsaved(deferred)
+        member.unsaved_bytes += deferred
         self.outbox_changes += deferred
         self.loaded[origin] = member
         self._index_outbox(origin, member.outbox)
@@ -396,6 +400,11 @@ class MemberTable(MemberGroup):
             if self.classes[record.key].ready_made and (member := self.load_member(record.origin)) is not None:
                 return lease_seconds_held(member.value, moment) <= 0
         return True
+
+
+def size_to_measure_at(record: MemberRecord) -> int:
+    """Return the estimated size at which a member is pickled, to find out whether it has outgrown its pool."""
+    return MAX_MEMBER_BYTES * 5 // 4 if record.size <= MAX_MEMBER_BYTES else 2 * record.size
 
 
 def run_deferred(member: Member) -> None:

@@ -94,11 +94,6 @@ class Member(ExecutionUnit):
         """Whether an exception may cause a rollback, which replays the calls since the last pickle."""
         return self.record.atomic or self.record.social
 
-    def add_unsaved(self, size: int) -> None:
-        """Record that the state may have grown by ``size`` bytes, which brings its next checkpoint closer."""
-        self.unsaved_bytes += size
-        self.history.weight += size
-
     def _load_version(self, version: bytes) -> type:
         return self.group.load((read_class(version) if version else self.pooled).code, True)
 
@@ -381,7 +376,7 @@ class MemberGroup(ABC):
             member.record.has_transacted |= len(participants) > 1
             member.outbox.post(member.outgoing, moment.time_ns)
             member.outgoing = []
-            member.add_unsaved(1)  # the record lacks the outbox
+            member.unsaved_bytes += 1  # the record lacks the outbox
             self.record_command(member, moment.time_ns)
 
     def roll_back(self) -> None:

@@ -8,10 +8,13 @@ from typing import Any
 from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
 from rayrdma.replication.serde.values import load_snapshot
 from rayrdma.replication.state_machine.history import History
-from rayrdma.replication.state_machine.unit import ExecutionUnit, call_weight
+from rayrdma.replication.state_machine.unit import COMMANDS_PER_CHECKPOINT, ExecutionUnit, call_weight
 
-MAX_UNFIT_HISTORY = 64
-"""How many calls a rollback replays at most if a method is unfit for replay. It repeats that method's effects."""
+MIN_AGE_NS = 1_000_000_000
+AGE_NS_PER_BYTE = 500
+"""A checkpoint is also due when the oldest kept command is older than both, or the newest is older than the first.
+An old command may not be repeatable.
+"""
 
 
 class AtomicMachine(ExecutionUnit):
@@ -52,20 +55,29 @@ class AtomicMachine(ExecutionUnit):
         # separate them, because a replay would restart that sequence in the middle.
         commands = self.history.commands
         if not (commands and commands[-1].moment == moment):
-            self._renew_checkpoint()
+            self._renew_checkpoint(moment.time_ns)
         began_ns = self.clock()
         result = super().call(method, arguments, moment)
         self.history.weight += call_weight(arguments, self.clock() - began_ns)
         return result
 
-    def _renew_checkpoint(self) -> None:
-        has_failed = not self.collect_checkpoint()
-        if has_failed or (len(self.history.commands) >= MAX_UNFIT_HISTORY and self.has_unfit_methods()):
+    def _renew_checkpoint(self, time_ns: int) -> None:
+        if not self.collect_checkpoint():
             self.forget_calls()
-        elif self.is_checkpoint_due:
-            self.forget_calls(may_fork=True)
+        elif len(self.history.commands) >= COMMANDS_PER_CHECKPOINT:
+            if self.has_unfit_methods():  # a rollback would repeat their effects
+                self.forget_calls()
+            elif self.is_checkpoint_due or self._has_old_commands(time_ns):
+                self.forget_calls(may_fork=True)
         if not self.checkpoint:
             self.set_checkpoint(self.pickled())
+
+    def _has_old_commands(self, time_ns: int) -> bool:
+        if self.history.pending is not None:
+            return False
+        commands = self.history.commands
+        max_age_ns = max(MIN_AGE_NS, len(self.checkpoint) * AGE_NS_PER_BYTE)
+        return time_ns - commands[0].moment.time_ns >= max_age_ns or time_ns - commands[-1].moment.time_ns >= MIN_AGE_NS
 
     def execute(self, method: str, arguments: bytes) -> bytes:
         """Call a method and return its packed result. If it raises, roll the state back and re-raise."""

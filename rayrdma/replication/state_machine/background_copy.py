@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from rayrdma.model.regions import Piece
 from rayrdma.replication.consensus.interface import BackgroundCall
+from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES, ranges_without_payloads
 from rayrdma.replication.serde.pickling import Pickler
 from rayrdma.replication.serde.state import state_pieces
 
@@ -20,6 +21,8 @@ MIN_BACKGROUND_BYTES = 1 << 20
 """The state size from which a fork takes less time than pickling."""
 INSTANCE_COST_BYTES = 256
 """The size of built-in values that takes as long to pickle as one instance of a class."""
+OBJECT_COST_BYTES = 16
+"""What any container or string costs besides its size."""
 Fork: TypeAlias = Callable[[Callable[[], Sequence[Piece]], int], BackgroundCall | None]
 """Starts a function on a frozen copy of the process, given the state's approximate size. Returns None if it cannot."""
 _HEADER_SIZE = struct.Struct("Q")
@@ -69,12 +72,16 @@ def begin_copy(
 def copy_cost(state: bytes) -> int:
     """Estimate the work of copying a pickled state, as the size of built-in values that takes as long.
 
-    The estimate counts the opcodes that create instances. The same bytes inside a value only add a little to it.
+    The estimate counts the opcodes that create objects. The same bytes inside a value only add a little to it.
     """
     if len(state) >= MIN_BACKGROUND_BYTES:  # it is costly in any case, and counting would read all of it
         return len(state)
-    instances = state.count(pickle.NEWOBJ + pickle.MEMOIZE) + state.count(pickle.REDUCE + pickle.MEMOIZE)
-    return len(state) + INSTANCE_COST_BYTES * instances
+    cost = len(state)
+    for span in ranges_without_payloads(state) if cost >= MIN_PAYLOAD_BYTES else [(0, cost)]:
+        cost += OBJECT_COST_BYTES * state.count(pickle.MEMOIZE, *span)
+        for opcode in pickle.NEWOBJ, pickle.REDUCE:
+            cost += INSTANCE_COST_BYTES * state.count(opcode + pickle.MEMOIZE, *span)
+    return cost
 
 
 def is_slow_to_pickle(value: Any, max_bytes: int = MIN_BACKGROUND_BYTES) -> bool:

@@ -26,6 +26,8 @@ PICKLE_NS_PER_BYTE = 20
 MIN_HISTORY_BYTES = 1 << 15
 MAX_HISTORY_BYTES = 32 << 20
 """A checkpoint is due when the history weighs as much as the state costs to copy, within these two bounds."""
+COMMANDS_PER_CHECKPOINT = 64
+"""How many commands share the price of a routine fork, unless they reach the upper bound."""
 
 
 class PastCall(NamedTuple):
@@ -52,12 +54,14 @@ class ExecutionUnit(ActorMachine, ABC):
         actor_id: the id of a pooled actor; empty for a stand-alone one.
         checkpoint: the pickled state before the calls in ``history``.
         cost: the `copy_cost` of the checkpoint.
+        can_fork: False once a background checkpoint has failed. Some states cannot be pickled in a fork.
         is_rolling_back: whether the running method is being replayed for a rollback.
     """
 
     actor_id = ""
     checkpoint = b""
     cost = 0
+    can_fork = True
     is_rolling_back = False
     history: History[PastCall]
 
@@ -86,6 +90,8 @@ class ExecutionUnit(ActorMachine, ABC):
         weight = self.history.weight
         if weight < MIN_HISTORY_BYTES or self.history.pending is not None:
             return False
+        if self.is_costly and len(self.history.commands) < COMMANDS_PER_CHECKPOINT:
+            return weight >= MAX_HISTORY_BYTES
         return weight >= min(self.cost, MAX_HISTORY_BYTES)
 
     def begin_checkpoint(self, fork: Fork) -> bool:
@@ -93,7 +99,8 @@ class ExecutionUnit(ActorMachine, ABC):
 
         If it succeeds, no rollback replays the calls so far.
         """
-        if not self.collect_checkpoint():  # the next fork would probably fail too
+        self.collect_checkpoint()  # if the new one fails, the one that has arrived is the next best
+        if not self.can_fork:
             return False
         copy = begin_copy(fork, lambda: (b"", self.pickled()), self.cost, len(self.history.commands))
         if copy is not None:
@@ -112,6 +119,8 @@ class ExecutionUnit(ActorMachine, ABC):
         if size:
             self.set_checkpoint(pending.state())
             self.history.inherit(history)
+        elif size == 0:
+            self.can_fork = False
         return size != 0
 
     def _wait_for(self, call: BackgroundCall) -> int:

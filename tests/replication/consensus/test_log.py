@@ -254,6 +254,6 @@ def test_a_method_that_leaves_what_can_not_be_copied_is_refused() -> None:
 @pytest.mark.slow
 def test_a_log_whose_state_can_not_be_copied_refuses_everything() -> None:
     """As soon as the ring is full; until then it goes on: the method did so only after it had been tried."""
-    last = answers(Shelf, [*[("lock", ("a",))] * 3, ("lock", ()), *[("lock", ("more",))] * 20]).answers[-1]
+    last = answers(Shelf, [*[("lock", ("a",))] * 4, ("lock", ()), *[("lock", ("more",))] * 20]).answers[-1]
     assert isinstance(last, RequestRefused)
     assert "cannot be copied to other replicas: cannot pickle '_thread._local' object" in last.why

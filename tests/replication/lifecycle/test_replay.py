@@ -172,7 +172,7 @@ def test_digests_stay_within_their_share_of_the_time():
     sessions = started(host=Host(clock=lambda: next(ticks) * step_ns))
     batches = executed(sessions, [("ignore", 0)] * 5_000, step_ns)
     digests = sum(bool(outcome.state) for batch in batches for outcome in batch.outcomes)
-    assert 45 <= digests <= 50, "a burst of 20, one in 200 after that, and a few with a trial"
+    assert 45 <= digests <= 52, "a burst of 20, one in 200 after that, and a few with a trial"
 
 
 def test_a_batch_without_outcomes_is_replayed_and_its_errors_are_listed():

@@ -327,7 +327,7 @@ def test_a_member_that_grows_by_its_arguments_is_not_pickled_far_beyond_the_limi
         led.call(origin, "update", {key: bytes(120_000)})
         if origin in led.pool.outgrown:  # the pool controller would freeze it now
             break
-    assert MAX_MEMBER_BYTES < max(pickles) < 2.1 * MAX_MEMBER_BYTES
+    assert MAX_MEMBER_BYTES < max(pickles) < 1.3 * MAX_MEMBER_BYTES
 
 
 def test_a_small_member_is_still_checked_after_a_large_argument_has_started_its_move(led):

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.state_machine import unit
+from rayrdma.replication.state_machine import atomic, unit
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.replication.state_machine.context import random
@@ -44,7 +44,7 @@ TRANSFERS = st.lists(st.tuples(NAMES, NAMES, st.integers(0, 8)), max_size=40)
 
 @pytest.fixture(autouse=True, scope="module")
 def few_are_kept() -> Iterator[None]:
-    with patch.object(unit, "MIN_HISTORY_BYTES", 3 * unit.CALL_WEIGHT_BYTES):
+    with patch.object(atomic, "COMMANDS_PER_CHECKPOINT", 3), patch.object(unit, "MIN_HISTORY_BYTES", 0):
         yield
 
 

@@ -9,7 +9,7 @@ import pytest
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.executor.check_policy import CHECK, MEASURE, SKIP, decide, needs_dry_run, record_check
 from rayrdma.replication.executor.commands import MethodInfo
-from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.serde.calls import pack, pack_exception
 from rayrdma.replication.state_machine.background_copy import INSTANCE_COST_BYTES, copy_cost
 
 KB, MB, SECOND = 1 << 10, 1 << 20, 10**9
@@ -52,9 +52,15 @@ def test_a_busy_method_is_checked_at_first_and_then_a_few_times_a_second():
         command = "add", pack((1,)), Moment(number * SECOND // 10_000, 1)
         info.count_call()
         if decide(info, command, KB, KB, MB, MB) is CHECK:
-            record_check(info, command, 0, KB)
+            record_check(info, command, b"", 0, KB)
             checked.append(number)
     assert checked == sorted([3, 2501, 5001, 7501, *(2**power for power in range(14))])
+
+
+def test_a_number_that_a_method_has_rejected_excuses_no_smaller_one():
+    info = method(**KNOWN)
+    record_check(info, ("add", pack((10**10,)), Moment(1, 1)), pack_exception(ValueError()), 0, KB)
+    assert decide(info, ("add", pack((10**8,)), Moment(2, 2)), KB, KB, MB, MB) is CHECK
 
 
 @pytest.mark.parametrize(("cost", "calls"), [(KB, [1, 2, 4, 8]), (500 * KB, [1]), (MB, [])])
@@ -68,5 +74,6 @@ class Row:
 
 def test_the_cost_counts_instances_and_hardly_any_data():
     state = pickle.dumps([(Row(), Fraction(number)) for number in range(50)], 5)
-    assert copy_cost(state) == len(state) + 100 * INSTANCE_COST_BYTES
-    assert copy_cost(pickle.dumps(random.Random(0).randbytes(500 * KB), 5)) < 510 * KB
+    assert copy_cost(state) == pytest.approx(100 * INSTANCE_COST_BYTES, rel=0.25)
+    assert copy_cost(pickle.dumps([{} for _ in range(80_000)], 5)) > MB
+    assert copy_cost(pickle.dumps(random.Random(0).randbytes(500 * KB), 5)) < 501 * KB

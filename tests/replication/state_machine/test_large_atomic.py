@@ -13,8 +13,8 @@ from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.deferred_digest import DeferredDigest
 from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine import unit
-from rayrdma.replication.state_machine.atomic import MAX_UNFIT_HISTORY, AtomicMachine
+from rayrdma.replication.state_machine import atomic, unit
+from rayrdma.replication.state_machine.atomic import COMMANDS_PER_CHECKPOINT, AtomicMachine
 from tests.mutation import rejecting_missing_names
 from tests.replication.forks import Ballast, Forks
 from tests.simulation.mutants.mutant import Mutant
@@ -22,7 +22,6 @@ from tests.simulation.test_execution_rules import install
 
 pytestmark = [pytest.mark.live, pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")]
 OUTSIDE = count()
-COMMANDS_PER_CHECKPOINT = 64
 ARGUMENT = bytes(1 << 14)
 """Large enough to make a checkpoint due every `COMMANDS_PER_CHECKPOINT` calls."""
 
@@ -85,17 +84,37 @@ def test_only_slow_calls_get_frequent_checkpoints(call_ns, checkpoints):
     assert forks.count == checkpoints
 
 
+@pytest.mark.parametrize("is_idle", [False, True])
+def test_no_rollback_replays_many_old_calls(monkeypatch, is_idle):
+    if is_idle:  # then the size of the state does not matter
+        monkeypatch.setattr(atomic, "AGE_NS_PER_BYTE", 10**6)
+    (replica := Replica(Forks())).call("draw")
+    replica.call("add", times=COMMANDS_PER_CHECKPOINT - 1, time_ns=1 if is_idle else 2 * atomic.MIN_AGE_NS)
+    drawn = replica.machine.value.drawn
+    with pytest.raises(KeyError):
+        replica.call("fail", time_ns=2 * atomic.MIN_AGE_NS)
+    assert replica.machine.value.drawn == drawn
+
+
+def test_after_one_failed_fork_every_checkpoint_is_taken_in_the_foreground():
+    (replica := Replica(Forks(failure="failed child"))).begin_digest()
+    replica.call("add", times=10)
+    replica.call("draw")
+    replica.begin_digest()
+    replica.check_rollback()
+
+
 def test_a_rollback_repeats_few_calls_if_a_method_is_unfit_for_replay():
     (replica := Replica(Forks())).executor.findings["Ledger.add"] = "writes a file"
     replica.call("add", times=300)
-    assert len(replica.machine.history.commands) <= MAX_UNFIT_HISTORY
+    assert len(replica.machine.history.commands) <= COMMANDS_PER_CHECKPOINT
 
 
 @pytest.mark.slow
 def test_calls_wait_for_a_checkpoint_that_they_have_outrun(monkeypatch):
     monkeypatch.setattr(unit, "MAX_HISTORY_BYTES", 10 * len(ARGUMENT))
     (replica := Replica(Forks(math.inf))).call("add", ARGUMENT, times=300)
-    assert len(replica.machine.history.commands) <= 40
+    assert len(replica.machine.history.commands) <= COMMANDS_PER_CHECKPOINT + 20
 
 
 @pytest.mark.slow
