@@ -183,7 +183,10 @@ def test_async_calls_continue_after_the_log_has_refused_everything(journal: Any)
         journal._log.refusing = True
         for error in await asyncio.gather(*map(journal.add.call_async, "abc"), return_exceptions=True):
             assert isinstance(error, UsageError)
-        await journal.get.call_async()  # its response follows the refusals of the no-ops
+        # This response follows the refusals of the no-ops. If they are still in flight, the read is refused with them.
+        with contextlib.suppress(UsageError):
+            await journal.get.call_async()
+        assert await journal.get.call_async() == ["first"]
         journal._log.refusing = False
         assert await journal.add.call_async("later") == ["first", "later"]
 
