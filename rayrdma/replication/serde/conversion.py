@@ -20,7 +20,13 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.event_loop.origins import name_of
 from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.pickling import CloudPickler
-from rayrdma.replication.serde.script_classes import has_stable_id, positional_fields, successor_of
+from rayrdma.replication.serde.script_classes import (
+    find_member,
+    find_upgraded_member,
+    has_stable_id,
+    positional_fields,
+    successor_of,
+)
 from rayrdma.replication.serde.state import state_pieces
 
 
@@ -115,7 +121,11 @@ class _Writer(CloudPickler):
 
     def reducer_override(self, part: Any) -> Any:
         if not isinstance(part, type) or (part is not self.classes[0] and is_importable(part)):
-            return super().reducer_override(part)
+            reduced = super().reducer_override(part)
+            if type(reduced) is tuple and reduced[0] is find_member:
+                values = {name: member._value_ for name, member in type(part).__members__.items()}
+                return find_upgraded_member, (type(part), part._name_, values)
+            return reduced
         if part not in self.classes:
             self.classes.append(part)
         return _class, (self.classes.index(part),)

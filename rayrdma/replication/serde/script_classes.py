@@ -104,6 +104,19 @@ def find_member(cls: type[Enum], name: str, value: Any, senders_names: tuple[str
     )
 
 
+def find_upgraded_member(cls: type[Enum], name: str, old_values: dict[str, Any]) -> Enum:
+    """Do what `find_member` does, for an upgrade, which also follows a renamed member by its number."""
+    members = _members_with_aliases(cls)
+    value = old_values[name]
+    if name not in members and isinstance(value, int):
+        # If auto() has passed the number on, it has changed the value of another member too.
+        keeps_values = all(members[each]._value_ == old for each, old in old_values.items() if each in members)
+        renamed = [each for each in members.values() if each._value_ == value]
+        if keeps_values and renamed:
+            return renamed[0]
+    return find_member(cls, name, value, tuple(old_values))
+
+
 def convert_member(member: Enum, cls: Any) -> Any:
     """Return the member of another version of a script's Enum that stands for ``member``."""
     for name, each in _members_with_aliases(type(member)).items():  # the other version may know it by an alias
