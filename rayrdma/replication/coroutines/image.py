@@ -161,6 +161,11 @@ def undo_changes(value: Any, original: Any) -> list[Any]:
     return given_up
 
 
+def attribute_digests(actor: Any) -> dict[str, int | None]:
+    """Return the digest of each attribute of an instance, or None for one that `undo_changes` would leave alone."""
+    return {name: _plain_digest(each, actor) for name, each in getattr(actor, "__dict__", {}).items()}
+
+
 def _plain_digest(attribute: Any, actor: Any) -> int | None:
     """Return an attribute's digest, or None if it leads to anything of asyncio's or back to the actor."""
 

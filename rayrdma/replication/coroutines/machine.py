@@ -35,6 +35,7 @@ from rayrdma.replication.coroutines.comparison import fingerprint, is_quick_to_c
 from rayrdma.replication.coroutines.image import (
     Image,
     LoopRecord,
+    attribute_digests,
     read_image,
     record_loop,
     run_again,
@@ -42,7 +43,7 @@ from rayrdma.replication.coroutines.image import (
     with_origins,
 )
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY, Tick, read_tick
-from rayrdma.replication.coroutines.resumption import tasks_with_other_timers
+from rayrdma.replication.coroutines.resumption import check_same_changes, tasks_with_other_timers
 from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
 from rayrdma.replication.coroutines.tail import Tail
 from rayrdma.replication.coroutines.validation import can_restart, validate
@@ -441,29 +442,38 @@ class CoroutineMachine(ActorMachine):
         if trial and roots:
             try:
                 self._load_version(version)
-                return target._try_roots(value, scheduler)
+                return target._try_roots(value, scheduler, partial(self._digests_after_old_code, roots, version))
             finally:
                 target.close()
                 self._load_version(self.version)
         return value
 
-    def _try_roots(self, value: Any, old: Scheduler) -> Any:
+    def _digests_after_old_code(self, roots: Sequence[Task], version: bytes) -> dict[str, int | None]:
+        """Run the roots again on a copy, in the current code. Return the `attribute_digests` of that copy's upgrade."""
+        self._load_version(self.version)
+        try:
+            with closing(CoroutineMachine(None, self.is_interruptible)) as copy:
+                copy.install(self._capture(roots))
+                assert copy.scheduler is not None
+                wrap = with_origins(copy.value, [family[0] for family in copy.scheduler.roots().values()])
+                converted = convert_state(copy, self._load_version, self.version, version, False, wrap)
+        finally:
+            self._load_version(version)
+        return attribute_digests(converted)
+
+    def _try_roots(self, value: Any, old: Scheduler, after_old_code: Callable[[], dict[str, int | None]]) -> Any:
         """Run the roots of ``old`` on an upgraded state. Check that they wait as before, and return its copy."""
         families, state = old.roots(), pack_state(value)
         self._set_state(value, b"")
         assert self.scheduler is not None
         loop, original = self.scheduler.loop, load_state(state, type(value))
         wrong = (families.keys() - loop.tasks.keys()) | tasks_with_other_timers(old.loop, loop)
-        # The changes before a wait are undone, so the code after it would miss an attribute that is new.
-        for name in sorted(getattr(value, "__dict__", {}).keys() - getattr(original, "__dict__", {}).keys()):
-            if not (wrong or name.startswith("_rayrdma") or hasattr(type(value), name)):
-                raise UsageError(
-                    f"nothing was upgraded, because the new version creates the attribute {name} before a wait that "
-                    "has already begun; set it in __setstate__, or let the waiting calls and tasks finish"
-                )
         if not wrong and digest(value) != digest(original):
+            after_new_code = attribute_digests(value)
             wrong = self._undo_and_find_dependent_tasks(state)
             wrong = wrong if digest(value) == digest(original) else {*families}
+            if not wrong:
+                check_same_changes(value, loop, after_new_code, after_old_code)
         if wrong:
             # No family has the task if only the new code has created it.
             blamed = [family for family in families.values() if any(task.number in wrong for task in family)]

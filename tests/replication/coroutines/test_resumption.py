@@ -1,6 +1,7 @@
 """An upgrade resumes a waiting task correctly, or is refused and changes nothing."""
 
 import asyncio
+from contextlib import contextmanager
 
 import pytest
 
@@ -15,6 +16,7 @@ def version(body):
 class Jobs:
     def __init__(self):
         self.jobs, self.tickets, self.go = {"a": {"state": "waiting", "tries": 0}}, 0, asyncio.Event()
+        self.stats = {"runs": {}}
 
     async def begin(self):
         self.task = asyncio.create_task(self.run())
@@ -22,12 +24,21 @@ class Jobs:
     async def approve(self):
         self.go.set()
 
+    def leave(self):
+        self.tickets -= 1
+
+    @contextmanager
+    def counted(self):
+        self.tickets += 1
+        yield
+        self.leave()
+
     async def run(self):
         job = self.jobs["a"]
         BODY
         job["state"] = "done"
 """
-    namespace = {"asyncio": asyncio, "__name__": __name__}
+    namespace = {"asyncio": asyncio, "contextmanager": contextmanager, "__name__": __name__}
     exec(source.replace("BODY", "\n        ".join(body.split(" | "))), namespace)
     return namespace["Jobs"]
 
@@ -48,6 +59,7 @@ def check_ends_after(actor, seconds):
 
 
 WAIT, SLEEP, LIMITED = "await self.go.wait()", "await asyncio.sleep(12)", "await asyncio.wait_for(self.go.wait(), 3600)"
+COUNTED = f"self.tickets += 1 | {WAIT} | self.tickets -= 1"
 
 
 @pytest.mark.parametrize(
@@ -75,6 +87,9 @@ def test_an_upgrade_that_changes_what_a_task_does_before_its_wait_is_refused(old
         pytest.param(SLEEP, f"{SLEEP} | await asyncio.sleep(0.1)", id="a pause after the wait"),
         pytest.param(WAIT, f"await asyncio.sleep(0.1) | {WAIT}", id="a pause that has passed"),
         pytest.param(WAIT, f"self.tickets += 1 | {WAIT}", id="a counter that no variable depends on"),
+        pytest.param(COUNTED, COUNTED, id="a count that both versions keep"),
+        pytest.param(COUNTED, f"with self.counted(): {WAIT}", id="the same count in other words"),
+        pytest.param(WAIT, f"self.tickets = 1 | {WAIT} | self.tickets = 0", id="a value that is only overwritten"),
         pytest.param(LIMITED, WAIT, id="no limit any more"),
     ],
 )
@@ -85,8 +100,19 @@ def test_any_other_upgrade_resumes_the_task(old, new):
     check_ends_after(actor, 7)
 
 
-def test_an_upgrade_that_creates_an_attribute_before_the_wait_is_refused():
-    actor = waiting(WAIT, f"self.seen = [] | {WAIT} | self.seen.append(1)")
-    with pytest.raises(rayrdma.UsageError, match=r"^nothing was upgraded, .* the attribute seen before"):
+@pytest.mark.parametrize(
+    ("old", "new", "name"),
+    [
+        pytest.param(WAIT, f"self.seen = [] | {WAIT} | self.seen.append(1)", "seen", id="an attribute"),
+        pytest.param(WAIT, f"self.stats['runs'][1] = 0 | {WAIT} | self.stats['runs'][1] += 1", "stats", id="a key"),
+        pytest.param(WAIT, COUNTED, "tickets", id="a count"),
+        pytest.param(COUNTED, COUNTED.replace("1", "2"), "tickets", id="another amount"),
+        pytest.param(WAIT, f"self.tickets += 1 | try: {WAIT} | finally: self.leave()", "tickets", id="a method"),
+        pytest.param(WAIT, f"with self.counted(): {WAIT}", "tickets", id="a with block"),
+    ],
+)
+def test_an_upgrade_is_refused_if_a_task_would_miss_a_new_change(old, new, name):
+    actor = waiting(old, new)
+    with pytest.raises(rayrdma.UsageError, match=rf"^nothing was upgraded, .* the attribute {name} before"):
         upgrade(actor)
     check_ends_after(actor, 7)
