@@ -4,7 +4,8 @@ An array or a data frame reduces itself to its content, and so loses the attribu
 added. A class that reduces itself to a call of its constructor loses whatever has changed since.
 
 The parts that such a constructor builds may refer to each other, so a copy never replaces only some of them. If they
-turn out to differ from the original's, loading the copy warns, with the attribute's name.
+turn out to differ from the original's, it replaces them all. That is wrong for parts that are tied to their process,
+such as a connection and its flags, so loading such a copy warns instead, with the attribute's name.
 
 Stored pickles refer to the two ``set_state_and_`` functions by name.
 """
@@ -13,7 +14,6 @@ from __future__ import annotations
 
 import gc
 import pickle
-import sys
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from enum import Enum
@@ -26,13 +26,15 @@ import cloudpickle
 from rayrdma.replication.serde.definitions import names_used_by
 from rayrdma.replication.serde.digest import decompose_part, digest, is_buffer
 from rayrdma.replication.serde.pickling import CloudPickler
+from rayrdma.replication.serde.plain_data import holds_plain_data, is_of_library
 from rayrdma.replication.serde.refusals import LosesDetail, warn_safely
 from rayrdma.replication.serde.state_parts import LOCK_TYPES
 
 _SCALAR_TYPES = type(None), bool, int, float, str, bytes
 _UNCHANGING_TYPES = (*_SCALAR_TYPES, type, Enum, FunctionType, ModuleType)
 _EXPECTED = "digests of the rebuilt attributes"
-"""A key among the attributes in a stored pickle, which is no attribute itself."""
+_ORIGINALS = "originals of the rebuilt attributes"
+"""Two keys among the attributes in a stored pickle, which are no attributes themselves."""
 _TRUSTED_PACKAGES = "rayrdma", "ray", "builtins", "pandas"
 """The packages whose own classes omit only what their copies recreate."""
 
@@ -70,8 +72,11 @@ def reduce_with_omitted(part: Any, is_array: bool = False) -> Any:
     # A function may return an object that already exists, such as a logger, which must not be changed.
     rebuilt = _rebuilt_attributes(part, reduced) if reduced[0] is kind else vars(part)
     attributes = _copyable(part, {name: value for name, value in vars(part).items() if name not in rebuilt})
-    if rebuilt and not _is_of_library(_reducing_class(kind)):  # nobody can act on a warning about a library's caches
-        attributes[_EXPECTED] = {name: _content_digest(value, part) for name, value in rebuilt.items()}
+    if rebuilt and not is_of_library(_reducing_class(kind)):  # nobody can act on a warning about a library's caches
+        if reduced[0] is kind and holds_plain_data(part, rebuilt):
+            attributes[_ORIGINALS] = rebuilt
+        else:
+            attributes[_EXPECTED] = {name: _content_digest(value, part) for name, value in rebuilt.items()}
     return with_attributes(reduced, attributes, set_state_and_changed_attributes)
 
 
@@ -105,12 +110,6 @@ def _reachable(values: Iterable[Any], ends: Collection[int]) -> set[int]:
         found |= new
         values = gc.get_referents(*(each for key, each in new.items() if key not in ends))
     return {key for key, each in found.items() if type(each) not in (tuple, frozenset)}
-
-
-@cache
-def _is_of_library(kind: type) -> bool:
-    file = getattr(sys.modules.get(kind.__module__), "__file__", None) or ""
-    return "-packages/" in file or kind.__module__.partition(".")[0] in sys.stdlib_module_names
 
 
 def _content_digest(value: Any, owner: Any) -> int:
@@ -171,15 +170,34 @@ def with_attributes(reduced: tuple[Any, ...], attributes: dict[str, Any], setter
 
 
 def set_state_and_changed_attributes(part: Any, both: tuple[Any, dict[str, Any]]) -> None:
-    """Do what `set_state_and_attributes` does, and warn of each other attribute that differs from the original's."""
+    """Do what `set_state_and_attributes` does, and repair or report what the constructor has got wrong."""
     expected = both[1].pop(_EXPECTED, {})
+    originals = both[1].pop(_ORIGINALS, {})
     set_state_and_attributes(part, both)
+    # Equal attributes stay, because the constructor may have taken them from a global, which a copy would not be.
+    if originals and not _has_attributes(part, originals):
+        vars(part).update(originals)
     for name, original in expected.items():
         if original and _content_digest(vars(part).get(name), part) != original:
             warn_safely(
                 f"{type(part).__name__}.{name} is not copied faithfully, because __reduce__ omits it, so a restart "
                 "resets it; return it from __reduce__, or define __getstate__ if that is intended"
             )
+
+
+def _has_attributes(part: Any, attributes: dict[str, Any]) -> bool:
+    """Return whether an instance has attributes that equal these."""
+
+    def open_part(inner: Any) -> tuple[str, Any]:
+        if inner is part:
+            return "omitted", []
+        kind: type = type(inner)
+        tag, content = decompose_part(inner)
+        return tag, [*content, vars(inner)] if may_omit_attributes(kind) else content
+
+    with suppress(Exception):  # one is missing, or is part of a cycle that is still being loaded
+        return digest({name: vars(part)[name] for name in attributes}, open_part) == digest(attributes, open_part)
+    return False
 
 
 def set_state_and_attributes(part: Any, both: tuple[Any, dict[str, Any]]) -> None:

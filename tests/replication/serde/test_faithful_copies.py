@@ -8,6 +8,7 @@ import tempfile
 import types
 import warnings
 import weakref
+from decimal import Decimal
 from multiprocessing.shared_memory import SharedMemory
 
 import numpy as np
@@ -15,6 +16,7 @@ import pandas as pd
 import pytest
 
 import rayrdma
+from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.instance import load_state, pack_initial_state, pack_state
 from rayrdma.replication.serde.outside_resources import tolerating_resources
 from rayrdma.testing import SimulatedCluster
@@ -157,11 +159,33 @@ class Quota:
         return Quota, ()
 
 
-def test_a_private_attribute_that_a_copy_resets_is_named():
-    quota = copied(quota=Quota()).quota
-    quota._used += 1
-    with pytest.warns(UserWarning, match=r"^Quota\._used is not copied faithfully.*; return it from __reduce__"):
-        copied(quota=quota)
+@pytest.mark.parametrize("used", [1, {"a": [Holder(n=1)]}, np.ones(2), Decimal(1)])
+def test_a_private_attribute_that_has_changed_is_kept(used):
+    quota = Quota()
+    quota._used = used
+    assert digest(copied(quota=quota).quota._used) == digest(used)
+
+
+def test_changed_private_attributes_keep_their_links():
+    rows = FirstRow()
+    rows.first.append(1)
+    copy = copied(rows=rows).rows
+    copy.first.append(2)
+    assert (copy._rows, [*copy.all]) == ({"a": [1, 2]}, [[1, 2]])
+
+
+class Addressed:
+    def __init__(self):
+        self._address = id(self)
+
+    def __reduce__(self):
+        return Addressed, ()
+
+
+def test_a_private_attribute_that_is_tied_to_its_process_is_rebuilt_and_named():
+    with pytest.warns(UserWarning, match=r"^Addressed\._address is not copied faithfully.*; return it from __reduce__"):
+        copy = copied(value=Addressed()).value
+    assert copy._address == id(copy)
 
 
 def test_an_attribute_that_no_copy_can_have_is_refused():
