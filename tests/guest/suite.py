@@ -32,7 +32,7 @@ ESSENTIAL = [
     *_files("parity", "values", "permission", "failures", "races"),
     "tests/verbs/test_races.py::test_a_race_tells_when_a_revocation_is_none",
     "tests/verbs/test_races.py::test_no_write_lands_after_its_revocation[1000]",
-    *_files("verbs", "torn", "keys", "device"),
+    *_files("verbs", "torn", "keys", "device", "transport_choice"),
     "tests/verbs/test_durable.py::test_the_connection_test_can_be_repeated",
     "tests/verbs/test_durable.py::test_the_connection_test_rejects_a_device_that_accepts_a_revoked_write",
     "tests/verbs/test_stopped.py::test_a_write_in_flight_to_a_memory_that_is_killed_becomes_unknown[slots-1-REGISTRATION]",
