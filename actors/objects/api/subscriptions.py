@@ -18,11 +18,10 @@ import msgspec
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.loop_thread import LoopThread
-from rayrdma.actors.objects.common.threads import exit_as_error
+from rayrdma.actors.objects.common.threads import exit_as_error, prepare_for_shutdown
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, is_final, resolve
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import MOVE_POLL_INTERVAL_S, require_here
-from rayrdma.actors.ray_support.ray_private import never_start_ray
 from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.waits import WaitCall, digest_of
 from rayrdma.replication.pools.member_table import NotHere
@@ -70,7 +69,7 @@ class ChangeWatch:
 
     async def run(self) -> None:
         """Pass each new result to the callback, until the task is cancelled or the actor is gone."""
-        never_start_ray()
+        prepare_for_shutdown()
         try:
             while (response := await self._next()) is not None:
                 self._call = msgspec.structs.replace(self._call, seen=digest_of(response))

@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Callable
 
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.ray_support.ray_private import never_start_ray
+from rayrdma.actors.objects.common.threads import prepare_for_shutdown
 from rayrdma.process_state import per_process
 from rayrdma.steady_clock import monotonic
 
@@ -110,7 +110,7 @@ class _Scheduler:
 
     def _work(self) -> None:
         self._starting = False
-        never_start_ray()
+        prepare_for_shutdown()
         background_failures.resolve("", WORKER_JOB)
         while (job := self._wait_for_job()) is not None:
             try:

@@ -8,12 +8,42 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from contextvars import copy_context
-from functools import partial
+from functools import cache, partial
 from typing import Any, TypeVar
 
+import ray
+
+from rayrdma.actors.ray_support import ray_private
 from rayrdma.model.errors import EnvironmentProblem
 
 T = TypeVar("T")
+
+DISCONNECT = "ray._private.worker.disconnect"
+"""If Ray lacks this name, a background thread that frees an ObjectRef during ``ray.shutdown()`` may end the process."""
+
+
+def prepare_for_shutdown() -> None:
+    """Keep this background thread or task from ending the process, or starting a Ray, when the program stops Ray."""
+    ray_private.never_start_ray()
+    _hook_disconnect()
+
+
+@cache
+def _hook_disconnect() -> None:
+    ray_private.hook_in_place({DISCONNECT: _disconnect})
+
+
+def _disconnect(real: Callable[..., None], *args: Any, **kwargs: Any) -> None:
+    """Disconnect a driver, and then remove its core worker before stopping it.
+
+    Ray takes those two steps in the other order, and ends the process if another thread uses it between them.
+    """
+    real(*args, **kwargs)
+    worker = ray_private.find(ray_private.GLOBAL_WORKER)
+    core_worker: Any = getattr(worker, "core_worker", None)
+    if hasattr(core_worker, "shutdown_driver") and worker.mode == ray.SCRIPT_MODE:
+        del worker.core_worker
+        core_worker.shutdown_driver()
 
 
 @contextmanager

@@ -17,12 +17,13 @@ from ray.exceptions import TaskCancelledError
 
 from rayrdma.actors.objects.client.suspended_calls import cancellation
 from rayrdma.actors.objects.common.loop_thread import LoopThread
+from rayrdma.actors.objects.common.threads import prepare_for_shutdown
 from rayrdma.actors.objects.direct.call import DirectCall
 from rayrdma.actors.objects.direct.channel import Channel
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.waiter_actor import collect_result, submit_tick
-from rayrdma.actors.ray_support.ray_private import is_worker, never_start_ray, without_core_worker
+from rayrdma.actors.ray_support.ray_private import is_worker, without_core_worker
 from rayrdma.process_state import per_process
 from rayrdma.replication.coroutines.protocol import CallCancelled
 from rayrdma.replication.serde.calls import raised_in
@@ -71,7 +72,7 @@ class Sender(LoopThread):
 
     def start(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run a coroutine as a task. Only the sender thread may call this."""
-        never_start_ray()
+        prepare_for_shutdown()
         self._tasks[task := asyncio.create_task(coroutine)] = None
         task.add_done_callback(self._tasks.pop)
         return task

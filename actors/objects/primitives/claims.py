@@ -36,13 +36,12 @@ from rayrdma.actors.objects.api.handle import Handle
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.common.threads import exit_as_error
+from rayrdma.actors.objects.common.threads import exit_as_error, prepare_for_shutdown
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS
 from rayrdma.actors.objects.primitives.steps import Step
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.ray_calls import get_result, has_object_refs
-from rayrdma.actors.ray_support.ray_private import never_start_ray
 from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process
 from rayrdma.replication.client.session import noop_for
@@ -103,7 +102,7 @@ class Cleanup:
             raise cancellation
 
     def _run(self) -> None:
-        never_start_ray()
+        prepare_for_shutdown()
         try:
             refused = self._attempt()
             self._running.release()

@@ -19,6 +19,7 @@ from ray.util import metrics
 from ray.util.client import ray as ray_client
 
 from rayrdma.actors.objects.code.ray_guard import install_ray_guard
+from rayrdma.actors.objects.common.threads import prepare_for_shutdown
 from rayrdma.actors.objects.direct import ray_hooks, waiting
 from rayrdma.actors.objects.direct import sender as sender_module
 from rayrdma.actors.objects.directory.ray_proxy import (
@@ -167,7 +168,7 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
     linker.substitute(ray_hooks.can_call_directly, can_call_directly)
     linker.substitute(ray_private.nested_serialization, nullcontext)
     linker.substitute(ray_private.holds_cpu_while_blocked, lambda: False)
-    linker.substitute(ray_private.never_start_ray, lambda: None)
+    linker.substitute(prepare_for_shutdown, lambda: None)
     linker.substitute(ray_private.current_task_id, lambda: None)
     linker.substitute(ray_private.is_worker, lambda: False)
     linker.substitute(ray_private.is_worker_exiting, lambda: False)

@@ -1,6 +1,7 @@
 """Background work survives the SystemExit that ``ray.shutdown()`` raises in every thread that waits for Ray."""
 
 import asyncio
+import subprocess
 import sys
 from queue import SimpleQueue
 
@@ -81,3 +82,37 @@ def test_a_step_of_a_background_task_may_not_start_ray_either():
         return await in_new_thread(ray_private._in_background.get)
 
     assert asyncio.run(background())
+
+
+FREES_DURING_SHUTDOWN = """
+import sys, threading, time
+import ray
+from rayrdma.actors.objects.common.threads import prepare_for_shutdown
+
+def free(refs):
+    prepare_for_shutdown()
+    started.set()
+    while ray.is_initialized():
+        time.sleep(0.0001)
+    while refs:
+        refs.pop()
+        time.sleep(0.00001)
+
+sys.setswitchinterval(0.00001)
+for _ in range(2):
+    ray.init()
+    started = threading.Event()
+    thread = threading.Thread(target=free, args=([ray.put(1) for _ in range(3000)],))
+    thread.start()
+    started.wait()
+    ray.shutdown()
+    thread.join()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.live
+@pytest.mark.versions
+def test_a_background_thread_may_free_references_during_a_shutdown(on_ray):
+    done = subprocess.run([sys.executable, "-c", FREES_DURING_SHUTDOWN], capture_output=True, text=True, timeout=200)
+    assert done.returncode == 0, done.stderr
