@@ -9,9 +9,10 @@ import _thread
 import contextlib
 import sys
 import threading
-from collections import OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator
-from functools import partial
+from collections import OrderedDict, defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator
+from functools import cache, partial
+from itertools import compress
 from types import CoroutineType, FunctionType, MemberDescriptorType, MethodType, ModuleType, SimpleNamespace
 from typing import Any
 
@@ -29,6 +30,7 @@ REAL_ARGUMENT = (
 _WRAPPERS: dict[type, Callable[[Any], Lock]] = {_thread.LockType: WrappedLock, _thread.RLock: WrappedRLock}
 _LOCK_FACTORIES = threading.Lock, threading.RLock
 _SCALARS = frozenset({str, bytes, int, float, bool, type(None)})
+_CONTAINERS = frozenset({dict, defaultdict, OrderedDict, list, tuple})
 _CONDITION_METHODS = ("acquire", "release", "_release_save", "_acquire_restore")
 _Reference = tuple[Any, Callable[[Any], object] | None]
 """A value, and the function that replaces it in its owner, if it can be replaced."""
@@ -41,30 +43,54 @@ class OlderLocks:
         self._linker = linker
         self._wrappers: dict[object, Lock] = {}
         modules = [m for m in list(sys.modules.values()) if type(m) is ModuleType and is_user_module(vars(m))]
-        self._search(reference for module in modules for reference in _items(vars(module)))
+        self._search([vars(module) for module in modules], are_globals=True)
 
     def wrap_for(self, callers: Iterable[Any]) -> None:
         """Wrap the locks that the callers of ``cluster.run`` lead to. Raise UsageError for an ``RLock`` argument."""
         for caller in callers:
             if any(type(argument) is _thread.RLock for argument in _arguments(caller)):
                 raise UsageError(REAL_ARGUMENT)
-        self._search((caller, None) for caller in callers)
+        self._search(callers)
 
-    def _search(self, roots: Iterable[_Reference]) -> None:
-        pending, seen = deque((root, 0) for root in roots), dict[int, object]()
-        while pending:
-            (value, replace), depth = pending.popleft()
-            if (kind := type(value)) in _WRAPPERS:
-                if replace is not None:
-                    replace(self._wrapper(value))
-                    self._linker.on_unlink(partial(replace, value))
-            elif issubclass(kind, threading.Condition):
-                self._wrap_condition(value)
-            elif kind not in _SCALARS and depth < MAX_DEPTH and id(value) not in seen:
-                seen[id(value)] = value
-                if kind is defaultdict and any(value.default_factory is each for each in _LOCK_FACTORIES):
-                    self._wrap_factory(value)
-                pending.extend((reference, depth + 1) for reference in _references(value))
+    def _search(self, roots: Iterable[Any], are_globals: bool = False) -> None:
+        """Search breadth-first. Each simulation searches every test module, so most values are ruled out in C."""
+        level = [*roots]
+        seen: dict[int, object] = {}
+        may_lead_to_lock = cache(_may_lead_to_lock)
+        for depth in range(-1 if are_globals else 0, MAX_DEPTH + 1):
+            found: list[Any] = []
+            for owner in level:
+                if type(owner) is FunctionType and not (owner.__closure__ or owner.__defaults__):
+                    continue
+                key = object.__hash__(owner)  # as unique as id(), each call of which runs our audit hook
+                if key in seen:
+                    continue
+                seen[key] = owner
+                if issubclass(type(owner), threading.Condition):
+                    self._wrap_condition(owner)
+                elif depth < MAX_DEPTH:
+                    found += self._wrap_inside(owner, is_limited=depth >= 0)
+            level = [*compress(found, map(may_lead_to_lock, map(type, found)))]
+
+    def _wrap_inside(self, owner: Any, is_limited: bool) -> Collection[Any]:
+        """Wrap the locks that a value refers to directly, and return all that it refers to."""
+        kind = type(owner)
+        if kind is defaultdict and any(owner.default_factory is each for each in _LOCK_FACTORIES):
+            self._wrap_factory(owner)
+        if kind in _CONTAINERS:
+            if is_limited and len(owner) > MAX_CONTAINER_ITEMS:
+                return ()
+            values = owner.values() if isinstance(owner, dict) else owner
+            if kind is tuple or _WRAPPERS.keys().isdisjoint(map(type, values)):
+                return values
+            references = [*_items(owner)]
+        else:
+            references = [*_references(owner)]
+        for value, replace in references:
+            if replace is not None and type(value) in _WRAPPERS:
+                replace(self._wrapper(value))
+                self._linker.on_unlink(partial(replace, value))
+        return [value for value, _ in references]
 
     def _wrapper(self, real: object) -> Lock:
         return self._wrappers.setdefault(real, _WRAPPERS[type(real)](real))
@@ -87,13 +113,16 @@ class OlderLocks:
                 self._linker.patch(condition, name, getattr(wrapper, name))
 
 
+def _may_lead_to_lock(kind: type) -> bool:
+    """Return whether the search looks into the instances of a class."""
+    is_known = kind in (*_CONTAINERS, partial, MethodType, CoroutineType, FunctionType, SimpleNamespace)
+    return is_known or issubclass(kind, type | threading.Condition) or _is_user_class(kind)
+
+
 def _references(value: Any) -> Iterator[_Reference]:
-    """Yield what a container, a function, or a class or instance of the user's refers to. This runs no user code."""
+    """Yield what a function, or a class or instance of the user's refers to. This runs no user code."""
     kind = type(value)
-    if kind in (dict, defaultdict, OrderedDict, list, tuple):
-        if len(value) <= MAX_CONTAINER_ITEMS:
-            yield from ((item, None) for item in value) if kind is tuple else _items(value)
-    elif kind in (partial, MethodType, CoroutineType):
+    if kind in (partial, MethodType, CoroutineType):
         yield from ((argument, None) for argument in _arguments(value))
     elif kind is FunctionType:
         if is_user_module(value.__globals__):
@@ -103,7 +132,8 @@ def _references(value: Any) -> Iterator[_Reference]:
                     yield cell.cell_contents, partial(setattr, cell, "cell_contents")
     elif issubclass(kind, type):
         if _is_user_class(value):
-            yield from ((item, partial(type.__setattr__, value, name)) for name, item in vars(value).items())
+            for name, item in vars(value).items():
+                yield item, partial(type.__setattr__, value, name) if type(item) in _WRAPPERS else None
             yield from ((base, None) for base in value.__bases__)
     elif kind is SimpleNamespace or _is_user_class(kind):
         yield kind, None

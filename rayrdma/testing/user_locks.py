@@ -17,6 +17,7 @@ import threading
 import weakref
 from collections.abc import Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import cache
 from time import monotonic
 from types import FrameType, GenericAlias
 from typing import Any
@@ -335,6 +336,11 @@ def _is_created_by_test(frame: FrameType) -> bool:
 
 def is_user_module(namespace: Mapping[str, Any]) -> bool:
     """Return whether these are the globals of the user's code, and not of a library."""
-    package, file = str(namespace.get("__name__", "")).partition(".")[0], namespace.get("__file__") or ""
+    return _is_user_file(str(namespace.get("__name__", "")), str(namespace.get("__file__") or ""))
+
+
+@cache
+def _is_user_file(module: str, file: str) -> bool:
+    package = module.partition(".")[0]
     is_library = package == "rayrdma" or package in sys.stdlib_module_names
     return not is_library and not any(directory in file for directory in INSTALL_DIRECTORIES)
