@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from tests.test_imports import MODULES
+from tests.test_imports import modules
 
 ERROR_TEXT = r"(?:str\(|repr\(|\{)\w*(?:error|exception|problem)\b|\.error_msg\b"
 TEXT_OR_NAME = re.compile(rf"{ERROR_TEXT}|(?:type\(.*\)|__class__|_type)\.__(?:qual)?name__")
@@ -34,7 +34,7 @@ def text_tests(tree):
 
 
 def test_the_source_tests_types_and_fields():
-    found = {path: codes for path, tree in MODULES.items() if (codes := list(text_tests(tree)))}
+    found = {path: codes for path, tree in modules().items() if (codes := list(text_tests(tree)))}
     assert {path: len(codes) for path, codes in found.items()} == Counter(path for path, _ in ALLOWED), found
 
 

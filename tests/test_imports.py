@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -66,15 +67,13 @@ ONLY_IN = {
 """Where a library may be imported: parts of paths inside the package."""
 
 
+@cache
 def modules() -> dict[str, ast.Module]:
     """The package's modules by their path in it; actors/ and clusters/ stand beside it and belong to it."""
     files = {path.relative_to(ROOT / "rayrdma").as_posix(): path for path in (ROOT / "rayrdma").rglob("*.py")}
     for beside in ("actors", "clusters"):
         files |= {path.relative_to(ROOT).as_posix(): path for path in (ROOT / beside).rglob("*.py")}
     return {name: ast.parse(path.read_text(), str(path)) for name, path in sorted(files.items())}
-
-
-MODULES = modules()
 
 
 def package_of(module: str) -> str:
@@ -90,7 +89,7 @@ def package_of_file(path: str) -> str:
 def imports(path: str) -> Iterator[tuple[str, int]]:
     """The full names that a module imports, wherever in it, with the line."""
     package = ["rayrdma", *path.split("/")[:-1]]
-    for node in ast.walk(MODULES[path]):
+    for node in ast.walk(modules()[path]):
         if isinstance(node, ast.Import):
             yield from ((alias.name, node.lineno) for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -112,7 +111,7 @@ def test_a_package_imports_only_the_layers_below() -> None:
     allowed = {("actors/objects/primitives/group.py", "actors/laboratory")}
     upwards = [
         f"{path}:{line}: {package} must not import {other}"
-        for path in MODULES
+        for path in modules()
         for package in [package_of_file(path)]
         for other, line in imported_packages(path)
         if other != package and LAYER[other] >= LAYER[package] and (path, other) not in allowed
@@ -123,7 +122,7 @@ def test_a_package_imports_only_the_layers_below() -> None:
 def test_a_library_is_imported_only_where_it_belongs() -> None:
     elsewhere = [
         f"{path}:{line}: {name} belongs to {places}"
-        for path in MODULES
+        for path in modules()
         for name, line in imports(path)
         if (places := ONLY_IN.get(name.split(".", 1)[0])) and not any(place in path for place in places)
     ]
@@ -133,7 +132,7 @@ def test_a_library_is_imported_only_where_it_belongs() -> None:
 def test_no_modules_import_each_other_in_a_circle() -> None:
     """Not for types alone either. The error names them."""
     named = {
-        f"rayrdma.{path.removesuffix('.py').replace('/', '.')}".removesuffix(".__init__"): path for path in MODULES
+        f"rayrdma.{path.removesuffix('.py').replace('/', '.')}".removesuffix(".__init__"): path for path in modules()
     }
     compiled = {".".join(stub.relative_to(ROOT).with_suffix("").parts) for stub in (ROOT / "rayrdma").rglob("*.pyi")}
     there = compiled | named.keys()
@@ -165,7 +164,7 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         "replication/serde/python_versions.py": {"asyncio", "pathlib"},  # to recognize queues and paths
     }
     journal = "storage/journal", "storage/epochs.py", "storage/file_names.py", "storage/operations.py"
-    for path in MODULES:
+    for path in modules():
         if path.startswith(("model/", "protocols/", "replication/", *journal)):
             used = {name.split(".", 1)[0] for name, _ in imports(path)}
             assert banned & used == allowed.get(path, set()), path
@@ -207,7 +206,7 @@ def test_names_that_work_without_ray_do_not_import_it() -> None:
 
 
 def test_every_package_has_a_layer() -> None:
-    there = {package_of_file(path) for path in MODULES if not path.endswith("__init__.py")}
+    there = {package_of_file(path) for path in modules() if not path.endswith("__init__.py")}
     assert "__init__" not in there, "give it a layer in LAYERS"
     assert {"model", "protocols", "checks", "faults", "simulator", "transports", "actors/objects/api"} <= there
 
@@ -220,11 +219,11 @@ def test_an_upward_import_is_seen() -> None:
 
 
 def _packages_of(source: str, path: str) -> list[tuple[str, int]]:
-    MODULES[path] = ast.parse(source)
+    modules()[path] = ast.parse(source)
     try:
         return list(imported_packages(path))
     finally:
-        del MODULES[path]
+        del modules()[path]
 
 
 def test_actors_and_clusters_are_seen_inside_the_package() -> None:

@@ -56,6 +56,7 @@ def test_the_log_is_measured_beside_single_decisions_and_with_two_followers() ->
 
 
 @pytest.mark.live
+@pytest.mark.slow
 def test_the_stages_of_a_direct_call_make_up_all_of_it(on_ray: str) -> None:
     whole, *stages = direct_call(calls=50)
     assert len(stages) == 6

@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
+import gc
 import os
+import re
 from collections import Counter
 from collections.abc import Generator
+from functools import cache
+from pathlib import Path
 
 import pytest
 
 from tests.suites import report
 from tests.suites.definitions import PHASES, SUITES, phase_of, suite_of
+
+SIGNS = {
+    "world": re.compile(r"\bworld\b|_world|simulated_cluster|SimulatedCluster|tests/(testing|simulation)/"),
+    "live": re.compile(r"mark\.live|tests[./]parity"),
+}
+"""What occurs in the path or the text of each file with a test of a phase. That phase imports no other file."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -24,6 +34,21 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(Reporter(path, config.option.suite))
 
 
+@cache
+def _is_collected(path: Path, phase: str | None) -> bool:
+    return phase not in SIGNS or bool(SIGNS[phase].search(f"{path} {path.read_text('utf-8')}"))
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    if collection_path.match("test_*.py") and not _is_collected(collection_path, config.option.phase):
+        return True
+    return None  # other plugins decide
+
+
+def pytest_collectstart() -> None:
+    gc.freeze()  # imported modules stay, so the collector need not visit them again for each further one
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
     """Keep the tests of the chosen suite and phase. This runs last, when all tests have their markers."""
@@ -36,6 +61,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         markers = {marker.name for marker in item.iter_markers()}
         phase = phase_of(markers)
+        if not _is_collected(item.path, phase):  # the phase "plain" collects every file, and so finds each such test
+            raise pytest.UsageError(f"the phase {phase} would miss {item.nodeid}; extend SIGNS in {__name__}")
         if "sampled" in markers:
             function = (item.nodeid.partition("[")[0], phase)
             if function in sampled_functions:

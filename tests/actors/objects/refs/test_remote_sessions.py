@@ -55,7 +55,7 @@ def open_sessions(tally: Any, count: int) -> None:
             caller.open(uuid.uuid4().hex)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("tally", [None, "pool"], indirect=True)
 def test_sessions_are_reused_and_kept_alive(tally: Any, world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rayrdma.actors.objects.refs.ray_calls.SESSION_CHECK_AFTER_S", 0)
