@@ -109,11 +109,11 @@ def find_upgraded_member(cls: type[Enum], name: str, old_values: dict[str, Any])
     members = _members_with_aliases(cls)
     value = old_values[name]
     if name not in members and isinstance(value, int):
-        # If auto() has passed the number on, it has changed the value of another member too.
+        # If auto() has passed the number on, another member's value has changed, or a value has been added.
         keeps_values = all(members[each]._value_ == old for each, old in old_values.items() if each in members)
-        renamed = [each for each in members.values() if each._value_ == value]
-        if keeps_values and renamed:
-            return renamed[0]
+        new_values = [each._value_ for each in members.values()]
+        if keeps_values and value in new_values and all(each in old_values.values() for each in new_values):
+            return cls(value)
     return find_member(cls, name, value, tuple(old_values))
 
 

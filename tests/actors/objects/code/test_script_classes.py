@@ -172,7 +172,7 @@ with SimulatedCluster() as cluster:
     assert box.holds_current_class()
     run_cell()
     box.upgrade(Box)
-    run_cell(("CANCELED = 'c'; OPEN = 2", "CANCELED = 1; BEGUN = 2"))
+    run_cell(("OPEN = 2", "SHIPPED = 2; BEGUN = 3"))
     with pytest.raises(Exception, match="Stage has no member OPEN; .* as an alias"):
         box.upgrade(Box)
     run_cell(("OPEN = 2", "BEGUN = 2; OPEN = 2"))
