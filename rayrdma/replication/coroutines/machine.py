@@ -19,7 +19,7 @@ from __future__ import annotations
 import math
 import weakref
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Any
@@ -42,8 +42,9 @@ from rayrdma.replication.coroutines.image import (
     undo_changes,
     with_origins,
 )
+from rayrdma.replication.coroutines.later_reads import attributes_read_after_waits
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY, Tick, read_tick
-from rayrdma.replication.coroutines.resumption import check_same_changes, tasks_with_other_timers
+from rayrdma.replication.coroutines.resumption import OldChanges, check_same_changes, tasks_with_other_timers
 from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
 from rayrdma.replication.coroutines.tail import Tail
 from rayrdma.replication.coroutines.validation import can_restart, validate
@@ -441,43 +442,45 @@ class CoroutineMachine(ActorMachine):
         target._pending_loop = loop, record
         if trial and roots:
             try:
+                old_changes = self._changes_before_waits(roots, version)
                 self._load_version(version)
-                return target._try_roots(value, scheduler, partial(self._digests_after_old_code, roots, version))
+                return target._try_roots(value, scheduler, old_changes)
             finally:
                 target.close()
                 self._load_version(self.version)
         return value
 
-    def _digests_after_old_code(self, roots: Sequence[Task], version: bytes) -> dict[str, int | None]:
-        """Run the roots again on a copy, in the current code. Return the `attribute_digests` of that copy's upgrade."""
-        self._load_version(self.version)
-        try:
-            with closing(CoroutineMachine(None, self.is_interruptible)) as copy:
-                copy.install(self._capture(roots))
-                assert copy.scheduler is not None
+    def _changes_before_waits(self, roots: Sequence[Task], version: bytes) -> OldChanges:
+        """Run the roots again on a copy, in the current code, and return what that changes."""
+        assert self.scheduler is not None
+        before = attribute_digests(self.value)
+        with closing(CoroutineMachine(None, self.is_interruptible)) as copy:
+            copy.install(self._capture(roots))
+            assert copy.scheduler is not None
+            after = upgraded = attribute_digests(copy.value)
+            if after != before:
                 wrap = with_origins(copy.value, [family[0] for family in copy.scheduler.roots().values()])
-                converted = convert_state(copy, self._load_version, self.version, version, False, wrap)
-        finally:
-            self._load_version(version)
-        return attribute_digests(converted)
+                with suppress(Exception):  # migrate may reject this state, which the actor has never had
+                    converted = convert_state(copy, self._load_version, self.version, version, False, wrap)
+                    upgraded = attribute_digests(converted)
+        return OldChanges(before, after, upgraded, attributes_read_after_waits(self.value, self.scheduler.loop))
 
-    def _try_roots(self, value: Any, old: Scheduler, after_old_code: Callable[[], dict[str, int | None]]) -> Any:
+    def _try_roots(self, value: Any, old: Scheduler, old_changes: OldChanges) -> Any:
         """Run the roots of ``old`` on an upgraded state. Check that they wait as before, and return its copy."""
         families, state = old.roots(), pack_state(value)
         self._set_state(value, b"")
         assert self.scheduler is not None
         loop, original = self.scheduler.loop, load_state(state, type(value))
         wrong = (families.keys() - loop.tasks.keys()) | tasks_with_other_timers(old.loop, loop)
+        after_new_code = attribute_digests(value)
         if not wrong and digest(value) != digest(original):
-            after_new_code = attribute_digests(value)
             wrong = self._undo_and_find_dependent_tasks(state)
             wrong = wrong if digest(value) == digest(original) else {*families}
-            if not wrong:
-                check_same_changes(value, loop, after_new_code, after_old_code)
         if wrong:
             # No family has the task if only the new code has created it.
             blamed = [family for family in families.values() if any(task.number in wrong for task in family)]
             raise _not_upgraded(old.name([*blamed, *families.values()][0][0]))
+        check_same_changes(value, loop, after_new_code, old_changes)
         return original
 
     def _undo_and_find_dependent_tasks(self, state: bytes) -> set[int]:

@@ -2,24 +2,19 @@
 
 A snapshot can compare such a task with the live one. An upgrade cannot, because the code differs, so it looks for the
 three ways in which the task could continue wrongly: with a deadline that belongs to another wait, with variables that
-depend on changes to the state, which the upgrade undoes, or by reading an attribute that lacks the new code's changes.
+depend on changes to the state, which the upgrade undoes, or with half of a change made by each version.
 """
 
 from __future__ import annotations
 
 import dis
-import gc
 import math
 from collections import defaultdict
-from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from inspect import unwrap
-from types import CodeType, FunctionType, MethodType
-from typing import Any
+from typing import Any, NamedTuple
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.coroutines.frames import FRAME_ATTRIBUTES
 from rayrdma.replication.coroutines.image import attribute_digests
+from rayrdma.replication.coroutines.later_reads import attributes_read_after_waits
 from rayrdma.replication.event_loop.loop import ReplicatedLoop, Timer
 
 DELAY_TOLERANCE_S = 0.001
@@ -67,78 +62,44 @@ def _await_counts(coroutine: Any) -> list[int]:
     return counts
 
 
-def check_same_changes(
-    actor: Any,
-    loop: ReplicatedLoop,
-    after_new_code: dict[str, int | None],
-    after_old_code: Callable[[], dict[str, int | None]],
-) -> None:
-    """Raise UsageError if a task would read an attribute that only the new code changes in this way before its wait.
+class OldChanges(NamedTuple):
+    """What the old code does to the instance if its tasks run again, as `attribute_digests`.
+
+    Attributes:
+        before, after: the instance before they run, and when they wait.
+        upgraded: the latter, converted to the new version.
+        read_later: the names that the old code reads after those waits.
+    """
+
+    before: dict[str, int | None]
+    after: dict[str, int | None]
+    upgraded: dict[str, int | None]
+    read_later: set[str]
+
+
+def check_same_changes(actor: Any, loop: ReplicatedLoop, after: dict[str, int | None], old: OldChanges) -> None:
+    """Raise UsageError if a task relies on a change before its wait that the two versions do not share.
 
     Args:
         actor: the upgraded instance, with the new code's changes undone.
-        after_new_code: its `attribute_digests` before those were undone.
-        after_old_code: returns the same for the old code. That copies the state, so it is called only if necessary.
+        after: its `attribute_digests` before those were undone.
     """
-    changed = {name for name, _ in after_new_code.items() ^ attribute_digests(actor).items()}
-    needed = changed & _attributes_read_after_waits(actor, loop)
-    expected = after_old_code() if needed else {}
-    for name in sorted(needed):
-        if after_new_code.get(name) != expected.get(name):
+    before = attribute_digests(actor)
+    read_later = old.read_later | attributes_read_after_waits(actor, loop)
+    for name in sorted(after):
+        if name not in before and not (name.startswith("_rayrdma") or hasattr(type(actor), name)):
             raise UsageError(
-                f"nothing was upgraded, because the new version makes another change to the attribute {name} before a "
-                "wait that has already begun, and reads it afterwards; keep the code up to that wait as it is, or let "
-                "the waiting calls and tasks finish"
+                f"nothing was upgraded, because the new version creates the attribute {name} before a wait that "
+                "has already begun; set it in __setstate__, or let the waiting calls and tasks finish"
             )
-
-
-def _attributes_read_after_waits(actor: Any, loop: ReplicatedLoop) -> set[str]:
-    """Return the names of the attributes that the tasks' code reads below its current waits.
-
-    That includes the actor's methods and the module's functions that this code names, and the exits of open ``with``
-    blocks. It excludes the next round of a loop, which makes its own changes before it waits.
-    """
-    names: set[str] = set()
-    found: list[Any] = [task.coroutine for task in loop.tasks.values()]
-    seen = {id(actor)}
-    for part in found:  # the loop appends to the list
-        if id(part) in seen:
-            continue
-        seen.add(id(part))
-        if type(part) in FRAME_ATTRIBUTES:
-            frame = getattr(part, FRAME_ATTRIBUTES[type(part)])
-            if frame is not None:
-                found += _scan(frame.f_code, frame.f_lasti, frame.f_globals, type(actor), names)
-                # The frame also refers to its own function, whose code above the wait does not count.
-                found += [each for each in gc.get_referents(part) if not _has_code(each, frame.f_code)]
-        elif type(part) is FunctionType:
-            found += _scan(part.__code__, -1, part.__globals__, type(actor), names)
-            found.append(unwrap(part))
-        elif isinstance(part, MethodType | property | staticmethod | classmethod):
-            found += gc.get_referents(part)
-        elif isinstance(part, AbstractContextManager | AbstractAsyncContextManager):
-            found += getattr(part, "__dict__", {}).values()  # such as the generator of a @contextmanager
-    return names
-
-
-def _has_code(part: Any, code: CodeType) -> bool:
-    return type(part) is FunctionType and part.__code__ is code
-
-
-def _scan(code: CodeType, offset: int, module: dict[str, Any], cls: type, names: set[str]) -> list[Any]:
-    """Add the attributes that code reads after an offset to ``names``. Return the members and globals that it names."""
-    named: list[Any] = []
-    # Their code reads attributes of its own objects, whose names an actor may use too.
-    if str(module.get("__name__")).partition(".")[0] in ("asyncio", "contextlib", "rayrdma"):
-        return named
-    for step in dis.get_instructions(code):
-        if step.offset <= offset:
-            continue
-        if step.opname in ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR", "DELETE_ATTR"):
-            names.add(step.argval)
-            named += [vars(base).get(step.argval) for base in cls.__mro__]
-        elif step.opname == "LOAD_GLOBAL":
-            named.append(module.get(step.argval))
-        elif type(step.argval) is CodeType:
-            named += _scan(step.argval, -1, module, cls, names)
-    return named
+        new_changes = after[name] != before.get(name)
+        old_changes = old.after.get(name) != old.before.get(name)
+        # If the conversion has edited the attribute too, equal changes need not give equal values.
+        is_edited = old_changes and before.get(name) != old.before.get(name)
+        is_relied_on = (new_changes and name in read_later) or (old_changes and name in old.read_later)
+        if is_relied_on and not is_edited and after[name] != old.upgraded.get(name):
+            raise UsageError(
+                f"nothing was upgraded, because the versions differ in what they do to the attribute {name} before a "
+                "wait that has already begun; keep the code up to that wait as it is, or let its task finish, or "
+                "cancel it"
+            )

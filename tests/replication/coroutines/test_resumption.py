@@ -105,6 +105,8 @@ def test_any_other_upgrade_resumes_the_task(old, new):
     [
         pytest.param(WAIT, f"self.seen = [] | {WAIT} | self.seen.append(1)", "seen", id="an attribute"),
         pytest.param(WAIT, f"self.stats['runs'][1] = 0 | {WAIT} | self.stats['runs'][1] += 1", "stats", id="a key"),
+        pytest.param(COUNTED, WAIT, "tickets", id="a count that is removed"),
+        pytest.param(WAIT, f"self.stats[1] = 0 | while True: self.stats[1] += 1; {WAIT}", "stats", id="above a loop"),
         pytest.param(WAIT, COUNTED, "tickets", id="a count"),
         pytest.param(COUNTED, COUNTED.replace("1", "2"), "tickets", id="another amount"),
         pytest.param(WAIT, f"self.tickets += 1 | try: {WAIT} | finally: self.leave()", "tickets", id="a method"),
@@ -116,3 +118,10 @@ def test_an_upgrade_is_refused_if_a_task_would_miss_a_new_change(old, new, name)
     with pytest.raises(rayrdma.UsageError, match=rf"^nothing was upgraded, .* the attribute {name} before"):
         upgrade(actor)
     check_ends_after(actor, 7)
+
+
+def test_the_body_of_a_periodic_task_may_be_edited():
+    actor = waiting(*(f"while True: self.tickets += {amount}; {SLEEP}" for amount in (1, 10)))
+    upgrade(actor)
+    actor.sleep(8)
+    assert actor.value.tickets == 11
