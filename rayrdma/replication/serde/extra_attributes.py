@@ -3,8 +3,8 @@
 An array or a data frame reduces itself to its content, and so loses the attributes that a subclass or the user has
 added. A class that reduces itself to a call of its constructor loses whatever has changed since.
 
-The parts that such a constructor builds may refer to each other, so a copy never replaces only some of them. If they
-turn out to differ from the original's, it replaces them all. That is wrong for parts that are tied to their process,
+The parts that such a constructor builds may refer to each other. If one differs from the original's, a copy therefore
+replaces it together with those that are linked to it. That would be wrong for parts that are tied to their process,
 such as a connection and its flags, so loading such a copy warns instead, with the attribute's name.
 
 Stored pickles refer to the two ``set_state_and_`` functions by name.
@@ -18,6 +18,8 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from enum import Enum
 from functools import cache
+from itertools import repeat
+from operator import is_
 from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any
 
@@ -71,13 +73,29 @@ def reduce_with_omitted(part: Any, is_array: bool = False) -> Any:
         return reduced
     # A function may return an object that already exists, such as a logger, which must not be changed.
     rebuilt = _rebuilt_attributes(part, reduced) if reduced[0] is kind else vars(part)
-    attributes = _copyable(part, {name: value for name, value in vars(part).items() if name not in rebuilt})
+    # Such a link is for the other constructor to set. Following it would run that one before its arguments are loaded.
+    back_links = {name for name, value in vars(part).items() if _is_set_by_constructor_of(value, part, name)}
+    omitted = {name: value for name, value in vars(part).items() if name not in rebuilt and name not in back_links}
+    attributes = _copyable(part, omitted)
+    rebuilt = {name: value for name, value in rebuilt.items() if name not in back_links}
     if rebuilt and not is_of_library(_reducing_class(kind)):  # nobody can act on a warning about a library's caches
         if reduced[0] is kind and holds_plain_data(part, rebuilt):
             attributes[_ORIGINALS] = rebuilt
         else:
             attributes[_EXPECTED] = {name: _content_digest(value, part) for name, value in rebuilt.items()}
     return with_attributes(reduced, attributes, set_state_and_changed_attributes)
+
+
+def _is_set_by_constructor_of(value: Any, part: Any, name: str) -> bool:
+    """Return whether a value's constructor gets a part and links it to itself, as a tree does with its branches."""
+    kind: type = type(value)
+    if value is part or not may_omit_attributes(kind) or is_of_library(_reducing_class(kind)):
+        return False
+    if name not in names_used_by(kind, "__init__"):
+        return False
+    reduced = value.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+    arguments = () if isinstance(reduced, str) else reduced[1]
+    return any(map(is_, (*arguments, *gc.get_referents(*arguments)), repeat(part)))
 
 
 def _rebuilt_attributes(part: Any, reduced: tuple[Any, ...]) -> dict[str, Any]:
@@ -175,8 +193,7 @@ def set_state_and_changed_attributes(part: Any, both: tuple[Any, dict[str, Any]]
     originals = both[1].pop(_ORIGINALS, {})
     set_state_and_attributes(part, both)
     # Equal attributes stay, because the constructor may have taken them from a global, which a copy would not be.
-    if originals and not _has_attributes(part, originals):
-        vars(part).update(originals)
+    vars(part).update(_differing_and_linked(part, originals))
     for name, original in expected.items():
         if original and _content_digest(vars(part).get(name), part) != original:
             warn_safely(
@@ -185,18 +202,22 @@ def set_state_and_changed_attributes(part: Any, both: tuple[Any, dict[str, Any]]
             )
 
 
-def _has_attributes(part: Any, attributes: dict[str, Any]) -> bool:
-    """Return whether an instance has attributes that equal these."""
+def _differing_and_linked(part: Any, originals: dict[str, Any]) -> dict[str, Any]:
+    """Return the originals that an instance's attributes do not equal, and those that share an object with them."""
+    names = [name for name, value in originals.items() if not _has_equal_attribute(part, name, value)]
+    if 0 < len(names) < len(originals):
+        inside = {name: _reachable([value], ends={id(part)}) - {id(part)} for name, value in originals.items()}
+        for name in names:  # the loop appends to the list
+            names += [other for other in originals if other not in names and inside[name] & inside[other]]
+    return {name: originals[name] for name in names}
 
+
+def _has_equal_attribute(part: Any, name: str, value: Any) -> bool:
     def open_part(inner: Any) -> tuple[str, Any]:
-        if inner is part:
-            return "omitted", []
-        kind: type = type(inner)
-        tag, content = decompose_part(inner)
-        return tag, [*content, vars(inner)] if may_omit_attributes(kind) else content
+        return ("omitted", []) if inner is part else decompose_part(inner)
 
-    with suppress(Exception):  # one is missing, or is part of a cycle that is still being loaded
-        return digest({name: vars(part)[name] for name in attributes}, open_part) == digest(attributes, open_part)
+    with suppress(Exception):  # it is missing, or is part of a cycle that is still being loaded
+        return digest(vars(part)[name], open_part) == digest(value, open_part)
     return False
 
 

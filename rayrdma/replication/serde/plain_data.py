@@ -11,6 +11,8 @@ from functools import cache
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, SimpleNamespace
 from typing import Any
 
+from rayrdma.replication.serde.definitions import is_importable
+from rayrdma.replication.serde.script_classes import SCRIPT_MODULES
 from rayrdma.replication.serde.state_parts import LOCK_TYPES
 from rayrdma.replication.serde.views import VIEW_TYPES, reduce_view
 
@@ -27,6 +29,8 @@ _PROCESS_FUNCTIONS = frozenset({"open", "fileno", "mkstemp", "pipe", "dup", "get
 @cache
 def is_of_library(kind: type) -> bool:
     """Return whether a class belongs to an installed package or to the standard library."""
+    if kind.__module__ in SCRIPT_MODULES:  # in a worker, that module is an installed program of Ray's
+        return False
     file = getattr(sys.modules.get(kind.__module__), "__file__", None) or ""
     return "-packages/" in file or kind.__module__.partition(".")[0] in sys.stdlib_module_names
 
@@ -51,15 +55,20 @@ class _PlainPickler(pickle.Pickler):
         self._owner = owner
 
     def reducer_override(self, part: Any) -> Any:
-        kind: type = type(part)
+        kind: Any = type(part)
         if kind in (BuiltinFunctionType, MethodType, complex, range) or part is object:
             return NotImplemented
-        if isinstance(part, type | FunctionType | Enum) or kind in (type(self._owner), *LOCK_TYPES):
+        is_plain_function = kind is FunctionType and (
+            is_importable(part) or not (part.__closure__ or part.__defaults__)
+        )
+        if part is self._owner or is_plain_function or isinstance(part, type | Enum) or kind in LOCK_TYPES:
             return object, ()
         if kind in VIEW_TYPES:
             return reduce_view(part)
         is_data = kind.__module__.partition(".")[0] in _DATA_PACKAGES and kind.__name__ != "memmap"
-        if not is_data and (is_of_library(kind) or _may_hold_handle(kind)):
+        # A link to another such instance may lead into a cycle of constructors, which pickle cannot load.
+        has_own_reduce = kind.__reduce__ is not object.__reduce__ or kind.__reduce_ex__ is not object.__reduce_ex__
+        if not is_data and (has_own_reduce or is_of_library(kind) or _may_hold_handle(kind)):
             raise TypeError
         return NotImplemented
 

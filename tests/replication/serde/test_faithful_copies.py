@@ -1,6 +1,7 @@
 """The copy of a state contains what the original does, or the value is refused with its attribute's name."""
 
 import gc
+import inspect
 import os
 import random
 import sqlite3
@@ -166,12 +167,73 @@ def test_a_private_attribute_that_has_changed_is_kept(used):
     assert digest(copied(quota=quota).quota._used) == digest(used)
 
 
+def test_a_scripts_class_is_no_library_in_a_worker(monkeypatch):
+    monkeypatch.setattr("__main__.__file__", "/lib/site-packages/ray/default_worker.py", raising=False)
+    script = {"__name__": "__main__"}
+    exec(inspect.getsource(Quota), script)
+    quota = script["Quota"]()
+    quota._used = 3
+    assert copied(quota=quota).quota._used == 3
+
+
 def test_changed_private_attributes_keep_their_links():
     rows = FirstRow()
     rows.first.append(1)
     copy = copied(rows=rows).rows
     copy.first.append(2)
     assert (copy._rows, [*copy.all]) == ({"a": [1, 2]}, [[1, 2]])
+
+
+class Tree:
+    def __init__(self, branches=()):
+        self._branches = [*branches]
+        self._parent = self.parent = None
+        for branch in branches:
+            branch._parent = branch.parent = self
+
+    def __reduce__(self):
+        return Tree, (self._branches,)
+
+
+def test_a_tree_keeps_the_links_that_its_constructors_set():
+    tree = copied(tree=Tree([Tree(), Tree([Tree()])])).tree
+    assert [(each.parent, each._parent, len(each._branches)) for each in tree._branches] == [
+        (tree, tree, 0),
+        (tree, tree, 1),
+    ]
+
+
+REGISTRY = {}
+
+
+class Registered:
+    def __init__(self):
+        self._registry = REGISTRY
+        self._used = 0
+
+    def __reduce__(self):
+        return Registered, ()
+
+
+def test_an_unchanged_private_attribute_stays_the_constructors():
+    value = Registered()
+    value._used = 1
+    copy = copied(value=value).value
+    assert copy._registry is REGISTRY
+    assert copy._used == 1
+
+
+class Numbers:
+    def __init__(self):
+        numbers = (number for number in [1])
+        self._take = lambda: next(numbers)
+
+    def __reduce__(self):
+        return Numbers, ()
+
+
+def test_a_closure_is_rebuilt():
+    assert copied(value=Numbers()).value._take() == 1
 
 
 class Addressed:
