@@ -262,6 +262,7 @@ _SUITES = (
         inputs=(
             *_ENVIRONMENT,
             "actors/objects/code/ray_guard.py",
+            "actors/objects/common/threads.py",
             "actors/objects/direct/forwarding.py",
             "actors/objects/direct/object_ref.py",
             "actors/objects/direct/ray_hooks.py",
