@@ -31,6 +31,7 @@ from rayrdma.replication.event_loop.tasks import FinishedTask, Task
 from rayrdma.replication.serde.awaitables import (
     PRIMITIVE_TYPES,
     attributes_of,
+    has_callbacks,
     is_waiter,
     outcome_of,
     outer_future,
@@ -130,7 +131,7 @@ def _task_content(task: Any, timers: list[Timer]) -> list[Any]:
 def _callbacks(future: Any) -> list[Any]:
     """Return a future's callbacks, except that of a ``gather`` whose result nothing waits for."""
     pairs = ((callback, outer_future(callback)) for callback, _ in future._callbacks or ())
-    return [callback for callback, outer in pairs if outer is None or outer._callbacks or not is_waiter(callback)]
+    return [callback for callback, outer in pairs if outer is None or has_callbacks(outer) or not is_waiter(callback)]
 
 
 class _Walker:

@@ -119,7 +119,7 @@ def _reduce_future(future: Any) -> Any:
             raise CannotKeep("it is an unfinished shield", "store the task, and shield it in the method that waits")
         if not is_waiter(callback):
             warn_if_variables_are_lost("a future's callback", context)
-        elif not future.get_loop().runs_waiters_again and getattr(outer_future(callback), "_callbacks", None):
+        elif not future.get_loop().runs_waiters_again and has_callbacks(outer_future(callback)):
             raise CannotKeep("a shield or gather that nobody awaits depends on it", "await that inside a task")
     name = future.get_name() if number and future.get_name() != f"Task-{number}" else None
     return new_future, (number, future.done()), (*outcome_of(future), name), None, None, fill_future
@@ -150,6 +150,12 @@ def outer_future(callback: Any) -> asyncio.Future[Any] | None:
     """Return the result of ``gather`` or ``shield`` if asyncio has added this callback to complete it."""
     names = getattr(getattr(callback, "__code__", None), "co_freevars", ())
     return callback.__closure__[names.index("outer")].cell_contents if "outer" in names else None
+
+
+def has_callbacks(future: Any) -> bool:
+    """Return whether a future has a callback, besides the one with which Python 3.14 maintains its call graph."""
+    functions = (getattr(callback, "func", callback) for callback, _ in getattr(future, "_callbacks", None) or ())
+    return any(getattr(function, "__name__", "") != "_discard_awaited_by" for function in functions)
 
 
 def user_variables(context: Context, ambient: Context | None = None) -> dict[str, Any]:

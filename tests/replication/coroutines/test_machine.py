@@ -221,6 +221,7 @@ def test_a_subclass_of_future_is_refused():
         actor.machine.snapshot()
 
 
+@pytest.mark.versions
 def test_a_gather_that_nobody_awaits_does_not_block():
     async def starts(self):
         asyncio.gather(self.event.wait(), self.event.wait())
