@@ -1,4 +1,4 @@
-"""Finds, by name, the attributes that suspended tasks will read when they continue."""
+"""Inspects the code of suspended tasks, following names to the actor's methods and the module's functions."""
 
 from __future__ import annotations
 
@@ -6,11 +6,12 @@ import dis
 import gc
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack
 from inspect import unwrap
-from types import CodeType, FunctionType, MethodType
+from types import CodeType, CoroutineType, FunctionType, MethodType
 from typing import Any
 
 from rayrdma.replication.coroutines.frames import FRAME_ATTRIBUTES
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.serde.digest import MARSHAL_TYPES
 
 
 def attributes_read_after_waits(actor: Any, loop: ReplicatedLoop) -> set[str]:
@@ -46,6 +47,32 @@ def attributes_read_after_waits(actor: Any, loop: ReplicatedLoop) -> set[str]:
     return names
 
 
+def code_of_tasks(actor: Any, loop: ReplicatedLoop) -> list[Any]:
+    """Return a value that is equal for two versions if their tasks have the same code and constants."""
+    found: list[Any] = [task.coroutine for _, task in sorted(loop.tasks.items())]
+    content: list[Any] = []
+    seen: set[CodeType] = set()
+    for part in found:  # the loop appends to the list
+        if type(part) in MARSHAL_TYPES:
+            content.append(part)
+        elif isinstance(part, property | staticmethod | classmethod):
+            found += gc.get_referents(part)
+        elif type(part) is CoroutineType and part.cr_frame is not None:
+            found.append(part.cr_await)
+            if part.cr_code not in seen:
+                seen.add(part.cr_code)
+                found += [part.cr_code, *_scan(part.cr_code, -1, part.cr_frame.f_globals, type(actor), set())]
+        elif type(part) is FunctionType:
+            function = unwrap(part)
+            if type(function) is FunctionType and function.__code__ not in seen:
+                seen.add(function.__code__)
+                found += [function.__code__, *_scan(function.__code__, -1, function.__globals__, type(actor), set())]
+        elif type(part) is CodeType:
+            content += [part.co_code, part.co_names, *(each for each in part.co_consts if type(each) is not CodeType)]
+            found += [each for each in part.co_consts if type(each) is CodeType]
+    return content
+
+
 def _prepared_for_loop(code: CodeType, offset: int) -> set[str]:
     """Return the attributes that code names both above the loop around an offset, and inside that loop."""
     steps = [*dis.get_instructions(code)]
@@ -73,7 +100,7 @@ def _scan(code: CodeType, offset: int, module: dict[str, Any], cls: type, names:
             continue
         if step.opname in ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR", "DELETE_ATTR"):
             names.add(step.argval)
-            named += [vars(base).get(step.argval) for base in cls.__mro__]
+            named += [vars(base)[step.argval] for base in cls.__mro__ if step.argval in vars(base)]
         elif step.opname == "LOAD_GLOBAL":
             named.append(module.get(step.argval))
         elif type(step.argval) is CodeType:

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.image import attribute_digests
-from rayrdma.replication.coroutines.later_reads import attributes_read_after_waits
+from rayrdma.replication.coroutines.later_reads import attributes_read_after_waits, code_of_tasks
 from rayrdma.replication.event_loop.loop import ReplicatedLoop, Timer
 
 DELAY_TOLERANCE_S = 0.001
@@ -69,12 +69,14 @@ class OldChanges(NamedTuple):
         before, after: the instance before they run, and when they wait.
         upgraded: the latter, converted to the new version.
         read_later: the names that the old code reads after those waits.
+        code: the `code_of_tasks`.
     """
 
     before: dict[str, int | None]
     after: dict[str, int | None]
     upgraded: dict[str, int | None]
     read_later: set[str]
+    code: list[Any]
 
 
 def check_same_changes(actor: Any, loop: ReplicatedLoop, after: dict[str, int | None], old: OldChanges) -> None:
@@ -86,6 +88,8 @@ def check_same_changes(actor: Any, loop: ReplicatedLoop, after: dict[str, int | 
     """
     before = attribute_digests(actor)
     read_later = old.read_later | attributes_read_after_waits(actor, loop)
+    # Equal code may give other values, for example if a dataclass has a new field, but its two halves still match.
+    has_same_code = code_of_tasks(actor, loop) == old.code
     for name in sorted(after):
         if name not in before and not (name.startswith("_rayrdma") or hasattr(type(actor), name)):
             raise UsageError(
@@ -97,7 +101,7 @@ def check_same_changes(actor: Any, loop: ReplicatedLoop, after: dict[str, int | 
         # If the conversion has edited the attribute too, equal changes need not give equal values.
         is_edited = old_changes and before.get(name) != old.before.get(name)
         is_relied_on = (new_changes and name in read_later) or (old_changes and name in old.read_later)
-        if is_relied_on and not is_edited and after[name] != old.upgraded.get(name):
+        if is_relied_on and not (has_same_code or is_edited) and after[name] != old.upgraded.get(name):
             raise UsageError(
                 f"nothing was upgraded, because the versions differ in what they do to the attribute {name} before a "
                 "wait that has already begun; keep the code up to that wait as it is, or let its task finish, or "

@@ -9,6 +9,8 @@ import rayrdma
 from tests.replication.coroutines.driver import Driven
 from tests.replication.coroutines.test_machine import upgrade
 
+pytestmark = pytest.mark.versions  # the checks read bytecode
+
 
 def version(body):
     """Return a class whose background task has this body, and then marks its job as done."""
@@ -125,3 +127,13 @@ def test_the_body_of_a_periodic_task_may_be_edited():
     upgrade(actor)
     actor.sleep(8)
     assert actor.value.tickets == 11
+
+
+def test_unchanged_code_is_resumed_although_the_conversion_changes_its_input():
+    body = f"self.tickets = len(self.stats) | {WAIT} | self.tickets -= 1"
+    new = version(body)
+    new.__setstate__ = lambda self, state: vars(self).update(state, stats={})
+    actor = Driven(version(body), versions={b"new": new})
+    actor.call("begin")
+    upgrade(actor)
+    check_ends_after(actor, 7)
