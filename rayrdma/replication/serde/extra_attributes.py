@@ -4,7 +4,7 @@ An array or a data frame reduces itself to its content, and so loses the attribu
 added. A class that reduces itself to a call of its constructor loses whatever has changed since.
 
 The parts that such a constructor builds may refer to each other. If one differs from the original's, a copy therefore
-replaces it together with those that are linked to it. That would be wrong for parts that are tied to their process,
+replaces them all, except globals and class attributes. That would be wrong for parts that are tied to their process,
 such as a connection and its flags, so loading such a copy warns instead, with the attribute's name.
 
 Stored pickles refer to the two ``set_state_and_`` functions by name.
@@ -18,8 +18,6 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from enum import Enum
 from functools import cache
-from itertools import repeat
-from operator import is_
 from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any
 
@@ -28,7 +26,7 @@ import cloudpickle
 from rayrdma.replication.serde.definitions import names_used_by
 from rayrdma.replication.serde.digest import decompose_part, digest, is_buffer
 from rayrdma.replication.serde.pickling import CloudPickler
-from rayrdma.replication.serde.plain_data import holds_plain_data, is_of_library
+from rayrdma.replication.serde.plain_data import assigned_to_others, holds_plain_data, is_of_library
 from rayrdma.replication.serde.refusals import LosesDetail, warn_safely
 from rayrdma.replication.serde.state_parts import LOCK_TYPES
 
@@ -56,14 +54,22 @@ def may_omit_attributes(kind: type) -> bool:
     return has_dict and not is_trusted and _reducing_class(kind) is not object
 
 
-def reduce_with_omitted(part: Any, is_array: bool = False) -> Any:
-    """Reduce an instance of a class for which `may_omit_attributes` is true, with the attributes that it omits."""
+def reduce_with_omitted(part: Any, links: dict[int, dict[str, Any]], is_array: bool = False) -> Any:
+    """Reduce an instance of a class for which `may_omit_attributes` is true, with the attributes that it omits.
+
+    Args:
+        links: what the constructors in this pickle so far will assign to their arguments, by each argument's id. An
+            example is the link from a tree's branch to its parent.
+    """
     kind: type = type(part)
     if not vars(part):
         return NotImplemented
     reduced = part.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
     if isinstance(reduced, str):
         return reduced
+    if reduced[0] is kind and assigned_to_others(kind):
+        for argument in (*reduced[1], *gc.get_referents(*reduced[1])):
+            links.setdefault(id(argument), {}).update(dict.fromkeys(assigned_to_others(kind), part))
     state = reduced[2] if len(reduced) > 2 else None
     if type(state) is tuple and any(each is vars(part) for each in state):
         return reduced
@@ -74,7 +80,7 @@ def reduce_with_omitted(part: Any, is_array: bool = False) -> Any:
     # A function may return an object that already exists, such as a logger, which must not be changed.
     rebuilt = _rebuilt_attributes(part, reduced) if reduced[0] is kind else vars(part)
     # Such a link is for the other constructor to set. Following it would run that one before its arguments are loaded.
-    back_links = {name for name, value in vars(part).items() if _is_set_by_constructor_of(value, part, name)}
+    back_links = {name for name, parent in links.get(id(part), {}).items() if vars(part).get(name) is parent}
     omitted = {name: value for name, value in vars(part).items() if name not in rebuilt and name not in back_links}
     attributes = _copyable(part, omitted)
     rebuilt = {name: value for name, value in rebuilt.items() if name not in back_links}
@@ -84,18 +90,6 @@ def reduce_with_omitted(part: Any, is_array: bool = False) -> Any:
         else:
             attributes[_EXPECTED] = {name: _content_digest(value, part) for name, value in rebuilt.items()}
     return with_attributes(reduced, attributes, set_state_and_changed_attributes)
-
-
-def _is_set_by_constructor_of(value: Any, part: Any, name: str) -> bool:
-    """Return whether a value's constructor gets a part and links it to itself, as a tree does with its branches."""
-    kind: type = type(value)
-    if value is part or not may_omit_attributes(kind) or is_of_library(_reducing_class(kind)):
-        return False
-    if name not in names_used_by(kind, "__init__"):
-        return False
-    reduced = value.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
-    arguments = () if isinstance(reduced, str) else reduced[1]
-    return any(map(is_, (*arguments, *gc.get_referents(*arguments)), repeat(part)))
 
 
 def _rebuilt_attributes(part: Any, reduced: tuple[Any, ...]) -> dict[str, Any]:
@@ -192,8 +186,11 @@ def set_state_and_changed_attributes(part: Any, both: tuple[Any, dict[str, Any]]
     expected = both[1].pop(_EXPECTED, {})
     originals = both[1].pop(_ORIGINALS, {})
     set_state_and_attributes(part, both)
-    # Equal attributes stay, because the constructor may have taken them from a global, which a copy would not be.
-    vars(part).update(_differing_and_linked(part, originals))
+    if not all(_has_equal_attribute(part, name, value) for name, value in originals.items()):
+        shared = {
+            name for name in originals if _is_shared(part, name) and _has_equal_attribute(part, name, originals[name])
+        }
+        vars(part).update({name: value for name, value in originals.items() if name not in shared})
     for name, original in expected.items():
         if original and _content_digest(vars(part).get(name), part) != original:
             warn_safely(
@@ -202,19 +199,23 @@ def set_state_and_changed_attributes(part: Any, both: tuple[Any, dict[str, Any]]
             )
 
 
-def _differing_and_linked(part: Any, originals: dict[str, Any]) -> dict[str, Any]:
-    """Return the originals that an instance's attributes do not equal, and those that share an object with them."""
-    names = [name for name, value in originals.items() if not _has_equal_attribute(part, name, value)]
-    if 0 < len(names) < len(originals):
-        inside = {name: _reachable([value], ends={id(part)}) - {id(part)} for name, value in originals.items()}
-        for name in names:  # the loop appends to the list
-            names += [other for other in originals if other not in names and inside[name] & inside[other]]
-    return {name: originals[name] for name in names}
+def _is_shared(part: Any, name: str) -> bool:
+    """Return whether the constructor has set an attribute to a global or a class attribute."""
+    value = vars(part).get(name)
+    for base in type(part).__mro__:
+        module = getattr(vars(base).get("__init__"), "__globals__", {})
+        if any(each is value for each in (*vars(base).values(), *module.values())):
+            return True
+    return False
 
 
 def _has_equal_attribute(part: Any, name: str, value: Any) -> bool:
     def open_part(inner: Any) -> tuple[str, Any]:
-        return ("omitted", []) if inner is part else decompose_part(inner)
+        if inner is part:
+            return "omitted", []
+        kind: type = type(inner)
+        tag, content = decompose_part(inner)
+        return tag, [*content, vars(inner)] if may_omit_attributes(kind) else content
 
     with suppress(Exception):  # it is missing, or is part of a cycle that is still being loaded
         return digest(vars(part)[name], open_part) == digest(value, open_part)

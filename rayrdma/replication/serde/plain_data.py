@@ -8,10 +8,12 @@ import sys
 from collections.abc import Iterator
 from enum import Enum
 from functools import cache
+from itertools import pairwise
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, SimpleNamespace
 from typing import Any
 
-from rayrdma.replication.serde.definitions import is_importable
+from rayrdma.replication.serde.definitions import is_importable, names_used_by
+from rayrdma.replication.serde.digest import MARSHAL_TYPES
 from rayrdma.replication.serde.script_classes import SCRIPT_MODULES
 from rayrdma.replication.serde.state_parts import LOCK_TYPES
 from rayrdma.replication.serde.views import VIEW_TYPES, reduce_view
@@ -66,11 +68,30 @@ class _PlainPickler(pickle.Pickler):
         if kind in VIEW_TYPES:
             return reduce_view(part)
         is_data = kind.__module__.partition(".")[0] in _DATA_PACKAGES and kind.__name__ != "memmap"
-        # A link to another such instance may lead into a cycle of constructors, which pickle cannot load.
-        has_own_reduce = kind.__reduce__ is not object.__reduce__ or kind.__reduce_ex__ is not object.__reduce_ex__
-        if not is_data and (has_own_reduce or is_of_library(kind) or _may_hold_handle(kind)):
+        if not is_data and (is_of_library(kind) or _may_hold_handle(kind) or _is_built_from_objects(part)):
             raise TypeError
         return NotImplemented
+
+
+def _is_built_from_objects(part: Any) -> bool:
+    """Return whether a link to a part may lead into a cycle of constructors, which pickle cannot load."""
+    reduced = part.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+    if isinstance(reduced, str) or isinstance(part, set | frozenset):
+        return False
+    return not all(type(each) in MARSHAL_TYPES or isinstance(each, type) for each in reduced[1])
+
+
+@cache
+def assigned_to_others(kind: type) -> frozenset[str]:
+    """Return the attributes that a class's constructor assigns to other objects than its own."""
+    called = names_used_by(kind, "__init__")
+    names = set()
+    for code in (each for each in _code_of(kind) if each.co_name in called):
+        for load, store in pairwise(dis.get_instructions(code)):
+            target = load.argval[-1:] if type(load.argval) is tuple else (load.argval,)  # Python 3.13 merges two loads
+            if store.opname == "STORE_ATTR" and target != code.co_varnames[:1]:
+                names.add(store.argval)
+    return frozenset(names)
 
 
 @cache

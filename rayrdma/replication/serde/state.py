@@ -91,6 +91,7 @@ class _Pass(dict[type, Reducer | None]):
         self.actor_class: type = object
         self.instance: Any = None
         self._names: dict[int, Name] | None = None
+        self._links: dict[int, dict[str, Any]] = {}
         self._closures: dict[int, FunctionType] = {}  # the first function that has each cell, by the cell's id
 
     def __missing__(self, kind: type) -> Reducer | None:
@@ -121,7 +122,7 @@ class _Pass(dict[type, Reducer | None]):
         elif drops_attributes(kind):
             reducer = reduce_with_attributes
         elif is_ordinary(kind) and may_omit_attributes(kind):  # type: ignore[arg-type]
-            reducer = partial(self._reduce_part, reduce_with_omitted)
+            reducer = partial(self._reduce_part, partial(reduce_with_omitted, links=self._links))
         elif kind is not self.actor_class and may_be_sentinel(kind):
             reducer = self._reduce_sentinel
         elif is_ordinary(kind):
@@ -183,7 +184,7 @@ class _Pass(dict[type, Reducer | None]):
                 return reduced
             _warn_separated(f"an array ({type(array).__name__}, dtype {array.dtype})")
         if getattr(array, "__dict__", None) and not isinstance(array, sys.modules["numpy"].memmap):
-            return self._reduce_part(partial(reduce_with_omitted, is_array=True), array)
+            return self._reduce_part(partial(reduce_with_omitted, links=self._links, is_array=True), array)
         return array.__reduce_ex__(pickle.HIGHEST_PROTOCOL) if self.copies_arrays else NotImplemented
 
     def _reduce_pandas(self, part: Any) -> Any:

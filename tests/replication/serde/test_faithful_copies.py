@@ -203,6 +203,32 @@ def test_a_tree_keeps_the_links_that_its_constructors_set():
     ]
 
 
+def test_a_branch_alone_keeps_its_parent():
+    branch = Tree([Tree()])._branches[0]
+    del branch._parent
+    branch = copied(branch=branch).branch
+    assert branch.parent._branches == [branch]
+
+
+class Window:
+    def __init__(self):
+        self._all = np.zeros(4)
+        self._first = self._all[:2]
+        self._quota = Quota()
+
+    def __reduce__(self):
+        return Window, ()
+
+
+def test_unchanged_attributes_stay_linked_to_changed_ones():
+    window = Window()
+    window._all[3] = 1
+    window._quota._used = 2
+    copy = copied(window=window, quota=window._quota)
+    copy.window._first[0] = 5
+    assert (copy.window._all.tolist(), copy.window._quota, copy.quota._used) == ([5, 0, 0, 1], copy.quota, 2)
+
+
 REGISTRY = {}
 
 
