@@ -141,6 +141,7 @@ def run_in_shell(page: str, directory: Path) -> tuple[str, str]:
 
 
 @pytest.mark.live
+@pytest.mark.slow
 def test_getting_started_prints_what_the_page_says(on_ray: str, tmp_path: Path) -> None:
     (program,) = re.findall(r"```python\n(.*?)```", PAGES["getting-started.md"], re.DOTALL)
     (tmp_path / "shop.py").write_text(program)

@@ -86,10 +86,15 @@ def package_of_file(path: str) -> str:
     return package_of(path.removesuffix(".py").replace("/", "."))
 
 
+@cache
+def _import_statements(tree: ast.Module) -> list[ast.AST]:
+    return [node for node in ast.walk(tree) if isinstance(node, ast.Import | ast.ImportFrom)]
+
+
 def imports(path: str) -> Iterator[tuple[str, int]]:
     """The full names that a module imports, wherever in it, with the line."""
     package = ["rayrdma", *path.split("/")[:-1]]
-    for node in ast.walk(modules()[path]):
+    for node in _import_statements(modules()[path]):
         if isinstance(node, ast.Import):
             yield from ((alias.name, node.lineno) for alias in node.names)
         elif isinstance(node, ast.ImportFrom):

@@ -28,6 +28,7 @@ def test_the_simulator_is_measured_in_runs_and_events() -> None:
     assert 0 < runs.p50 < events.p50
 
 
+@pytest.mark.slow
 def test_the_explorer_is_measured_for_each_protocol_and_on_two_cores() -> None:
     figures = explorer(seconds=0.001, turns=1)
     for name, measured in zip(PROTOCOLS, figures, strict=False):

@@ -77,6 +77,7 @@ def test_every_pod_of_the_rdma_cluster_has_a_device_and_may_lock_memory() -> Non
 
 
 @pytest.mark.skipif(not shutil.which("promtool"), reason="needs Prometheus's promtool")
+@pytest.mark.slow
 def test_the_alert_rules_fire_when_they_should() -> None:
     done = subprocess.run(["promtool", "test", "rules", ROOT / "tests/clusters/alerts_test.yaml"], capture_output=True)
     assert done.returncode == 0, (done.stdout + done.stderr).decode()

@@ -211,6 +211,7 @@ _SUITES = (
             "actors/objects/api",
             "actors/ray_support",
             "clusters",
+            "docs/getting-started.md",
             "docs/guides",
             "docs/laboratory",
             "docs/operations",

@@ -258,6 +258,7 @@ def test_pytorch(monkeypatch, is_dedicated):
 
 
 @pytest.mark.skipif(not find_spec("torch"), reason="needs PyTorch")
+@pytest.mark.slow
 def test_a_method_may_import_pytorch_first():
     run_script("""
 def body():

@@ -3,11 +3,13 @@
 from dataclasses import replace
 
 import msgspec
+import pytest
 
 from rayrdma.actors.objects.persistence.pool_replay import DEFAULT_SETTINGS
 from tests.actors.objects.persistence.test_storing import begin, sell, spec_of
 
 
+@pytest.mark.slow
 def test_a_damaged_claim_file_does_not_end_the_retention(tmp_path, caplog):
     def restore(keep):
         spec, settings = spec_of(tmp_path), msgspec.structs.replace(DEFAULT_SETTINGS, keep=keep)

@@ -86,6 +86,7 @@ def test_a_ready_made_object_gets_messages_from_a_process_that_has_joined(relay)
 
 @pytest.mark.live
 @pytest.mark.versions
+@pytest.mark.slow
 def test_ray_gets_a_message_again_with_the_same_number(relay, tmp_path):
     @ray.remote(num_cpus=0)
     def die_once(folder, number):
