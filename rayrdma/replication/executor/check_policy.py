@@ -2,7 +2,7 @@
 
 To *check* a call is to pickle its actor before and after it. A call that fails its check is rolled back to the first
 pickle. That takes time in proportion to the state, so only a sample of the calls is checked. The sample depends on the
-calls, their log timestamps and the state, and never on how long anything has taken.
+calls, their log timestamps and the state's size at its latest copy.
 """
 
 from __future__ import annotations
