@@ -31,7 +31,7 @@ from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import LOCATE_MEMBER
 from rayrdma.replication.serde.calls import pack
 
-MAX_BLOCKED_FORWARDS, FORWARD_OVERFLOW_TIMEOUT_S = 16, 0.05
+MAX_BLOCKED_FORWARDS, FORWARD_OVERFLOW_TIMEOUT_S = 8, 0.05
 """How many forwarded calls may block a thread indefinitely, and how long any further call may block before Ray has to
 retry it. The limit leaves threads for the pool's other actors.
 """

@@ -85,9 +85,9 @@ WAITS_GROUP = "waits"
 """Ray's concurrency group for long polls that wait for the actor's state to change."""
 STATUS_GROUP = "overview"
 """Ray's concurrency group for `status`. It is separate because gateways query each other and could deadlock."""
-MAX_BLOCKED_CALLS, CALL_OVERFLOW_TIMEOUT_S = 24, 0.2
+MAX_BLOCKED_CALLS, CALL_OVERFLOW_TIMEOUT_S = 16, 0.2
 """How many calls may wait indefinitely for earlier calls of their session, and how long any further call waits before
-Ray has to retry it.
+Ray has to retry it. Together with `MAX_BLOCKED_FORWARDS`, the limit must leave threads for those earlier calls.
 """
 EARLY_COMMAND_TIMEOUT_S, STALLED_SESSION_TIMEOUT_S = 1.0, 0.01
 """How long a command holds the only thread of `Gateway.call` while its predecessor is missing, before Ray has to retry

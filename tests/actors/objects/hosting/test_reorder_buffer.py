@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 
+from rayrdma.actors.objects.hosting.forwarding import MAX_BLOCKED_FORWARDS
+from rayrdma.actors.objects.hosting.gateway import MAX_BLOCKED_CALLS, THREADS_PER_GROUP
 from rayrdma.actors.objects.hosting.reorder_buffer import ReorderBuffer
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.sessions import AskAgain
@@ -33,3 +35,21 @@ def test_each_has_its_turn_though_few_can_wait() -> None:
                 except AskAgain:
                     waiting.append(number)
     assert (told, waiting) == ({number: number for number in range(1, CALLS + 1)}, [])
+
+
+def test_both_buffers_of_a_gateway_leave_a_thread_for_the_missing_command() -> None:
+    arrived = []
+
+    def submit(command):
+        if not arrived:
+            raise AskAgain(early=True)
+
+    with ThreadPoolExecutor(THREADS_PER_GROUP) as threads:
+        for limit in MAX_BLOCKED_CALLS, MAX_BLOCKED_FORWARDS:
+            buffer = ReorderBuffer(submit, limit, 0.01)
+            for number in range(2, 2 + THREADS_PER_GROUP):
+                threads.submit(buffer.execute, Command(1, number, 1, "add", b""))
+        try:
+            threads.submit(arrived.append, 1).result(timeout=10)
+        finally:
+            arrived.append(1)  # or a failure would leave the threads blocked
