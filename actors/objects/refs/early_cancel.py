@@ -1,7 +1,7 @@
-"""Lets ``ray.cancel`` reach an async call whose task has not started on the waiter.
+"""Notices ``ray.cancel`` of a call through Ray.
 
-Ray drops such a task without running it. The call's command is already on its way to the log, so the method would
-keep waiting without a caller, and could take an item that nobody receives.
+Ray drops a task that has not started, but the call's command is already on its way to the log. It could execute after
+the next call. An async method would also keep waiting without a caller, and could take an item that nobody receives.
 """
 
 from __future__ import annotations

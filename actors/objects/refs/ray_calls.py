@@ -40,6 +40,7 @@ from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.common.scheduler import NEVER, Job
 from rayrdma.actors.objects.node.errors import MajorityLost
+from rayrdma.actors.objects.refs.early_cancel import cancel_callbacks
 from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.ray_support.head import HeadLost, get, head
@@ -203,6 +204,7 @@ class RemoteCalls(HandleCalls):
         self._in_flight: deque[InFlightCall] = deque()
         self._read: ray.ObjectRef | None = None  # an unfinished read that bypasses the log
         self._read_has_references = False
+        self._cancelled: set[tuple[int, int]] = set()  # the positions of the cancelled calls that may still execute
         self._unsent_batch: list[Command] = []  # the batch of commands that has not been sent to the leader yet
         self._prune_threshold = MIN_PRUNE_THRESHOLD
         self._last_fill_at = 0.0
@@ -278,6 +280,8 @@ class RemoteCalls(HandleCalls):
                 self._last_unordered = self._session.last
                 raise
             self._monitor.watch(self)
+            on_cancel = partial(self._cancelled.add, self.position)
+            cancel_callbacks.add(results.refs or [result_ref], gateways.connection, on_cancel)
             return gateways.cancel_on_head_loss(result_ref)
 
     def _resume_session(self) -> None:
@@ -311,6 +315,7 @@ class RemoteCalls(HandleCalls):
         """Drop the calls and the session of an earlier connection to Ray, whose ObjectRefs are invalid now."""
         if self._connection != current:
             self._in_flight.clear()
+            self._cancelled.clear()
             self._unsent_batch.clear()
             self._connection, self._last_call_at, self._nonce, self._read = current, 0.0, "", None
 
@@ -407,7 +412,7 @@ class RemoteCalls(HandleCalls):
         """Whether any call of this session is still in flight."""
         if held_by_this_thread(self._lock):
             return self._reentrant_calls.any_in_flight
-        if not self._in_flight and self._read is None:
+        if not (self._in_flight or self._cancelled) and self._read is None:
             return False
         with self._lock:
             self._forget_disconnected(connection())
@@ -417,7 +422,31 @@ class RemoteCalls(HandleCalls):
         # Check the last call first, so that a long series of calls does not poll all earlier ones each time.
         if self._in_flight and _is_ready(self._in_flight[-1].answer):
             self._prune_finished()
+        if not self._in_flight:
+            self._settle_cancelled()
         return self._is_reading() or bool(self._in_flight)
+
+    def _settle_cancelled(self) -> None:
+        """Decide the cancelled calls before the oldest call in flight, so that the next call may bypass the session.
+
+        Ray reports such a call as finished, although its command may be on its way to the leader.
+        """
+        finished = self._in_flight[0].command.number - 1 if self._in_flight else self._session.last
+        due = {
+            (session, number)
+            for session, number in self._cancelled.copy()
+            if session != self._session.id or number <= finished
+        }
+        if not due:
+            return
+        last = Command(self._session.id, finished, finished, "", b"")
+        with contextlib.suppress(*LOG_GONE_ERRORS):  # the command can no longer execute
+            if self._ref.callers is None:
+                self._ref.gateways.query("fill", ENCODE(last))
+            else:
+                with self._ref.callers.borrow() as caller:
+                    caller.fill(last)
+        self._cancelled.difference_update(due)
 
     def _is_reading(self) -> bool:
         if self._read is not None and _is_ready(self._read):
@@ -471,7 +500,7 @@ class RemoteCalls(HandleCalls):
 
     def first_unfinished(self, position: tuple[int, int]) -> ray.ObjectRef | None:
         """Return the ObjectRef of the oldest unfinished command up to a `position`, if any."""
-        if not self._in_flight or held_by_this_thread(self._lock):
+        if not (self._in_flight or self._cancelled) or held_by_this_thread(self._lock):
             return None
         with self._lock:
             self._forget_disconnected(connection())
@@ -482,6 +511,7 @@ class RemoteCalls(HandleCalls):
                 if not _is_ready(oldest.answer):
                     return oldest.answer
                 self._in_flight.popleft()
+            self._settle_cancelled()
         return None
 
     def is_finished(self, result_ref: ray.ObjectRef) -> bool:

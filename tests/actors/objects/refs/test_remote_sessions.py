@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pickle
+import sys
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,6 +16,8 @@ from ray.exceptions import GetTimeoutError
 
 import rayrdma
 from rayrdma.actors.objects.client.blocking import LogClient
+from rayrdma.actors.objects.client.session_pool import SessionPool
+from rayrdma.actors.objects.refs.ray_calls import InFlightMonitor
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef
 from rayrdma.testing.world.world import World
 from tests.actors.handle_features import Tally
@@ -89,3 +92,21 @@ def test_no_handle_overtakes_a_call_that_timed_out_waiting_for_its_argument(tall
         other.add.options(timeout=0.2)("slow", 100)
     (tmp_path / "released").touch()
     assert other.add("slow", 10) == 11
+
+
+@pytest.mark.parametrize("tally", [None, "pool"], indirect=True)
+@pytest.mark.parametrize("is_remote", [False, True])
+def test_a_cancelled_write_never_executes_after_the_next_read(
+    tally: Any, is_remote: bool, world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(SessionPool, "send_best_effort", lambda *_: None)
+    watched = []
+    watch = InFlightMonitor.watch
+    monkeypatch.setattr(InFlightMonitor, "watch", lambda self, calls: watched.append(calls) or watch(self, calls))
+    written = tally.add.remote("key")
+    command = watched[0]._in_flight[0].command
+    sys.modules["ray"].cancel(written)  # the user's function; in this module, `ray` is the framework's
+    seen = ray.get(tally.count.remote("key")) if is_remote else tally.count("key")
+    with tally._info.callers.borrow() as caller:
+        caller.ask(command)  # the copy that was on its way to the leader
+    assert tally.count("key") == seen
