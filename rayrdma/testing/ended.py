@@ -15,6 +15,7 @@ import ray
 from rayrdma.actors.objects.api import handle
 from rayrdma.actors.objects.api.joined import Joined
 from rayrdma.actors.objects.api.subscriptions import watch
+from rayrdma.actors.objects.direct.object_ref import DirectObjectRef
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.primitives.group import Membership
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
@@ -46,7 +47,7 @@ def install(linker: Linker) -> None:
     _running.add(run_id)
     linker.on_unlink(end)
     linker.patch(handle, "watch", checked_watch)
-    for kind in CallRouter, ActorRef, Joined, Membership, LocalCalls:
+    for kind in CallRouter, ActorRef, Joined, Membership, LocalCalls, DirectObjectRef:
         linker.patch(kind, "__init__", _recording(vars(kind)["__init__"], obtained))
     for reference in ActorRef, PooledRef, SimulatedObjectRef:
         linker.patch(reference, "__reduce__", _reducing_with_id(vars(reference)["__reduce__"], run_id))
@@ -65,18 +66,18 @@ def _ended_class(kind: type) -> type:
     def refuse(self: object, name: str) -> Any:
         if name == "__class__":  # isinstance reads this
             return type(self)
-        # Only a repr may read these. Any other caller could go on to start a thread or a real Ray.
-        if name in ("ref", "name", "spec") and _is_in_repr(sys._getframe(1)):
+        # Only a repr or a finalizer may read these. Any other caller could go on to start a thread or a real Ray.
+        if name in ("ref", "name", "spec", "call", "_real") and _is_describing(sys._getframe(1)):
             return object.__getattribute__(self, name)
         raise UsageError(ENDED)
 
     names = {"__module__": kind.__module__, "__qualname__": kind.__qualname__}  # a repr shows these
-    return type(kind.__name__, (kind,), {"__getattribute__": refuse, **names})
+    return type(kind.__name__, (kind,), {"__getattribute__": refuse, "__slots__": (), **names})
 
 
-def _is_in_repr(frame: FrameType) -> bool:
-    """Return whether a frame belongs to a ``__repr__``, or to a property that one reads."""
-    return any(each and each.f_code.co_name == "__repr__" for each in (frame, frame.f_back))
+def _is_describing(frame: FrameType) -> bool:
+    """Return whether a frame belongs to a ``__repr__`` or a ``__del__``, or to a property that one reads."""
+    return any(each and each.f_code.co_name in ("__repr__", "__del__") for each in (frame, frame.f_back))
 
 
 def _reducing_with_id(reduce: Callable[[Any], tuple[Any, ...]], run_id: str) -> Callable[[Any], tuple[Any, ...]]:
@@ -108,7 +109,8 @@ def _refusing_simulated_refs(function: Callable[..., Any]) -> Callable[..., Any]
     @wraps(function)
     def checked(*args: Any, **kwargs: Any) -> Any:
         for argument in *args, *kwargs.values():
-            if not _running and SimulatedObjectRef in map(type, argument if isinstance(argument, list) else [argument]):
+            classes = {*map(type, argument if isinstance(argument, list) else [argument])}
+            if not _running and classes & {SimulatedObjectRef, _ended_class(DirectObjectRef)}:
                 raise UsageError(ENDED)
         return function(*args, **kwargs)
 

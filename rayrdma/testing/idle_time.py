@@ -14,7 +14,7 @@ import math
 from collections.abc import Iterator
 from typing import Any
 
-from rayrdma.actors.objects.hosting.placement import WAITER_SUFFIX
+from rayrdma.actors.objects.direct.sender import Sender
 from rayrdma.actors.objects.primitives.lease_renewer import RENEWALS_PER_LEASE, LeaseRenewer
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
 from rayrdma.replication.consensus.log_clock import MAX_DELAY_NS
@@ -153,5 +153,5 @@ def _is_poll(timer: Timer) -> bool:
     if (fiber := timer.fiber) is None or not fiber.process.alive:
         return timer.is_poll or fiber is not None
     is_exact = fiber.waits_for in (END_OF_SLEEP, USER_LOCK) or isinstance(fiber.waits_for, ResultWait)
-    is_exact |= fiber.waits_for == LOOP_EVENT and fiber.name != WATCH_THREAD and WAITER_SUFFIX not in fiber.process.name
+    is_exact |= fiber.waits_for == LOOP_EVENT and fiber.name not in (WATCH_THREAD, Sender.name)
     return not is_exact and MIN_POLL_S <= timer.delay_s <= MAX_POLL_S

@@ -26,6 +26,7 @@ from rayrdma.actors.objects.directory.create import leave_pool
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.model.errors import UsageError
 from tests.actors.leftovers import PATIENCE, wait_for
+from tests.firewall import put_behind_firewall
 
 Steps = Iterator[None]
 FEATURES: list[Callable[[Scene], Steps]] = []
@@ -124,7 +125,7 @@ def calling(name: str, call: Callable[[Any], int], through_ray: bool = False) ->
     def steps(scene: Scene) -> Steps:
         tally = scene.tally()
         if through_ray:  # as where a firewall leaves no other way
-            vars(tally._info)["callers"] = None
+            put_behind_firewall(tally)
         assert call(tally) == 1
         yield
         assert [call(tally), call(tally)] == [2, 3]
@@ -180,7 +181,7 @@ def watching(name: str, before: bool, through_ray: bool = False) -> None:
     def steps(scene: Scene) -> Steps:
         tally, heard = scene.tally(), SimpleQueue()
         if through_ray:
-            vars(tally._info)["callers"] = None
+            put_behind_firewall(tally)
         stop = tally.count.on_change(heard.put, name) if before else None
         yield
         stop = stop or tally.count.on_change(heard.put, name)

@@ -75,7 +75,7 @@ class Auditor(Client):
                 self.history.closed_gates.add(name)
             waits = waits and name not in self.history.closed_gates
         # As in Ray, a .remote() call outlives its caller. The leader must have cancelled every other call.
-        orphans = sum(call.through_ray and call.end == math.inf for call in self.history.of_kind("hang"))
+        orphans = sum(call.is_remote and call.end == math.inf for call in self.history.of_kind("hang"))
         orphans *= self.kernel.now > self._started + CANCELLATION_WAIT_S
         has_calls = status.tasks.calls.keys() - {"hang"} or status.tasks.calls.get("hang", 0) > orphans
         is_settled = not has_calls and [*status.tasks.background] == ["_open_periodically"] * waits

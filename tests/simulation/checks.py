@@ -538,7 +538,7 @@ def _is_explained_by_faults(history, operation):
         return operation.kind in TRANSACTIONS and bool({*operation.actors} & {*history.moved, *joined})
     if isinstance(error, ActorDiedError):
         restored = history.configuration.stored and after(*LOSSES)
-        if operation.through_ray:  # nothing can retry behind an ObjectRef
+        if operation.is_remote:  # nothing can retry behind an ObjectRef
             return restored
         return restored and operation.kind not in READS
     if type(error) is rayrdma.EnvironmentProblem and "was being created" in str(error) and after("lose_node"):

@@ -68,7 +68,8 @@ class Configuration:
         sources: the sources of nondeterminism that calls use, as keys of `SOURCES`.
         verified: the ledgers that have ``verify=True``.
         dense: whether the nemesis prompts the clients' operations, and aims each fault at one or at a recovery.
-        direct_remote: whether ``.remote()`` calls bypass Ray, as they do by default on a real cluster.
+        has_hooks: whether Ray has the hooks. Otherwise the results of ``.remote()`` calls pass through a relay.
+        has_firewall: whether every second client reaches the actors through tunnels.
         max_tail: the limit on the tail of commands (rule W4), if `WAITING_LEDGER` has async methods; otherwise 0.
         atomic: the ledgers that have ``atomic=True``.
         limits: the other limits that differ from the shipped ones, as pairs of a name and a value.
@@ -91,7 +92,8 @@ class Configuration:
     verified: tuple[str, ...] = ()
     max_tail: int = 0
     dense: bool = False
-    direct_remote: bool = False
+    has_hooks: bool = True
+    has_firewall: bool = False
     atomic: tuple[str, ...] = ()
     limits: tuple[tuple[str, float], ...] = ()
     economical: bool = False
@@ -193,7 +195,8 @@ def draw(seed):
         seconds=seconds,
         think_seconds=seconds / rng.choice([8, 20]),
         fault_count=len(faults) + rng.randint(0, 2),
-        direct_remote=seed % 4 != 0,
+        has_hooks=seed % 8 != 0,
+        has_firewall=seed % 7 == 4,
     )
     return _completed(configuration, rng)
 
@@ -226,6 +229,7 @@ def draw_dense(seed):
         think_seconds=1.0,
         fault_count=rng.randint(6, 12),
         dense=True,
-        direct_remote=seed % 4 != 0,
+        has_hooks=seed % 8 != 0,
+        has_firewall=seed % 7 == 4,
     )
     return _completed(configuration, rng)

@@ -34,7 +34,7 @@ class Operation:
         start, end: virtual time. ``end`` is infinite if the client was killed first.
         started, ended: positions in the order of all starts and ends, which also orders those at the same time.
         expected: the exceptions that the operation may raise even without a fault.
-        through_ray: whether the result comes from the ObjectRef of a ``.remote()`` call.
+        is_remote: whether the result comes from the ObjectRef of a ``.remote()`` call.
         heads: the head of each ledger that the operation returned, by name.
         value: any other result, such as a token or an item.
     """
@@ -49,7 +49,7 @@ class Operation:
     started: float = 0
     ended: float = math.inf
     expected: tuple = ()
-    through_ray: bool = False
+    is_remote: bool = False
     heads: dict = field(default_factory=dict)
     value: object = None
     error: BaseException | None = None

@@ -54,9 +54,7 @@ PATHS = {
     "a handle finds its actor again": RecoveryPath("call_router.CallRouter.recover"),
     "queued calls follow their actor": RecoveryPath("handle_queue.HandleQueue._recover"),
     "a call waits for its argument": RecoveryPath("handle_queue.HandleQueue._resolve_arguments"),
-    "calls through Ray are resent": RecoveryPath("ray_calls.RemoteCalls._resend_in_order"),
-    "a gateway restores the order of calls": RecoveryPath("reorder_buffer.ReorderBuffer._wait"),
-    "a pool forwards a call": RecoveryPath("forwarding.Forwarder.forward"),
+    "a caller replaces a tunnel": RecoveryPath("tunnel_caller.Tunnels.forget"),
     "an interrupted claim is undone": RecoveryPath("claims.Claim._start_rollback"),
     # Messages
     "a duplicate message is filtered": RecoveryPath("inbox.Inbox.receive", _has_duplicate),

@@ -21,6 +21,7 @@ from tests.simulation.checks import CHECKS, Violation, check_log, check_restart,
 from tests.simulation.clients import Caller, Founder, Streamer, Witness
 from tests.simulation.configuration import draw, draw_dense
 from tests.simulation.duplicates import LateDuplicates
+from tests.simulation.firewall import install_firewall
 from tests.simulation.history import History
 from tests.simulation.limits import apply_limits
 from tests.simulation.nemesis import Nemesis
@@ -90,6 +91,8 @@ class Run:
         if not self.configuration.verified:  # those calls wait for a follower's next poll
             self.finish([prober := self.start_client(Prober)], "probing the actors")
             self.kernel.kill(prober.process)
+        if self.configuration.has_firewall:
+            install_firewall(self.world, lambda process: process in list(self.clients)[::2])
         if self._has("duplicates"):
             LateDuplicates(self)
         roles = [Caller] * 2 + [Streamer if self._has("remote") else Caller] + [Tenant] * self._has("ttl")
@@ -208,7 +211,7 @@ def run_seed(seed, log=None, configuration=None, dense=False):
     """Run one seed and return its `Outcome`. ``log`` receives the trace and then the history, line by line."""
     configuration, started = configuration or (draw_dense if dense else draw)(seed), time.process_time()
     signature = report = ""
-    environ = {SWITCH: str(int(configuration.direct_remote))}
+    environ = {SWITCH: str(int(configuration.has_hooks))}
     with _captured_log() as logged, World(seed, configuration.nodes, environ=environ) as world:
         logged.kernel = kernel = world.kernel
         run, kernel.log = Run(seed, configuration, world), log

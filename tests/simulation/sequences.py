@@ -16,8 +16,8 @@ SHORT_LENGTHS = 2, 3, 5, 12
 MAX_SHORT_TAIL = 100
 MAX_OPERATIONS = 2_000
 """From this many operations on, a run has only short sequences, so that no seed takes much longer than the others."""
-MAX_LENGTH_THROUGH_RAY = 60
-"""Calls through Ray cost several times as much, and this many already occupy all the threads of a gateway."""
+MAX_LENGTH_WITHOUT_HOOKS = 60
+"""A call costs several times as much if its result passes through the relay."""
 
 
 class CallSequence:
@@ -30,8 +30,8 @@ class CallSequence:
         has_short_tail = configuration.max_tail <= MAX_SHORT_TAIL and any(map(configuration.waits, self._names))
         is_short = configuration.dense or has_short_tail or len(caller.history.operations) > MAX_OPERATIONS
         self._length = self._random.choice(SHORT_LENGTHS if is_short else LENGTHS)
-        if not configuration.direct_remote:
-            self._length = min(self._length, MAX_LENGTH_THROUGH_RAY)
+        if not configuration.has_hooks:
+            self._length = min(self._length, MAX_LENGTH_WITHOUT_HOOKS)
         self._source_share = min(0.5, 3 / self._length)
         self._pending = []
 
@@ -62,7 +62,7 @@ class CallSequence:
             with self._caller.history.completing(operation):
                 raise
         else:
-            operation.through_ray = True
+            operation.is_remote = True
             self._pending.append((operation, reference))
 
     def _write_remotely(self, name, *args):

@@ -397,12 +397,12 @@ def test_a_lost_node_fails_only_a_creation_or_a_restore_that_names_it(kind, stor
     story.rejected(f"{kind} raised")
 
 
-def test_only_a_read_through_ray_may_fail_during_a_restore():
+def test_only_a_remote_read_may_fail_during_a_restore():
     story = Story(stored=True)
     read = story.add("read", "a", error=ActorDiedError())
     story.faults.append(Fault("lose_node", 0))
     story.rejected("read raised")
-    read.through_ray = True
+    read.is_remote = True
     story.accepted()
 
 

@@ -18,7 +18,7 @@ class Waiter(Client):
         kind = self.random.choice(["pass_gate", "pass_gate", "append_and_wait", "append_and_wait", "spawn", "hang"])
         seconds = self.random.choice([0.0, 0.02, 0.3, 1.0, 3.0])
         patience = self.moment() if kind == "hang" or self.random.random() < 0.3 else None
-        call = self.random.choice([self.block, self.call_from_task, self.call_through_ray])
+        call = self.random.choice([self.block, self.call_from_task, self.call_remotely])
         call(kind, getattr(handle, kind), seconds, patience)
 
     def block(self, kind, method, seconds, patience):
@@ -29,10 +29,10 @@ class Waiter(Client):
         with self.operation(kind, WAITING_LEDGER, expected=(TimeoutError,), thread=f"task {self.kernel.now}") as call:
             call.heads[WAITING_LEDGER] = asyncio.run(asyncio.wait_for(method.call_async(call.id, seconds), patience))
 
-    def call_through_ray(self, kind, method, seconds, patience):
+    def call_remotely(self, kind, method, seconds, patience):
         thread = f"reference {self.kernel.now}"  # a cancelled reference does not say whether its call has started
         with self.operation(kind, WAITING_LEDGER, expected=(TaskCancelledError,), thread=thread) as call:
-            reference, call.through_ray = method.remote(call.id, seconds), True
+            reference, call.is_remote = method.remote(call.id, seconds), True
             if patience is not None:
                 time.sleep(patience)
                 ray.cancel(reference)
@@ -43,5 +43,5 @@ class Deserter(Waiter):
     """Makes one call that never ends. The nemesis kills it meanwhile."""
 
     def work(self):
-        call = self.random.choices([self.block, self.call_from_task, self.call_through_ray], [2, 2, 1])[0]
+        call = self.random.choices([self.block, self.call_from_task, self.call_remotely], [2, 2, 1])[0]
         call("hang", self.handle(WAITING_LEDGER).hang, 0.0, None)

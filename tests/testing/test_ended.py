@@ -77,7 +77,7 @@ def test_everything_from_a_block_is_refused_after_it(later):
         "the end of a watch": stop_watch,
         "ray.get": lambda: ray.get(ref),
         "ray.wait": lambda: ray.wait([ref]),
-        "ObjectRef.future": ref.future,
+        "ObjectRef.future": lambda: ref.future(),
         "release": lock.release,
         "acquire": lock.acquire,
         "resign": election.resign,

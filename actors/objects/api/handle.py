@@ -269,7 +269,7 @@ class Method(Generic[T_co]):
         return method
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        """Call the method and return its result. The call bypasses Ray whenever the leader can be reached directly."""
+        """Call the method and return its result."""
         return self._handle._router.call(self._name, args, kwargs, self._timeout, self._stale)
 
     async def call_async(self, *args: Any, **kwargs: Any) -> Any:

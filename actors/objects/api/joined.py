@@ -149,7 +149,7 @@ def join_actor(router: CallRouter, leads: bool, previous: LocalReplica | None = 
     def attempt(current: CallRouter) -> Joined:
         version = current.refresh_version()  # first, because it may restore the actor and so replace `current.ref`
         if isinstance(ref := current.ref, PooledRef):  # read once, because another thread may follow a move
-            current.wait_for_ray_calls()
+            current.wait_for_remote_calls()
             leave_pool(ref, "a process has joined it")
             raise NotHere  # the recovery follows the move, and keeps the order of other threads' calls in flight
         spec = ref.fetch_full_spec().upgraded(version)

@@ -58,13 +58,12 @@ from rayrdma.actors.objects.node.transport import AUTO, Transport, validated_tra
 from rayrdma.actors.objects.persistence.storage_config import check_seconds_options, check_storage_path, resolve_storage
 from rayrdma.actors.objects.refs.actor_ref import ActorRef, find_running_actor
 from rayrdma.actors.objects.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS
-from rayrdma.actors.objects.refs.ray_calls import get_result
-from rayrdma.actors.objects.refs.waiter_actor import start_waiter
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.actors.objects.spec.limits import shape_for, state_capacity_bytes
 from rayrdma.actors.objects.spec.names import check_actor_name, full_name
 from rayrdma.actors.objects.spec.ray_options import NodeAffinity, apply_ray_options, node_affinity
 from rayrdma.actors.objects.spec.settings import Settings
+from rayrdma.actors.ray_support.head import get_result
 from rayrdma.actors.ray_support.nodes import first_nodes
 from rayrdma.clusters.needs import NODE_ID_LABEL
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -279,8 +278,6 @@ class ReplicatedClass(ClassStandIn[T_co]):
         first = self._validated_state(value, first, storage)
         code = bundle_class(self._kind, self._reads, value)
         ref = self._create_stand_alone(name, replace(self._build_spec(first, code, storage, space), origin=origin))
-        if ref.spec.waits:  # otherwise the first `.remote()` call would wait for its process to start
-            start_waiter(ref)
         return self._make_handle(ref, code.version)
 
     def _create_stand_alone(self, name: str, spec: ActorSpec) -> ActorRef:

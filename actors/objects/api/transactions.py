@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-import ray
-
 from rayrdma.actors.objects.api.call_targets import resolve_call_target
 from rayrdma.actors.objects.api.handle import Handle, Method
+from rayrdma.actors.objects.client.object_arguments import fetch_arguments
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, can_restore
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
-from rayrdma.actors.objects.refs.pool_order import pool_order
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef, PoolRef
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.pools.member_table import NotHere
@@ -44,7 +42,7 @@ def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
     handles = [handle for handle, *_ in parts]
     first_ref = handles[0]._info
     for handle in handles:
-        handle._router.wait_for_ray_calls()
+        handle._router.wait_for_remote_calls()
     handles[0]._router.probe_if_idle(timeout)
     # If the handles seem to be in different pools, their pool may have been restored while some of them still refer to
     # its old processes. Refresh them until none changes, because the pool may be restored again meanwhile.
@@ -55,11 +53,10 @@ def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
                 handle._router.locate(timeout)
         refs, previous = [handle._info for handle in handles], refs
     if refs[0] is not first_ref:  # other handles may have found the restored pool first, and have calls queued for it
-        handles[0]._router.wait_for_ray_calls()
+        handles[0]._router.wait_for_remote_calls()
     pool, packed = _common_pool(refs), []
     for ref, (_, method, args, kwargs) in zip(refs, parts, strict=True):
         packed.append((ref.name, ref.spec.origin, method, ref.spec.pack(args, kwargs)))
-    timeout = pool_order.wait(pool.ref, timeout)
     while True:
         try:
             return [unpack(response) for response in pool.call(TRANSACTION, packed, timeout=timeout)]
@@ -95,13 +92,4 @@ def _parse_call(call: Any) -> tuple[Handle, str, tuple[Any, ...], dict[str, Any]
             "transaction takes actor methods with their arguments, as in transaction((a.take, 3), (b.put, 3)), not "
             f"{call!r:.60}"
         )
-    return (
-        method._handle,
-        method._name,
-        tuple(map(_resolve_object_ref, args)),
-        {name: _resolve_object_ref(each) for name, each in kwargs.items()},
-    )
-
-
-def _resolve_object_ref(argument: Any) -> Any:
-    return ray.get(argument) if isinstance(argument, ray.ObjectRef) else argument
+    return method._handle, method._name, *fetch_arguments(args, kwargs)

@@ -23,7 +23,7 @@ from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.hosting.gateway import gateways_of
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef, pool_of
-from rayrdma.actors.objects.refs.ray_calls import get_result
+from rayrdma.actors.ray_support.head import get_result
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import UPGRADE

@@ -14,9 +14,9 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from rayrdma.actors.objects.client.connections import Connection, Connections, decode_reply, is_lost, new_nonce
+from rayrdma.actors.objects.client.connections import Connections, decode_reply, is_lost, new_nonce
 from rayrdma.actors.objects.common.threads import exit_as_error
-from rayrdma.actors.objects.node.dialing import Dialer
+from rayrdma.actors.objects.node.dialing import Connection, Dialer
 from rayrdma.model.cached import cached_property
 from rayrdma.replication.client.pipeline import Call, Pipeline
 from rayrdma.replication.client.session import AbandonedCommands, Session

@@ -4,39 +4,35 @@ Nearly every call needs one request, which succeeds at the first attempt. `LogCl
 leaves everything else to a `Pipeline`. Each call gets a new pipeline, because Ctrl-C may interrupt one anywhere. Only
 the `Session` outlives a call.
 
-Threads and locks: this module starts no threads. A `LogClient` has no lock, and must be used by one thread at a time. A
-`BestEffortSender` has a lock and may be shared.
+Threads and locks: this module starts no threads. A `LogClient` has no lock, and must be used by one thread at a time.
 """
 
 from __future__ import annotations
 
 import contextlib
 import math
-import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from itertools import count
 from typing import Any, NamedTuple, Protocol
 
-import msgspec
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.objects.client.connections import Connection, Connections, decode_reply, is_lost, new_nonce
+from rayrdma.actors.objects.client.connections import Connections, decode_reply, is_lost, new_nonce
 from rayrdma.actors.objects.common.spin import BusyWait
-from rayrdma.actors.objects.node.dialing import Dialer
+from rayrdma.actors.objects.node.dialing import Connection, Dialer
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.process_state import per_process
 from rayrdma.replication.client.failover import INITIAL_ATTEMPT_TIMEOUT_S, MIN_LIVENESS_CHECK_S, Request
 from rayrdma.replication.client.pipeline import Call, Pipeline
-from rayrdma.replication.client.session import AbandonedCommands, Session, noop_for
-from rayrdma.replication.consensus.entries import Command, Open
+from rayrdma.replication.client.session import AbandonedCommands, Session
+from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, UnknownSession
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import unpack
 from rayrdma.steady_clock import monotonic
-from rayrdma.transports.local_socket import LocalSocketClient
 
 RESPONSE_SPIN_S = 0.0005
 """How long a thread spins for its response before it sleeps, if no other thread is waiting. This is long enough to
@@ -174,41 +170,15 @@ class LogClient:
         self._drive(Call(), timeout)
         return None if timeout is None else max(0.0, started_at + timeout - monotonic())
 
-    def ask(self, request: Request, timeout: float | None = None, reorder_timeout: float = 0) -> Any:
+    def ask(self, request: Request, timeout: float | None = None) -> Any:
         """Relay a request to the leader as it is, and return the response.
 
         Raises:
-            AskAgain: an earlier command of the request's session is still missing after ``reorder_timeout`` seconds.
+            AskAgain: an earlier command of the request's session is missing.
         """
         if isinstance(attempt := self._try_once(request, timeout, None), bytes):
             return attempt
-        return self._drive(Call(is_relayed=True, reorder_until=attempt.started_at + reorder_timeout), timeout, attempt)
-
-    def fill(self, command: Command) -> Any:
-        """Consume every sequence number of a session up to this command's, and return the response for that number.
-
-        Commands that have not reached the log, including this one, are replaced by no-ops. The call also counts as
-        activity that keeps the session from expiring, even if the command's number is 0.
-        """
-        missing, response = [noop_for(command)], None
-        while missing:
-            try:
-                response = self.ask(missing[-1])
-                missing.pop()
-            except AskAgain:
-                missing.append(msgspec.structs.replace(missing[-1], number=missing[-1].number - 1))
-        return response
-
-    def open(self, nonce: str, timeout: float | None = None) -> int:
-        """Open a session and return its id. The same nonce returns the same session, so a retry is safe.
-
-        Raises:
-            UsageError: the actor is full and cannot accept another session.
-        """
-        opened = self.ask(Open(nonce), timeout)
-        if isinstance(opened, RequestRefused):
-            raise UsageError(opened.why)
-        return opened.session  # type: ignore[no-any-return]
+        return self._drive(Call(is_relayed=True), timeout, attempt)
 
     def _try_once(self, request: Any, timeout: float | None, replica: InProcessReplica | None) -> bytes | _Attempt:
         """Make a request's first attempt, on ``replica`` if possible. Return the method's result if there is one."""
@@ -316,49 +286,6 @@ class LogClient:
         self._connections.close()
         if "_nearest_client" in vars(self):
             self._nearest_client.close()
-
-
-class BestEffortSender:
-    """A best-effort sender of commands to a leader on this node. It waits for no response, so commands may be lost.
-
-    Threads may share it.
-    """
-
-    def __init__(self, dialer: Dialer) -> None:
-        self._dialer = dialer
-        self._lock = threading.RLock()
-        self._leader = dialer.next_candidate(-1)
-        self._socket: LocalSocketClient | None = None
-
-    def send(self, commands: Iterable[Command]) -> None:
-        """Send commands to the presumed leader. Drop them if it is not reachable on this node or its socket is full."""
-        if held_by_this_thread(self._lock):
-            return
-        with self._lock:
-            if self._socket is not None and (data := self._socket.receive(0)) is not None:
-                reply = decode_reply(data) if data else None  # only a follower replies, to name the leader
-                self._leader = (
-                    reply.leader if isinstance(reply, Redirect) else self._dialer.next_candidate(self._leader)
-                )
-                self._socket.close()
-                self._socket = None
-            if self._socket is None:
-                try:
-                    connection = self._dialer.connect(self._leader)
-                    self._socket = connection if isinstance(connection, LocalSocketClient) else None
-                except OSError:  # the presumed leader has died
-                    self._leader = self._dialer.next_candidate(self._leader)
-            if self._socket is not None:
-                for command in commands:
-                    self._socket.offer(ClientRequest(0, command))
-
-
-def held_by_this_thread(lock: threading.RLock) -> bool:
-    """Return whether the calling thread already holds a lock.
-
-    This detects reentry by a signal handler or a ``__del__`` method that runs in the middle of a call.
-    """
-    return lock._is_owned()  # type: ignore[attr-defined, no-any-return]
 
 
 def result(response: Any) -> Any:

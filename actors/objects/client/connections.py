@@ -9,16 +9,15 @@ from functools import partial
 
 import msgspec
 
-from rayrdma.actors.objects.node.dialing import Dialer
+from rayrdma.actors.objects.client.tunnel_caller import TunnelCaller
+from rayrdma.actors.objects.node.dialing import Connection, Dialer
 from rayrdma.actors.process.omega import is_process_dead
 from rayrdma.replication.client.failover import Failover, Request
 from rayrdma.replication.consensus.serving import Redirect, Response
 from rayrdma.steady_clock import monotonic
-from rayrdma.transports.local_socket import LocalSocketClient
 from rayrdma.transports.message_stream import Message, decode_message
 from rayrdma.transports.tcp import TcpCaller
 
-Connection = LocalSocketClient | TcpCaller
 decode_reply: Callable[[Message], Response | Redirect] = partial(
     decode_message, msgspec.msgpack.Decoder(Response | Redirect).decode
 )
@@ -51,7 +50,7 @@ class Connections:
     def on_no_reply(self, request: Request, timed_out: bool) -> None:
         """End an attempt that got no reply, and close its connection unless the replica is remote and may be slow."""
         pid, connection = self.open[self.failover.replica]
-        may_respond = timed_out and isinstance(connection, TcpCaller) and connection.delivered
+        may_respond = timed_out and isinstance(connection, TcpCaller | TunnelCaller) and connection.delivered
         if not self.failover.on_no_reply(request, monotonic(), pid is not None, may_respond):
             self.disconnect()
 

@@ -14,11 +14,12 @@ from typing import Any
 import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError, RayError
 
+from rayrdma.actors.objects.client.tunnel_caller import TunnelCaller
 from rayrdma.actors.objects.common.fork_hooks import forks
-from rayrdma.actors.objects.node.dialing import Dialer, LocalDialer, connect_over_tcp
+from rayrdma.actors.objects.node.dialing import Connection, Dialer, LocalDialer, share_of
 from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone, MajorityLost
 from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.actors.objects.node.port_check import PORT_CONNECT_TIMEOUT_S, probe_port
+from rayrdma.actors.objects.node.port_check import PORT_CONNECT_TIMEOUT_S, probe_address
 from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.ray_support.nodes import actors_of, connection
 from rayrdma.actors.ray_support.ray_private import actor_entry, is_worker_exiting
@@ -50,11 +51,6 @@ class RemoteDialer:
         # The request for the placement that is in flight, its gateway's position, and its deadline.
         self._request: tuple[ray.ObjectRef, int, float] | None = None
 
-    @property
-    def is_reachable(self) -> bool:
-        """Whether this process can reach the TCP port of each of the actor's nodes, which a firewall may prevent."""
-        return all(probe_port(share, PORT_CONNECT_TIMEOUT_S) is None for share in self._shares)
-
     def reload(self) -> RemoteDialer:
         """Return this dialer unchanged, because `check_available` keeps its placement up to date."""
         return self
@@ -71,13 +67,13 @@ class RemoteDialer:
         """Return an arbitrary replica, because none is local."""
         return self.next_candidate(-1)
 
-    def connect(self, process: int) -> TcpCaller:
+    def connect(self, process: int) -> Connection:
         """Open a TCP connection to a replica.
 
         Raises:
             OSError: the replica was on a node that is lost.
         """
-        return connect_over_tcp(self._shares, process)
+        return TcpCaller(share_of(self._shares, process).address, process)
 
     def check_available(self) -> None:
         """Refresh the placement from a gateway, without blocking. Clients call this while no replica responds.
@@ -120,6 +116,37 @@ class RemoteDialer:
         call = self._gateways[position].shares.remote(self._instance_id)
         self._request = request = call, position, monotonic() + PLACEMENT_TIMEOUT_S
         return request
+
+
+class TunnelDialer(RemoteDialer):
+    """A `RemoteDialer` for a caller that a firewall keeps from some of the actor's ports.
+
+    Attributes:
+        open_nodes: the nodes that are known to be reachable. Every other node is reached through its tunnel.
+    """
+
+    open_nodes: frozenset[str] = frozenset()
+
+    def connect(self, process: int) -> Connection:
+        share = share_of(self._shares, process)
+        return super().connect(process) if share.machine in self.open_nodes else TunnelCaller(share, process)
+
+    def check_available(self) -> None:
+        forks.require_ray()
+        if is_worker_exiting():
+            raise ActorStopped("only Ray reaches the actor, and this process has disconnected from Ray")
+        super().check_available()
+
+
+def remote_dialer(name: str, instance_id: str, shares: MachineShares, gateways: Sequence[Any]) -> RemoteDialer:
+    """Probe the ports of an actor on other nodes, and return a dialer that reaches it. This may take seconds."""
+    # The port on this node is probed too, because Ray Client reports its server's node as its own.
+    open_nodes = [share.machine for share in shares if probe_address(share.address, PORT_CONNECT_TIMEOUT_S) is None]
+    if len(open_nodes) == len(shares):
+        return RemoteDialer(name, instance_id, shares, gateways)
+    dialer = TunnelDialer(name, instance_id, shares, gateways)
+    dialer.open_nodes = frozenset(open_nodes)
+    return dialer
 
 
 class RelocatingDialer(LocalDialer):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -17,7 +17,7 @@ from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
 
 from rayrdma.actors.objects.client.abandoned_calls import abandoned_commands
 from rayrdma.actors.objects.client.async_session import AsyncSession
-from rayrdma.actors.objects.client.blocking import BestEffortSender, InProcessReplica
+from rayrdma.actors.objects.client.blocking import InProcessReplica
 from rayrdma.actors.objects.client.group_client import GroupClient
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.node.dialing import Dialer
@@ -26,7 +26,6 @@ from rayrdma.actors.ray_support.nodes import NAMESPACE
 from rayrdma.actors.ray_support.ray_private import is_worker_exiting
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.client.session import AbandonedCommands
-from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.waits import WaitCall
 
 REPLICA_CHECK_TIMEOUT_S = 1.0
@@ -56,7 +55,6 @@ class SessionPool:
         self.replica = None
         self._free_sessions: list[GroupClient] = []
         self._free_wait_sessions: list[AsyncSession] = []
-        self._sender: BestEffortSender | None = None
         self._async_sessions: WeakKeyDictionary[asyncio.AbstractEventLoop, AsyncSession] = WeakKeyDictionary()
 
     @contextlib.contextmanager
@@ -99,13 +97,6 @@ class SessionPool:
         """Execute several commands on a free session, as `GroupClient.commands` does, and return their responses."""
         with self.borrow() as session:
             return session.commands(calls, timeout)
-
-    def settle(self, timeout: float | None = None) -> float | None:
-        """Settle abandoned commands before a call that bypasses this pool. Return the remaining timeout."""
-        if not self._abandoned.pending:
-            return timeout
-        with self.borrow() as session:
-            return session.settle(timeout)
 
     def wait(self, call: WaitCall, timeout: float) -> Any:
         """Block until the result of a read differs from the one that the caller has seen, and return the new response.
@@ -154,18 +145,11 @@ class SessionPool:
             self._async_sessions[loop] = AsyncSession(self._dialer, self._abandoned, self._check_replicas)
         return self._async_sessions[loop]
 
-    def send_best_effort(self, commands: Iterable[Command]) -> None:
-        """Send commands to a leader on this node without waiting for responses. The commands may be lost."""
-        if self._sender is None:
-            self._sender = BestEffortSender(self._dialer)
-        self._sender.send(commands)
-
     def close(self) -> None:
         """Close the connections of the free sessions. An event loop closes its own when the replica disconnects."""
         with contextlib.suppress(IndexError):
             while True:
                 self._free_sessions.pop().close()
-        self._sender = None
 
     def close_if_gone(self) -> bool:
         """Release all connections and abandoned commands if the actor was stopped or lost. Return whether it was."""

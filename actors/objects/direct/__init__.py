@@ -1,1 +1,1 @@
-"""``.remote()`` calls that bypass Ray: the caller's process sends them to the leader, and keeps their results."""
+"""``.remote()`` calls: the caller's process sends them to the leader, and keeps their results."""

@@ -17,8 +17,7 @@ import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
-from rayrdma.actors.objects.refs.waiter_actor import item_of
-from rayrdma.replication.serde.calls import error_in, make_portable, may_have_raised
+from rayrdma.replication.serde.calls import error_in, make_portable, may_have_raised, unpack
 from rayrdma.steady_clock import monotonic
 
 WAIT_SLICE_S = 0.1
@@ -120,6 +119,15 @@ class DirectCall:
                 "Unhandled error (suppress with 'RAY_IGNORE_UNHANDLED_ERRORS=1') in %s of %r: %s",
                 *(self.method, self.ref.name, text),
             )
+
+
+def item_of(packed: bytes, index: int, count: int) -> Any:
+    """Return item ``index`` of the ``count`` values in a packed result, or raise the exception in it."""
+    if count <= 1:
+        return unpack(packed)
+    if len(items := tuple(unpack(packed))) != count:
+        raise ValueError(f"the method returned {len(items)} values, but num_returns is {count}")
+    return items[index]
 
 
 def wait_for_any(calls: Sequence[DirectCall], timeout: float) -> None:

@@ -14,7 +14,7 @@ from typing import Any, TypeAlias
 
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.direct.call import DirectCall
-from rayrdma.actors.objects.hosting.call_latency import call_latency
+from rayrdma.actors.objects.direct.call_latency import call_latency
 from rayrdma.steady_clock import monotonic
 
 MIN_WINDOW, MAX_WINDOW = 4, 1024

@@ -10,18 +10,19 @@ from __future__ import annotations
 
 import uuid
 from concurrent.futures import Future
-from typing import Any
+from typing import Any, NamedTuple
 
 import ray
 from ray.exceptions import RayError, RayTaskError, TaskCancelledError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.objects.common.fork_hooks import forks
+from rayrdma.actors.objects.common.threads import prepare_for_shutdown
 from rayrdma.actors.objects.direct.call import DirectCall, wait_for_any
 from rayrdma.actors.objects.direct.relay_actor import ResultRelayActor
 from rayrdma.actors.objects.direct.sender import sender
 from rayrdma.actors.ray_support import ray_private
-from rayrdma.actors.ray_support.nodes import this_node_id
+from rayrdma.actors.ray_support.nodes import connection, this_node_id
 from rayrdma.process_state import per_process
 from rayrdma.replication.serde.calls import pack_exception
 
@@ -31,16 +32,28 @@ RELAY_IDLE_S = 10.0
 """How long an unused relay is kept. Starting another one delays a result by a second or more."""
 
 
+class RelayedCall(NamedTuple):
+    """An unfinished call for which a task of the relay stands in. That task also returns the ``receipt``."""
+
+    call: DirectCall
+    relay: Any
+    receipt: ray.ObjectRef
+
+
 class ResultForwarder:
     """Forwards the results of this process's calls.
 
     Attributes:
         relay: the handle of the relay; None if there is none. Ray stops the relay when its last handle is dropped.
+        keeps_relay: whether the relay stays although it is idle.
     """
 
     def __init__(self) -> None:
         self.relay: Any = None
-        self._waiting: dict[bytes, tuple[DirectCall, Any, ray.ObjectRef]] = {}  # by key: call, relay and receipt
+        self.keeps_relay = False
+        self._waiting: dict[bytes, RelayedCall] = {}
+        self._calls: dict[ray.ObjectRef, DirectCall] = {}  # by the ObjectRefs that are not resolved yet
+        self._connection: tuple[str, str] | None = None
         self._last_key = b""
 
     def forward(self, call: DirectCall, index: int, count: int) -> ray.ObjectRef:
@@ -58,9 +71,12 @@ class ResultForwarder:
                     value = call.as_task_error(error.cause if isinstance(error, RayTaskError) else error)
                 if not isinstance(value, ray.ObjectRef):  # Ray refuses to store a bare ObjectRef
                     return ray.put(value)
-            return self._through_relay(call, index, count)
+            return self.through_relay(call, index, count)
 
-    def _through_relay(self, call: DirectCall, index: int, count: int) -> ray.ObjectRef:
+    def through_relay(self, call: DirectCall, index: int, count: int) -> ray.ObjectRef:
+        """Return the ObjectRef of a task that stands in for a call. This uses only Ray's public functions."""
+        self._check_connection()
+        call.is_seen = True
         self._last_key = key = uuid.uuid4().bytes
         if (relay := self.relay) is None:
             here = NodeAffinitySchedulingStrategy(this_node_id(), soft=False)
@@ -70,20 +86,35 @@ class ResultForwarder:
         def on_taken(future: Future[Any]) -> None:
             if isinstance(future.exception(), TaskCancelledError):  # another process has cancelled the real ObjectRef
                 sender.cancel(call)
+            sender.post(lambda ref: self._calls.pop(ref, None), result_ref)
 
-        self._waiting[key] = call, relay, receipt
+        self._waiting[key] = RelayedCall(call, relay, receipt)
+        self._calls[result_ref] = call
         call.when_done(lambda: sender.post(self._give, key))
         receipt.future().add_done_callback(on_taken)
         return result_ref
 
+    def call_behind(self, ref: object) -> DirectCall | None:
+        """Return the call for which an unresolved ObjectRef stands in, if any."""
+        return self._calls.get(ref) if isinstance(ref, ray.ObjectRef) else None
+
+    def _check_connection(self) -> None:
+        """Notice that this process has left Ray. No hook reports that under Ray Client, or if hooks are off."""
+        current = connection()
+        if self._connection not in (None, current):
+            self.disconnect()
+        self._connection = current
+
     def _give(self, key: bytes) -> None:
+        prepare_for_shutdown()
+        self._check_connection()
         if (entry := self._waiting.pop(key, None)) is None:
             return
         call, relay, receipt = entry
         assert call.outcome is not None
         packed = call.outcome if isinstance(call.outcome, bytes) else pack_exception(call.outcome)
         relay.give.remote(key, packed, [receipt])
-        if not self._waiting:
+        if not (self._waiting or self.keeps_relay):
             sender.loop.call_later(RELAY_IDLE_S, self._drop_if_idle, self._last_key)
 
     def _drop_if_idle(self, last_key: bytes) -> None:
@@ -94,6 +125,7 @@ class ResultForwarder:
         """Forget the relay, which ends with this process's connection to Ray."""
         self.relay = None
         self._waiting.clear()
+        self._calls.clear()
 
 
 forwarder = per_process(ResultForwarder)

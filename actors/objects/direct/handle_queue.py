@@ -19,16 +19,15 @@ from typing import Any, TypeAlias
 import ray
 
 from rayrdma.actors.objects.client.blocking import result
+from rayrdma.actors.objects.client.object_arguments import await_values, has_object_refs, object_refs_in, with_values
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.common.threads import in_new_thread
 from rayrdma.actors.objects.direct.call import DirectCall, wait_for
-from rayrdma.actors.objects.direct.channel import Channel
+from rayrdma.actors.objects.direct.channel import MIN_WINDOW, Channel
 from rayrdma.actors.objects.direct.sender import sender
 from rayrdma.actors.objects.direct.worker_exit import idle_guard
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
-from rayrdma.actors.objects.refs.ray_calls import has_object_refs
 from rayrdma.actors.ray_support.ray_private import current_task_id
-from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.coroutines.protocol import CallCancelled, CallSuspended
 from rayrdma.replication.coroutines.scheduler import TOO_MANY_CALLS
 from rayrdma.replication.pools.member_table import NotHere
@@ -84,9 +83,8 @@ class HandleQueue:
         """Start a call. Its arguments are serialized before this returns."""
         dependencies: dict[int | str | None, ray.ObjectRef] = {}
         if has_object_refs(args, kwargs):
-            values: list[tuple[int | str, Any]] = [*enumerate(args), *kwargs.items()]
-            dependencies = {key: value for key, value in values if isinstance(value, ray.ObjectRef)}
-            args, kwargs = _replaced(args, kwargs, dict.fromkeys(dependencies))
+            dependencies = object_refs_in(args, kwargs)
+            args, kwargs = with_values(args, kwargs, dict.fromkeys(dependencies))
         arguments = ref.spec.pack(args, kwargs)
         if len(arguments) > MIN_PARKED_BYTES and sender.backlog_bytes > MAX_BACKLOG_BYTES:
             dependencies[None], arguments = ray.put(arguments), b""
@@ -147,6 +145,8 @@ class HandleQueue:
             if (call := held[0]).outcome is not None:
                 self._release(held.popleft())
             elif call.dependencies:
+                if self._in_channel >= MIN_WINDOW:  # until it can be sent, a value is better kept in Ray's object store
+                    break
                 self._pause(self._resolve_arguments(call))
             elif (channel := self.unanswered[call][0]) is self._channel or not self._in_channel:
                 self._channel, self._in_channel = channel, self._in_channel + 1
@@ -223,15 +223,14 @@ class HandleQueue:
 
     async def _resolve_arguments(self, call: DirectCall) -> None:
         """Replace a call's ObjectRefs by their values. The call fails if one of them does."""
-        dependencies = call.dependencies or {}
-        values = asyncio.gather(*(asyncio.ensure_future(ref) for ref in dependencies.values()))
+        values = asyncio.create_task(await_values(call.dependencies or {}))
         call.when_done(values.cancel)
         try:
-            resolved = dict(zip(dependencies, await values, strict=True))
+            resolved = await values
             arguments = resolved.pop(None, call.arguments)
             if resolved:
                 args, kwargs = load(arguments)
-                arguments = call.ref.spec.pack(*_replaced(args, kwargs, resolved))
+                arguments = call.ref.spec.pack(*with_values(args, kwargs, resolved))
             call.arguments, call.dependencies = arguments, None
         except (Exception, asyncio.CancelledError) as error:
             self._fail(call, error)
@@ -288,16 +287,5 @@ class HandleQueue:
 
 def _recover(recover: Recover, ref: ActorRef, error: Exception) -> tuple[ActorRef, Exception | None]:
     found, unknown_outcome = recover(ref, error)
-    if found.callers is None:
-        raise unknown_outcome or EnvironmentProblem(
-            f"{found.name!r} has moved to a node that this process reaches only through Ray; repeat the call"
-        )
+    _ = found.callers  # its first use may block, which the sender thread must not
     return found, unknown_outcome
-
-
-def _replaced(args: Any, kwargs: dict[str, Any], values: dict[Any, Any]) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    """Return the arguments with these values at their positions and keywords."""
-    return (
-        tuple(values.get(index, value) for index, value in enumerate(args)),
-        {name: values.get(name, value) for name, value in kwargs.items()},
-    )

@@ -21,7 +21,6 @@ from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.common.loop_inbox import LoopInbox
 from rayrdma.actors.objects.direct.call import DirectCall
 from rayrdma.actors.objects.direct.forwarding import forwarder
-from rayrdma.actors.objects.refs.ray_calls import has_object_refs
 from rayrdma.process_state import per_process
 
 forwarded: WeakValueDictionary[bytes, DirectObjectRef] = per_process(WeakValueDictionary)
@@ -171,10 +170,3 @@ def forget_real_refs() -> None:
 def real_ref(value: Any) -> Any:
     """Return the real ObjectRef of a `DirectObjectRef`, and any other value unchanged."""
     return value.real if type(value) is DirectObjectRef else value
-
-
-def has_real_refs(args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
-    """Return whether any top-level argument is an ObjectRef that has a Ray task or ``ray.put`` behind it."""
-    return has_object_refs(args, kwargs) and any(
-        isinstance(value, ray.ObjectRef) and type(value) is not DirectObjectRef for value in (*args, *kwargs.values())
-    )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable
 from functools import cache
@@ -10,22 +11,24 @@ from typing import Any
 import ray
 from ray.util.client import ray as ray_client
 
+from rayrdma.actors.objects.common.background_failures import describe
 from rayrdma.actors.objects.direct import waiting
 from rayrdma.actors.objects.direct.forwarding import forwarder
+from rayrdma.actors.objects.direct.hook_checks import FLATTEN_ARGS, check_hooks_fit, check_hooks_work
 from rayrdma.actors.objects.direct.object_ref import DirectObjectRef, forget_real_refs, forwarded, real_ref
 from rayrdma.actors.objects.direct.sender import sender
 from rayrdma.actors.objects.direct.worker_exit import delay_exit
 from rayrdma.actors.ray_support import ray_private
 
 SWITCH = "RAYRDMA_DIRECT_REMOTE"
-"""The environment variable that sends all ``.remote()`` calls through Ray if it is 0."""
-TESTED_RAY_VERSIONS = (2, 50), (2, 61)
-"""The oldest and the newest Ray on which the hooks are installed. ``make test-versions`` tests both."""
+"""The environment variable that turns the hooks off if it is 0."""
+
+logger = logging.getLogger(__name__)
 
 
-def can_call_directly() -> bool:
-    """Return whether ``.remote()`` calls may bypass Ray in this process now."""
-    return _install() and ray.is_initialized() and not (ray_client.is_connected() or sender.is_current)
+def has_hooks() -> bool:
+    """Return whether Ray accepts a `DirectObjectRef` in this process, which must be connected."""
+    return not ray_client.is_connected() and _install()
 
 
 def _with_real_arguments(real: Callable[..., Any], first: Any, args: Any, kwargs: dict[str, Any]) -> Any:
@@ -80,7 +83,7 @@ HOOKS: dict[str, Callable[..., Any]] = {
     "ray.actor.exit_actor": delay_exit,
     "ray.exceptions.TaskCancelledError.__init__": _on_task_cancelled,
     "ray._private.serialization._object_ref_deserializer": _deserialize,
-    "ray._common.signature.flatten_args": _with_real_arguments,
+    FLATTEN_ARGS: _with_real_arguments,
     "ray.cross_language._format_args": _with_real_arguments,
     "ray.experimental.locations.get_object_locations": _with_real_refs,
     "ray.experimental.locations.get_local_object_locations": _with_real_refs,
@@ -92,7 +95,20 @@ FREE = "ray._private.internal_api.free"
 @cache
 def _install() -> bool:
     """Install the hooks, and return whether that was possible and wanted."""
-    version = tuple(int(part) for part in ray.__version__.split(".")[:2])
-    if os.environ.get(SWITCH) == "0" or not TESTED_RAY_VERSIONS[0] <= version <= TESTED_RAY_VERSIONS[1]:
+    if os.environ.get(SWITCH) == "0":
         return False
-    return ray_private.hook_in_place(HOOKS | ({FREE: _with_real_refs} if ray_private.find(FREE) else {}))
+    hooks = HOOKS | ({FREE: _with_real_refs} if ray_private.find(FREE) else {})
+    try:
+        check_hooks_fit(hooks)
+        if not ray_private.hook_in_place(hooks):
+            raise TypeError("a function that needs a hook is no plain Python function")
+        check_hooks_work()  # if this fails, the hooks stay, but pass everything on to Ray
+    except Exception as error:
+        logger.warning(
+            ".remote() calls to replicated actors are slower, because Ray %s differs from what rayrdma expects (%s); "
+            "upgrade rayrdma, or install an older Ray",
+            ray.__version__,
+            describe(error),
+        )
+        return False
+    return True

@@ -1,4 +1,4 @@
-"""The Ray actor that stands in for direct calls whose references have left their process before they finished.
+"""The Ray actor that stands in for unfinished ``.remote()`` calls that need a real ObjectRef.
 
 A *relay* belongs to the process that made the calls, as their ObjectRefs do. It therefore outlives a replicated actor
 that is stopped. If it dies, Ray restarts it and retries its calls.
@@ -12,15 +12,25 @@ from typing import Any
 
 import ray
 
-from rayrdma.actors.objects.hosting.gateway import portable_result, ray_method
-from rayrdma.actors.objects.refs.waiter_actor import LoadsAsResult
+from rayrdma.actors.objects.direct.call import item_of
+from rayrdma.actors.ray_support.ray_private import ray_method
 from rayrdma.replication.consensus.sessions import AskAgain
-from rayrdma.replication.serde.calls import error_in
+from rayrdma.replication.serde.calls import error_in, make_portable, unpack
 
 MAX_TAKES = 20_000
 """How many results a relay waits for at once. Further calls of `ResultRelay.take` queue behind those."""
 GIVE_GROUP, MAX_GIVES, RECEIPT_TIMEOUT_S = "give", 1000, 5.0
 """Ray's concurrency group for `ResultRelay.give`, its limit, and how long a call may hold a place before its retry."""
+
+
+class LoadsAsResult:
+    """A packed result that only the caller unpacks, because the relay may lack its classes."""
+
+    def __init__(self, packed: bytes, index: int, count: int) -> None:
+        self._arguments = packed, index, count
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return item_of, self._arguments
 
 
 class ResultRelay:
@@ -35,7 +45,13 @@ class ResultRelay:
             packed = await asyncio.shield(asyncio.wrap_future(self._given.setdefault(key, Future())))
         finally:
             self._given.pop(key, None)
-        return portable_result(packed) if error_in(packed) else LoadsAsResult(packed, index, count), None
+        try:
+            if error_in(packed):
+                unpack(packed)  # raises the method's exception
+        except Exception as error:
+            make_portable(error, packed)
+            raise
+        return LoadsAsResult(packed, index, count), None
 
     @ray_method(concurrency_group=GIVE_GROUP, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
     async def give(self, key: bytes, packed: bytes, receipt: list[ray.ObjectRef]) -> None:

@@ -22,7 +22,7 @@ from rayrdma.actors.objects.direct.call import DirectCall
 from rayrdma.actors.objects.direct.channel import Channel
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
-from rayrdma.actors.objects.refs.waiter_actor import collect_result, submit_tick
+from rayrdma.actors.objects.refs.suspended_results import collect_result, submit_tick
 from rayrdma.actors.ray_support.ray_private import is_worker, without_core_worker
 from rayrdma.process_state import per_process
 from rayrdma.replication.coroutines.protocol import CallCancelled
@@ -59,7 +59,7 @@ class Sender(LoopThread):
         self._suspended: dict[DirectCall, None] = {}
 
     def channel(self, ref: ActorRef) -> Channel:
-        """Return the channel of an actor's log, which must be reachable directly. Any thread may call this."""
+        """Return the channel of an actor's log. Any thread may call this."""
         if (channel := self.channels.get(ref.spec.birth)) is not None:
             return channel
         if len(self.channels) >= self._prune_threshold:
@@ -67,7 +67,6 @@ class Sender(LoopThread):
                 if not idle.unanswered and idle.callers.close_if_gone():
                     self.channels.pop(key, None)
             self._prune_threshold = max(MIN_PRUNE_THRESHOLD, 2 * len(self.channels))
-        assert ref.callers is not None
         return self.channels.setdefault(ref.spec.birth, Channel(ref.log.name, ref.callers, self._inbox.defer))
 
     def start(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

@@ -1,8 +1,7 @@
 """Routes the calls of one handle, and follows its actor when the actor leaves its pool or is restored from storage.
 
-A call goes directly to the leader if this process can reach it, and otherwise through Ray. When a call fails because
-the actor is elsewhere, `resolve` finds the new location. The call is then repeated, unless it is a command that may
-already have been executed.
+When a call fails because the actor is elsewhere, `resolve` finds the new location. The call is then repeated, unless it
+is a command that may already have been executed.
 
 Any number of threads may share a router, which has no thread lock. Calls from an event loop run their probes and
 recoveries on a temporary thread, and `AsyncCallOrder` keeps those calls in order.
@@ -17,17 +16,24 @@ from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
 import ray
-from ray.exceptions import GetTimeoutError, RayError, RayTaskError
+from ray.exceptions import GetTimeoutError, RayError
 
-from rayrdma.actors.objects.client.abandoned_calls import ray_calls, seconds_until
+from rayrdma.actors.objects.client.abandoned_calls import seconds_until
 from rayrdma.actors.objects.client.blocking import result
+from rayrdma.actors.objects.client.object_arguments import (
+    Arguments,
+    fetch_arguments,
+    fetch_arguments_async,
+    has_object_refs,
+)
 from rayrdma.actors.objects.client.suspended_calls import wait_for_result
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.common.threads import in_new_thread
 from rayrdma.actors.objects.direct.handle_queue import HandleQueue
-from rayrdma.actors.objects.direct.object_ref import DirectObjectRef, has_real_refs
-from rayrdma.actors.objects.direct.ray_hooks import can_call_directly
+from rayrdma.actors.objects.direct.object_ref import DirectObjectRef
+from rayrdma.actors.objects.direct.ray_hooks import has_hooks
 from rayrdma.actors.objects.direct.sender import sender
+from rayrdma.actors.objects.direct.without_hooks import relayed_refs
 from rayrdma.actors.objects.directory.async_order import AsyncCallOrder
 from rayrdma.actors.objects.directory.recovery import (
     ACTOR_GONE_ERRORS,
@@ -40,9 +46,7 @@ from rayrdma.actors.objects.directory.recovery import (
     resolve,
 )
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
-from rayrdma.actors.objects.refs.pool_order import pool_order
-from rayrdma.actors.objects.refs.ray_calls import HandleCalls, Results, get_result, has_object_refs
-from rayrdma.actors.objects.refs.waiter_actor import PACKED_RESPONSE, collect_result, resolve_when_finished
+from rayrdma.actors.objects.refs.suspended_results import collect_result
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import CLASS_VERSION, TICK
@@ -82,11 +86,6 @@ class CallRouter:
         self._last_used = -math.inf  # the monotonic time of the last probe of, or command to, a stored actor
 
     @cached_property
-    def remote_calls(self) -> HandleCalls:
-        """The session for calls that go through Ray."""
-        return self.ref.new_remote_calls()
-
-    @cached_property
     def _queue(self) -> HandleQueue:
         """The calls that the sender thread makes for this handle."""
         return HandleQueue(ACTOR_GONE_ERRORS)
@@ -115,15 +114,19 @@ class CallRouter:
         if in_replicated_method():
             packed = call_within_pool(self.ref.name, self.ref.method_suffix[1:], method, pack(args, kwargs))
             return unpack(packed, type(current_context().value))
+        if has_object_refs(args, kwargs):
+            deadline = None if timeout is None else monotonic() + timeout
+            args, kwargs = fetch_arguments(args, kwargs, deadline)
+            timeout = seconds_until(deadline)
         router, failed, first_ref = self, None, self.ref
         if sender.channels and not stale:
-            timeout = self._wait_for_sender(timeout)
+            timeout = self.wait_for_remote_calls(timeout)
         while True:
             if (spec := router.ref.spec).storage is not None and not (repeatable or spec.is_read_only(method)):
                 router.probe_if_idle(timeout)
             # Other handles may have found a restored pool first, and still have calls queued for it.
             if router.ref is not first_ref and not stale:
-                timeout = router._wait_for_sender(timeout)
+                timeout = router.wait_for_remote_calls(timeout)
             ref = router.ref
             try:
                 return router.call_once(method, args, kwargs, timeout, stale, ref is failed)
@@ -141,42 +144,19 @@ class CallRouter:
     ) -> Any:
         """Call a method at the last known location, without recovery, and return its result.
 
-        The call bypasses Ray unless only Ray reaches the actor, an argument is an ObjectRef, or earlier calls through
-        Ray are still in flight. A direct call could overtake those.
-
         Args:
             logged: whether to send even a read as a command. A second attempt at the same location needs this: the
                 pool's leader could not load the actor, and only a command loads it or raises the reason.
         """
         ref = self.ref
         callers, spec = ref.callers, ref.spec
-        if ray_calls.pending and not stale:
-            timeout = ray_calls.wait(spec.origin, timeout, self)
         deadline = None if timeout is None else monotonic() + timeout
         try:
-            if callers is None or has_object_refs(args, kwargs) or self.remote_calls.any_in_flight:
-                return self._call_through_ray(method, args, kwargs, deadline)
-            if ref.method_suffix and not stale:
-                timeout = pool_order.wait(ref.log, timeout)
             reads = (stale or spec.skips_log(method)) and not logged
             return result(callers.call(method + ref.method_suffix, spec.pack(args, kwargs), reads, timeout, stale))
         except CallSuspended as suspended:
             ticket = suspended.ticket
         return wait_for_result(ticket, ref.wait, CallRouter(ref)._submit_tick, seconds_until(deadline))
-
-    def _call_through_ray(
-        self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], deadline: float | None
-    ) -> Any:
-        if (callers := self.ref.callers) is not None:
-            callers.settle(seconds_until(deadline))
-        submitted = self.remote_calls.call_in_order(method, args, kwargs, seconds_until(deadline))
-        try:
-            return get_result(submitted, seconds_until(deadline))
-        except CallSuspended:
-            raise
-        except BaseException:
-            self._abandon(method, submitted)
-            raise
 
     def _submit_tick(self, tick: Tick, timeout: float) -> None:
         self.call_once(TICK, tick.args, {}, timeout, False)
@@ -184,141 +164,75 @@ class CallRouter:
     async def call_async(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], stale: bool) -> Any:
         """Call a method wherever the actor is and return its result, without blocking the event loop."""
         forbid_call_in_method()
-        order, key, has_refs = self._order, object(), has_object_refs(args, kwargs)
 
         async def attempt(router: CallRouter, logged: bool) -> Any:
             ref = router.ref
-            try:
-                return await start(router, logged)
-            except CallSuspended as suspended:
-                ticket = suspended.ticket
-            order.direct.pop(key, None)
-            return unpack(await collect_result(ref, ticket))
-
-        async def start(router: CallRouter, logged: bool) -> Any:
-            ref = router.ref
-            if ray_calls.pending and not stale:
-                await ray_calls.wait_async(ref.spec.origin, router)
-            follows_ray = router.remote_calls.any_in_flight and not order.follows_direct_call(key)
-            if ref.callers is None or has_refs or follows_ray:
-                order.direct.pop(key, None)
-                submitted = router.remote_calls.call(method, args, kwargs)
-                try:
-                    return await submitted
-                except RayTaskError as error:
-                    raise error.cause from error
-                except BaseException:
-                    router._abandon(method, submitted)
-                    raise
             reads = (stale or ref.spec.skips_log(method)) and not logged
-            caller = ref.callers.async_session()
-            response = caller.call(method + ref.method_suffix, ref.spec.pack(args, kwargs), reads, stale)
+            session = ref.callers.async_session()
+            response = session.call(method + ref.method_suffix, ref.spec.pack(args, kwargs), reads, stale)
             try:
                 await response
             except asyncio.CancelledError:
-                caller.abandon(response)
+                session.abandon(response)
                 raise
-            return result(response.result())
+            try:
+                return result(response.result())
+            except CallSuspended as suspended:
+                ticket = suspended.ticket
+            return unpack(await collect_result(ref, ticket))
 
-        if not stale:
-            changes_path = order.direct and (has_refs or self.remote_calls.any_in_flight)
-            if order.waiting or changes_path or (sender.channels and self._queue.unanswered):
-                await self._wait_for_other_paths(has_refs)
-            order.direct[key] = asyncio.get_running_loop()
-        try:
-            return await self.with_recovery_async(attempt, self.ref.spec.is_read_only(method))
-        finally:
-            order.direct.pop(key, None)
+        if stale:
+            args, kwargs = await fetch_arguments_async(args, kwargs)
+        elif self._order.waiting or has_object_refs(args, kwargs) or (sender.channels and self._queue.unanswered):
+            args, kwargs = await self._wait_until_sendable(args, kwargs)
+        return await self.with_recovery_async(attempt, self.ref.spec.is_read_only(method))
 
-    async def _wait_for_other_paths(self, has_refs: bool) -> None:
-        """Wait for this handle's earlier calls that take another path. Later calls wait too, to keep their order."""
+    async def _wait_until_sendable(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Arguments:
+        """Wait for this handle's ``.remote()`` calls, and return the arguments' values. Later calls wait too."""
         order = self._order
         order.waiting += 1
         try:
             async with order.entry_lock():
-                if has_refs or self.remote_calls.any_in_flight:
-                    await order.wait_for_direct_calls()
-                if self._queue.unanswered and self.ref.callers is not None:
+                if self._queue.unanswered:
                     await DirectObjectRef(self._queue.barrier(self.ref, self._find_again))
+                return await fetch_arguments_async(args, kwargs)
         finally:
             order.waiting -= 1
 
     def submit(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], count: int = 1) -> list[ray.ObjectRef]:
-        """Submit a ``.remote()`` call, and return an ObjectRef for each of its ``count`` results, but at least one.
-
-        The call bypasses Ray if it can. An idle handle leaves real ObjectRefs among the arguments to Ray, so that their
-        values do not pass through this process.
-        """
+        """Submit a ``.remote()`` call, and return an ObjectRef for each of its ``count`` results, but at least one."""
         forbid_call_in_method()
-        if ray_calls.pending:
-            ray_calls.wait(self.ref.spec.origin, sender=self)
         forks.require_ray()
         router = self
         while True:  # `with_recovery`, inlined for speed
             ref = router.ref
             try:
+                if not ray.is_initialized():  # as with Ray's own actors, this connects, unless the actor is gone
+                    ref.require_gateways()
                 if can_restore(ref):
                     router.probe_if_idle()
                     router.ref.gateways.check_alive()
-                if (
-                    can_call_directly()
-                    and (current := router.ref).callers is not None
-                    and not router.remote_calls.any_in_flight
-                    and (not has_real_refs(args, kwargs) or self._queue.is_busy(current))
-                ):
-                    return self._submit_directly(current, method, args, kwargs, count)
-                self._wait_for_sender(None)
-                return router._submit_through_ray(method, args, kwargs, Results(count))
+                marked = {**kwargs, THROUGH_RAY: False} if method in ref.spec.waits else kwargs
+                call = self._queue.submit(router.ref, method, args, marked, self._find_again)
+                break
             except RECOVERABLE_ERRORS as error:  # safe to repeat, because an attempt that raises has sent nothing
                 router = router.recover(ref, error, repeatable=True)
-
-    def _submit_directly(
-        self, ref: ActorRef, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], count: int
-    ) -> list[ray.ObjectRef]:
-        if ref.method_suffix:
-            pool_order.wait(ref.log, None)
-        if method in ref.spec.waits:
-            kwargs = {**kwargs, THROUGH_RAY: False}
-        call = self._queue.submit(ref, method, args, kwargs, self._find_again)
+        if not has_hooks():
+            return relayed_refs(call, count)
         return [DirectObjectRef(call)] if count <= 1 else [DirectObjectRef(call, item, count) for item in range(count)]
-
-    def _submit_through_ray(
-        self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], results: Results
-    ) -> list[ray.ObjectRef]:
-        if self.remote_calls.has_moved():
-            # Switch to the new location if possible. Otherwise the pool forwards the call.
-            self.recover(self.ref, NotHere(), repeatable=True)
-        if method in self.ref.spec.waits:
-            response = self.remote_calls.call(method, args, {**kwargs, THROUGH_RAY: True}, PACKED_RESPONSE)
-            first = resolve_when_finished(self.ref, response, results)
-        else:
-            first = self.remote_calls.call_in_order(method, args, kwargs, None, results)
-        return results.refs or [first]
 
     def _find_again(self, ref: ActorRef, error: Exception) -> tuple[ActorRef, Exception | None]:
         """Recover for the sender thread. Return the new location, and the error of commands that were in flight."""
         found = self.recover(ref, error, repeatable=True).ref
         return found, outcome_unknown_error(ref.name) if isinstance(error, ACTOR_GONE_ERRORS) else None
 
-    def _wait_for_sender(self, timeout: float | None) -> float | None:
-        """Wait for the direct ``.remote()`` calls that another call must not overtake. Return the remaining timeout."""
-        if not (sender.channels and self._queue.is_busy(ref := self.ref) and ref.callers is not None):
+    def wait_for_remote_calls(self, timeout: float | None = None) -> float | None:
+        """Wait for the ``.remote()`` calls that another call must not overtake. Return the remaining timeout."""
+        if not (sender.channels and self._queue.is_busy(ref := self.ref)):
             return timeout
         deadline = None if timeout is None else monotonic() + timeout
         self._queue.wait(ref, self._find_again, timeout)
         return seconds_until(deadline)
-
-    def wait_for_ray_calls(self) -> None:
-        """Wait for the calls that a transaction or a join must not overtake: abandoned ones and ``.remote()`` calls."""
-        if ray_calls.pending:
-            ray_calls.wait(self.ref.spec.origin)
-        self._wait_for_sender(None)
-        self.remote_calls.wait_for_pool()
-
-    def _abandon(self, method: str, call: ray.ObjectRef) -> None:
-        """Make this thread's later calls, through any handle, wait for an abandoned Ray call that may be in flight."""
-        if not self.ref.spec.is_read_only(method) and self.remote_calls.any_in_flight:
-            ray_calls.add(self.ref.spec.origin, call, self)
 
     def read_version(self, timeout: float | None = None) -> bytes:
         """Read the version of the actor's class, and update the method table in `ref`, which an upgrade may change.
@@ -348,8 +262,6 @@ class CallRouter:
             timeout: seconds for each step of the recovery that waits for the actor.
         """
         router = self
-        if ray_calls.pending and not repeatable:
-            ray_calls.wait(self.ref.spec.origin, timeout)
         while True:
             if not repeatable:
                 router.probe_if_idle(timeout)
@@ -388,7 +300,7 @@ class CallRouter:
                 await router._probe_in_thread(repeatable)  # queueing for the lock again would let later calls overtake
         finally:
             ref.async_calls_in_flight -= 1
-        if router is not self and not (ref.async_calls_in_flight or self.remote_calls.any_in_flight):
+        if router is not self and not ref.async_calls_in_flight:
             self.switch_to(router.ref)
         return await router._attempt_async(attempt, repeatable, router.ref is ref)
 
@@ -402,7 +314,7 @@ class CallRouter:
         router = self
         if self.ref is ref:  # otherwise another thread has already switched the location
             found = resolve(ref, error, timeout)
-            if found is not ref and isinstance(error, NOT_IN_POOL_ERRORS) and self._has_calls_in_flight():
+            if found is not ref and isinstance(error, NOT_IN_POOL_ERRORS) and self.ref.async_calls_in_flight:
                 # This router keeps the old location, because otherwise its next calls would overtake those in flight.
                 router = CallRouter(found)
                 router._order = self._order
@@ -414,13 +326,10 @@ class CallRouter:
             raise outcome_unknown_error(ref.name) from None
         return router
 
-    def _has_calls_in_flight(self) -> bool:
-        return bool(self.ref.async_calls_in_flight) or self.remote_calls.any_in_flight
-
     def switch_to(self, ref: ActorRef) -> None:
         """Send all later calls to a new location."""
         if ref is not self.ref:
-            self.remote_calls, self.ref = ref.new_remote_calls(), ref
+            self.ref = ref
             self._last_used = -math.inf  # forces a probe: a pool may report a location that has been lost since
 
     def locate(self, timeout: float | None = None) -> CallRouter:
@@ -440,7 +349,7 @@ class CallRouter:
         """
         if self.ref.spec.storage is None:
             return
-        if monotonic() > self._last_used + PROBE_AFTER_IDLE_S and not self.remote_calls.any_in_flight:
+        if monotonic() > self._last_used + PROBE_AFTER_IDLE_S:
             self.with_recovery(lambda router: probe(router.ref, timeout), True, timeout)
         self._last_used = monotonic()
 

@@ -23,13 +23,13 @@ from rayrdma.actors.objects.common.scheduler import Job
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.killing import end_actor, restart_actor
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS
-from rayrdma.actors.objects.hosting.gateway import ray_method
 from rayrdma.actors.objects.hosting.reservation import environment_options
 from rayrdma.actors.objects.persistence.pool_replay import is_stored
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR
 from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.ray_support.nodes import connection
+from rayrdma.actors.ray_support.ray_private import ray_method
 from rayrdma.process_state import per_process
 from rayrdma.replication.coroutines.call_table import MAX_SUSPENDED_CALLS
 from rayrdma.replication.serde.calls import make_portable, portable_value

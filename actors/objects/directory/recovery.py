@@ -27,7 +27,6 @@ from rayrdma.actors.objects.persistence.storage_config import was_taken_over
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.endpoints import close_sessions_of_stopped_actors
 from rayrdma.actors.objects.refs.pooled_ref import MoveFailed, pool_of, require_here
-from rayrdma.actors.objects.refs.ray_calls import RemoteCalls, get_result
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR
 from rayrdma.actors.ray_support.head import head
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
@@ -81,10 +80,7 @@ def probe(ref: ActorRef, timeout: float | None) -> None:
     """
     method = CLASS_VERSION + ref.method_suffix
     try:
-        if (callers := ref.callers) is None:
-            get_result(RemoteCalls(ref.log).call(method, (), {}), timeout)
-        else:
-            require_here(callers.call(method, NO_ARGUMENTS, True, timeout))
+        require_here(ref.callers.call(method, NO_ARGUMENTS, True, timeout))
     except NotHere:
         with contextlib.suppress(MoveFailed):  # the call that follows the probe will raise MoveFailed itself
             if ref.follow(timeout) is not ref:
@@ -169,7 +165,7 @@ def _require_ray(ref: ActorRef, error: Exception) -> None:
 def _is_being_torn_down(ref: ActorRef) -> bool:
     """Return whether an actor that Ray still lists no longer responds, because it was lost or is being stopped."""
     try:
-        if ref.callers is not None and ref.callers.close_if_gone():  # an open connection may still get responses
+        if ref.callers.close_if_gone():  # an open connection may still get responses
             return True
         probe(ref, PROBE_TIMEOUT_S)
     except (*ACTOR_GONE_ERRORS, GetTimeoutError, NotHere):

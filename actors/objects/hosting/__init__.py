@@ -1,1 +1,1 @@
-"""The Ray actors that host replicas and memories, and that accept calls through Ray."""
+"""The Ray actors that host replicas and memories."""

@@ -1,43 +1,35 @@
-"""The gateway: the part of a manager or replica Ray actor that serves the calls which arrive through Ray.
+"""The gateway: the part of a manager or replica Ray actor that answers queries about its replicated actor.
 
-``refs/ray_calls.py`` describes the caller's side. A gateway holds no state that must survive it. If it dies, Ray
-restarts it and retries its calls, and the log knows which of them were already executed. An ObjectRef therefore
-survives any failover.
+Callers ask it for the actor's spec, placement and status. Calls of the actor's methods do not pass through it. It holds
+no state that must survive it. If it dies, Ray restarts it and retries its queries.
 
-Ray runs the methods in four groups of threads, so that blocked calls cannot starve the others: the default group for
-`Gateway.call`, then `CALLS_GROUP`, `WAITS_GROUP` and `STATUS_GROUP`. The gateway has no lock of its own. Each thread
-has its own `LogClient`, and methods copy ``self._replica`` into a local variable because another thread may clear it.
+Ray runs the methods in two groups of threads, `CALLS_GROUP` and `STATUS_GROUP`. The gateway has no lock of its own.
+Each thread has its own `LogClient`, and methods copy ``self._replica`` because another thread may clear it.
 """
 
 from __future__ import annotations
 
-import contextlib
-import inspect
 import os
 import runpy
 import secrets
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 import ray
 from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorError
 
 import rayrdma.version
-from rayrdma.actors.objects.client.blocking import LogClient, result
+from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.actors.objects.client.placement_dialers import GATEWAY_SUFFIX, RelocatingDialer
-from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.code.importer import BundleImporter
 from rayrdma.actors.objects.code.upgrade_dry_run import dry_run_upgrade
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
-from rayrdma.actors.objects.hosting.call_latency import call_latency
-from rayrdma.actors.objects.hosting.forwarding import Forwarder
-from rayrdma.actors.objects.hosting.reorder_buffer import ReorderBuffer
-from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone, MajorityLost
+from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.objects.node.port_check import probe_port
@@ -62,39 +54,20 @@ from rayrdma.actors.objects.replica.wal_writer import WAL_JOB
 from rayrdma.actors.objects.replica.watchdog import PoolWatchdog
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.process.omega import is_process_dead
-from rayrdma.actors.ray_support.head import HeadLost, head
+from rayrdma.actors.ray_support.head import head
 from rayrdma.actors.ray_support.nodes import actors_of, addresses, draining, this_node_id
-from rayrdma.model.cached import cached_property
+from rayrdma.actors.ray_support.ray_private import ray_method
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.interface import CodeUnavailable
-from rayrdma.replication.consensus.serving import ReadCall
-from rayrdma.replication.consensus.sessions import AskAgain
-from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.serde.calls import make_portable, portable_value
-from rayrdma.replication.state_machine.interruption import expect_exit_from_methods
 from rayrdma.transports.service import FrameHandler
 from rayrdma.transports.tcp import TcpServer
 from rayrdma.transports.verbs.here import RDMA_JOB
 from rayrdma.version import FORMAT, VERSION
 
 CALLS_GROUP, THREADS_PER_GROUP = "calls", 32
-"""Ray's concurrency group for calls that may wait for other calls, and the number of threads in each blocking group."""
-WAITS_GROUP = "waits"
-"""Ray's concurrency group for long polls that wait for the actor's state to change."""
+"""Ray's concurrency group for most queries, and its number of threads."""
 STATUS_GROUP = "overview"
 """Ray's concurrency group for `status`. It is separate because gateways query each other and could deadlock."""
-MAX_BLOCKED_CALLS, CALL_OVERFLOW_TIMEOUT_S = 16, 0.2
-"""How many calls may wait indefinitely for earlier calls of their session, and how long any further call waits before
-Ray has to retry it. Together with `MAX_BLOCKED_FORWARDS`, the limit must leave threads for those earlier calls.
-"""
-EARLY_COMMAND_TIMEOUT_S, STALLED_SESSION_TIMEOUT_S = 1.0, 0.01
-"""How long a command holds the only thread of `Gateway.call` while its predecessor is missing, before Ray has to retry
-it: at first, and after that has happened in its session.
-"""
-EARLIER_READ_TIMEOUT_S = 5.0
-"""How long a command holds a thread while it waits for an earlier read, before Ray has to retry it."""
 STATUS_RESPONSE_TIMEOUT_S = 1.0
 """How long each of the other Ray actors, and each node's TCP port, has to respond while a status is collected."""
 CRASH_LOOP_WINDOW_S = 2.0
@@ -104,19 +77,9 @@ LARGE_STATE_REPLICAS, LARGE_STATE_BYTES = 2, 1 << 26
 restarts a lost one.
 """
 
-KeywordNames: TypeAlias = tuple[str, ...]
-"""The names of a call's keyword arguments, if the arguments are passed separately so that Ray resolves ObjectRefs."""
-_decode_call = msgspec.msgpack.Decoder(tuple[Command | ReadCall, KeywordNames]).decode
-_decode_filled = msgspec.msgpack.Decoder(Command).decode
-_decode_wait = msgspec.msgpack.Decoder(WaitCall).decode
-
-
-ray_method = inspect.unwrap(ray.method)
-"""The original ``ray.method``. Under Ray Client, the wrapped decorator rejects some of the options used here."""
-
 
 class Gateway:
-    """The base class of `ActorManager` and `ReplicaHost`: it serves calls through Ray, and may host a replica.
+    """The base class of `ActorManager` and `ReplicaHost`: it answers queries, and may host a replica.
 
     Args:
         name: the replicated actor's full name.
@@ -127,18 +90,14 @@ class Gateway:
 
     def __init__(self, name: str, spec: ActorSpec, log_directory: LogDirectory, directory: Directory) -> None:
         self._name, self._spec, self._log_directory, self._directory = name, spec, log_directory, directory
-        expect_exit_from_methods()  # `call` runs methods on the main thread, where a SystemExit would end the worker
         self._replica: LocalReplica | None = None
         # Successive replicas share the modules, because cloudpickle reuses a class that it has loaded with them.
         self._modules = BundleImporter()
         self._exclusion_reason = ""  # why this process can never host a replica; empty if it can
         self._lookup_error: EnvironmentProblem | None = None  # the error that lookups get instead of the spec
-        self._call_latency = call_latency(name)
         self._clients = threading.local()  # one LogClient per thread
-        self._reorder_buffer = ReorderBuffer(self._execute_now, MAX_BLOCKED_CALLS, CALL_OVERFLOW_TIMEOUT_S)
         self._server: TcpServer | None = None
         self._watchdog: PoolWatchdog | None = None
-        self._stalled_sessions: set[int] = set()
 
     def __repr__(self) -> str:
         """Return the name that Ray shows in its dashboard, and before the lines that this process prints."""
@@ -213,95 +172,6 @@ class Gateway:
             )
             self._address = f"{self._server.address}|{secret}"
         return (msgspec.structs.replace(log_directory.segments.shares[0], address=self._address),)
-
-    @ray_method(concurrency_group=CALLS_GROUP, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
-    def open(self, nonce: str) -> int:
-        """Open a client session and return its id. Repeating the call with the same nonce returns the same session."""
-        with self._retry_on_node_loss():
-            return self._client().open(nonce)
-
-    # A dead caller never sends a missing command. Ray does not retry its calls, so AskAgain frees the thread for good.
-    @ray_method(retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
-    def call(self, call: bytes, is_packed: bool = False) -> Any:
-        """Return the result of an encoded `Command`. This is the fast path of a call through Ray.
-
-        The caller has also sent the command straight to the leader, so the local replica usually has the response
-        already. If not, as after a failover, the request is sent to the current leader.
-
-        Args:
-            is_packed: whether to return the result as the log has it, for the waiter of an async method.
-        """
-        request, _ = _decode_call(call)
-        start = time.perf_counter()
-        # On several nodes the leader may be remote and may not have received the command, so skip the local replica.
-        replica = None if self._spec.has_memory_actors else self._replica
-        response = replica.calls.read(request) if replica is not None else None
-        if response is None:
-            assert isinstance(request, Command)
-            stalled = self._stalled_sessions
-            timeout = STALLED_SESSION_TIMEOUT_S if request.session in stalled else EARLY_COMMAND_TIMEOUT_S
-            stalled.add(request.session)
-            response = self._client().ask(request, reorder_timeout=timeout)
-            stalled.discard(request.session)
-        self._call_latency.observe(time.perf_counter() - start)
-        return portable_result(response, is_packed)
-
-    # AskAgain makes Ray retry a call that arrived too early, which frees a thread for the call that must precede it.
-    @ray_method(concurrency_group=CALLS_GROUP, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
-    def call_in_turn(
-        self, call: bytes, *args: Any, after: list[ray.ObjectRef] | None = None, is_packed: bool = False
-    ) -> Any:
-        """Return the result of an encoded `Command` or `ReadCall` that may have arrived before earlier calls.
-
-        Commands pass through the reorder buffer. One for an actor that has left this pool is forwarded to it.
-
-        Args:
-            call: the encoded request, and the names of the keyword arguments at the end of ``args``.
-            args: the method's arguments after Ray has resolved their ObjectRefs; empty if the request contains them.
-            after: an earlier read that must finish first. It is in a list, so that Ray does not resolve it.
-            is_packed: as for `call`.
-        """
-        if after and ray.wait(after, timeout=EARLIER_READ_TIMEOUT_S, fetch_local=False)[1]:
-            raise AskAgain(early=True)
-        request, names = _decode_call(call)
-        if args:
-            positional_count = len(args) - len(names)
-            arguments = self._spec.pack(args[:positional_count], dict(zip(names, args[positional_count:], strict=True)))
-            request = msgspec.structs.replace(request, arguments=arguments)
-        start = time.perf_counter()
-        response = self._reorder_buffer.execute(request) if isinstance(request, Command) else self._execute_now(request)
-        self._call_latency.observe(time.perf_counter() - start)
-        try:
-            return portable_result(response, is_packed)
-        except NotHere as moved:
-            if not (isinstance(request, Command) and "@" in request.method):
-                raise
-            ticket = moved.ticket
-        return portable_result(self._forwarder.forward(request, ticket))
-
-    @cached_property
-    def _forwarder(self) -> Forwarder:
-        return Forwarder(SessionPool(self._name, self._dialer()), self._spec.birth)
-
-    def _execute_now(self, request: Command | ReadCall) -> Any:
-        with self._retry_on_node_loss():
-            replica = self._replica
-            response = replica.calls.try_execute(request) if replica is not None else None
-            return self._client().ask(request) if response is None or isinstance(response, AskAgain) else response
-
-    @ray_method(concurrency_group=WAITS_GROUP, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
-    def wait(self, call: bytes) -> bytes | None:
-        """Return the response to an encoded `WaitCall` once it changes, or None if the long poll times out first."""
-        with self._retry_on_node_loss():
-            return self._client().ask(_decode_wait(call))  # type: ignore[no-any-return]
-
-    @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
-    def fill(self, command: bytes) -> None:
-        """Fill a session's gaps with no-ops, up to and including an encoded `Command`, so that later ones can run."""
-        finished = _decode_filled(command)
-        self._client().fill(finished)
-        if self._spec.is_pool:
-            self._forwarder.fill_after(finished)
 
     def _may_start_replica(self) -> bool:
         """Record this start, and return whether a replica may start now. Return False in what may be a crash loop.
@@ -491,18 +361,6 @@ class Gateway:
         ):
             raise CodeUnavailable(self._exclusion_reason)
 
-    @contextlib.contextmanager
-    def _retry_on_node_loss(self) -> Iterator[None]:
-        """Turn errors that a node's loss may cause into AskAgain, so that Ray retries the call on the next node."""
-        try:
-            yield
-        except (MajorityLost, CodeUnavailable, HeadLost):
-            raise
-        except EnvironmentProblem:
-            if not self._spec.has_memory_actors:  # do not consult the directory, which may be gone
-                raise
-            raise AskAgain from None
-
     def _dialer(self) -> RelocatingDialer:
         return RelocatingDialer(self._log_directory.reload(), self._name, self._spec.birth)
 
@@ -517,24 +375,13 @@ class Gateway:
         return client
 
 
-def portable_result(response: Any, is_packed: bool = False) -> Any:
-    """Return what the method returned, or raise its exception in a form that Ray can send to the caller."""
-    if is_packed and isinstance(response, bytes):
-        return response
-    try:
-        return portable_value(result(response), response if isinstance(response, bytes) else None)
-    except Exception as error:
-        make_portable(error, response)
-        raise
-
-
 def reject_memory_access(part: int, process: int) -> FrameHandler:
     """Raise LookupError, because the TCP server of a single-node actor relays calls but serves no memories."""
     raise LookupError(part)
 
 
 def gateways_of(name: str) -> dict[str, Any]:
-    """Return the Ray actors that accept a replicated actor's calls, by Ray actor name, with the manager first."""
+    """Return a replicated actor's gateways, by Ray actor name, with the manager first."""
     forks.require_ray()
     return actors_of(name, GATEWAY_SUFFIX)
 
@@ -556,12 +403,11 @@ def _response_if_ready(call: ray.ObjectRef) -> list[Any] | None:
 
 GATEWAY_RAY_OPTIONS: dict[str, Any] = {
     "num_cpus": 0,
-    # Task events cost time, and Ray's dashboard would show every method under the name "call".
     "enable_task_events": False,
     "max_restarts": -1,
     "max_task_retries": -1,
-    "concurrency_groups": {CALLS_GROUP: THREADS_PER_GROUP, WAITS_GROUP: THREADS_PER_GROUP, STATUS_GROUP: 1},
-    # The log orders the calls. Ray's own ordering would stall for 30 s whenever a call is cancelled.
+    "concurrency_groups": {CALLS_GROUP: THREADS_PER_GROUP, STATUS_GROUP: 1},
+    # Queries are independent, so one that Ray retries must not hold up the others.
     "allow_out_of_order_execution": True,
 }
 """The ``ray.remote`` options of every Ray actor that is a `Gateway`."""

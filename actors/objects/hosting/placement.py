@@ -62,8 +62,6 @@ MEMORY_CHECK_TIMEOUT_S = 0.5
 SHUTDOWN_TIMEOUT_S = 5.0
 """How long an actor's Ray actors have to shut down cleanly. One that does not respond is presumably on a lost node."""
 MOVE_JOB = "move to another node"
-WAITER_SUFFIX = "/waiter-"
-"""What follows an actor's name in that of its waiter, before a part of the instance id."""
 NO_MANAGER = object()
 
 logger = logging.getLogger(__name__)
@@ -450,19 +448,19 @@ class MemoryPlacement:
 
 
 def stop_helper_actors(name: str, manager: Any = None) -> None:
-    """Stop a replicated actor's replica actors, memory actors and waiter, and remove the memories. The manager stays.
+    """Stop a replicated actor's replica actors and memory actors, and remove the memories. The manager stays.
 
     Args:
         manager: the actor's manager, unless it is the caller. If another manager has taken the name meanwhile, that
             one's Ray actors are left alone. Pass `NO_MANAGER` if the name was free.
     """
     # Stop the replicas first, because one that is still starting would report its missing memories as an error.
-    for suffix, final_method in (r"/replica-\d+", "replicas"), (r"/memory-\d+", "stop"), (rf"{WAITER_SUFFIX}\w+", ""):
+    for suffix, final_method in (r"/replica-\d+", "replicas"), (r"/memory-\d+", "stop"):
         actors = list(actors_of(name, suffix).values())
         # Check after the listing, so that no delay of this process can make it list a newer actor's parts unnoticed.
         if manager is not None and actors_of(name, "").get(name, manager) != manager:
             return
-        if actors and final_method:  # wait with a timeout, because some of them may be on a lost node
+        if actors:  # wait with a timeout, because some of them may be on a lost node
             ray.wait(
                 [getattr(actor, final_method).remote() for actor in actors],
                 num_returns=len(actors),

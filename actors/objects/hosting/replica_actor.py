@@ -24,7 +24,6 @@ from rayrdma.actors.objects.hosting.gateway import (
     CRASH_LOOP_WINDOW_S,
     GATEWAY_RAY_OPTIONS,
     Gateway,
-    ray_method,
 )
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.node.log_directory import LogDirectory
@@ -32,7 +31,7 @@ from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, ManagerUnavailable, spec_from_response
 from rayrdma.actors.ray_support.nodes import NAMESPACE, pinned_actor_options, this_node_id
-from rayrdma.actors.ray_support.ray_private import actor_class_by_name
+from rayrdma.actors.ray_support.ray_private import actor_class_by_name, ray_method
 from rayrdma.version import FORMAT
 
 KILL_WAIT_S = 10.0

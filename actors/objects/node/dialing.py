@@ -11,10 +11,35 @@ from typing import Protocol
 
 from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone
 from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.actors.objects.node.segments import MachineShares
+from rayrdma.actors.objects.node.segments import MachineShare, MachineShares
 from rayrdma.actors.process.omega import is_process_running
+from rayrdma.model.regions import Record
 from rayrdma.transports.local_socket import LocalSocketClient
+from rayrdma.transports.message_stream import Message
 from rayrdma.transports.tcp import TcpCaller
+
+
+class Connection(Protocol):
+    """Carries a client's requests to one replica, and its replies back: over a Unix socket, TCP or a tunnel."""
+
+    @property
+    def unreachable(self) -> bool:
+        """Whether the replica is known to be cut off."""
+
+    def fileno(self) -> int:
+        """Return a descriptor that is readable when a reply may have arrived."""
+
+    def send(self, message: Record) -> None:
+        """Send a request, which may be lost."""
+
+    def offer(self, message: Record) -> bool:
+        """Send a request without blocking. Return False if it must be offered again later."""
+
+    def receive(self, seconds: float) -> Message | None:
+        """Return the next reply, None after ``seconds`` without one, or empty bytes if the connection is broken."""
+
+    def close(self) -> None:
+        """Close the connection."""
 
 
 class Dialer(Protocol):
@@ -40,7 +65,7 @@ class Dialer(Protocol):
     def nearest(self) -> int:
         """Return a replica that is cheap to reach, preferably a follower."""
 
-    def connect(self, process: int) -> LocalSocketClient | TcpCaller:
+    def connect(self, process: int) -> Connection:
         """Open a connection to a replica. Raise OSError if the replica is known to be unreachable."""
 
     def check_available(self) -> None:
@@ -95,7 +120,7 @@ class LocalDialer:
         """Return a replica on this node: a follower if there is one, or 0 if no replica is alive."""
         return self._membership.highest_alive()
 
-    def connect(self, process: int) -> LocalSocketClient | TcpCaller:
+    def connect(self, process: int) -> Connection:
         """Open a connection to a replica.
 
         Raises:
@@ -105,7 +130,7 @@ class LocalDialer:
             if not is_process_running(self._membership.pid(process) or 0):
                 raise ProcessLookupError(f"process {process} has exited or is paused")
             return LocalSocketClient(self._membership.socket_path(process))
-        return connect_over_tcp(self._shares, process)
+        return TcpCaller(share_of(self._shares, process).address, process)
 
     def check_available(self) -> None:
         """Raise EnvironmentProblem if the actor was stopped, lost, or taken over by another cluster."""
@@ -115,13 +140,13 @@ class LocalDialer:
             raise ActorStopped from None
 
 
-def connect_over_tcp(shares: MachineShares, process: int) -> TcpCaller:
-    """Open a TCP connection to a replica, through the node whose entry in ``shares`` contains its process id.
+def share_of(shares: MachineShares, process: int) -> MachineShare:
+    """Return the share through whose TCP port a replica is reached.
 
     Raises:
         ProcessLookupError: the replica's node was lost, or ``shares`` is from before the actor spread.
     """
     for share in shares:
         if share.address and process in range(*share.ids):
-            return TcpCaller(share.address, process)
+            return share
     raise ProcessLookupError(f"process {process} was on a node that has been lost")

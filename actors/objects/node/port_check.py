@@ -30,10 +30,13 @@ def check_ports_reachable(shares: MachineShares) -> None:
 
 def probe_port(share: MachineShare, seconds: float) -> OSError | None:
     """Try to connect to a share's port. Return the error, or None if the port is open or the share is local."""
-    if share.machine == this_node_id():
-        return None
+    return None if share.machine == this_node_id() else probe_address(share.address, seconds)
+
+
+def probe_address(address: str, seconds: float) -> OSError | None:
+    """Try to connect to a port. Return the error, or None if it is open."""
     try:
-        socket.create_connection(host_and_port(share.address), seconds).close()
+        socket.create_connection(host_and_port(address), seconds).close()
     except OSError as error:
         return error
     return None

@@ -33,7 +33,7 @@ SHAPE_FILE = "shape"
 """The file that holds the log's dimensions and its maximum number of processes. It is the first file in a directory."""
 ACTIVE_SET_FILE = f"present-{FORMAT}"
 """The file that names the active memory set. A process with another `FORMAT` version does not find this file, so it
-calls the actor through Ray, where the version mismatch is reported."""
+queries a gateway, where the version mismatch is reported."""
 VERBS_LOG, VERBS_HEARTBEATS = "log-", "pulse-"
 """What precedes a memory's number in the names under which a `VerbsServer` serves its log and its heartbeats."""
 

@@ -27,15 +27,12 @@ from pathlib import Path
 from threading import TIMEOUT_MAX
 from typing import Any, ClassVar, TypedDict, Unpack
 
-import ray
-
 from rayrdma.actors.objects.api.call_targets import ActorWrapper
 from rayrdma.actors.objects.api.decorator import replicated
 from rayrdma.actors.objects.api.handle import Handle
 from rayrdma.actors.objects.api.options import STANDALONE_OPTIONS, check_same_pool, pool_conflict_error
 from rayrdma.actors.objects.directory.create import DEFAULT_POOL
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, is_final
-from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.node.transport import Transport
 from rayrdma.actors.objects.primitives.lease_renewer import (
     RENEWALS_PER_LEASE,
@@ -191,9 +188,6 @@ class Primitive(ActorWrapper):
         """Call a state method that renews a lease of ``seconds``. Return its result, or None if the actor is gone."""
         info, timeout = self._actor._info, max(seconds / RENEWALS_PER_LEASE, MIN_RENEWAL_TIMEOUT_S)
         try:
-            # If Ray has been shut down, a call through Ray would start a new cluster. Treat the actor as stopped.
-            if not ray.is_initialized() and info.callers is None:
-                raise ActorStopped
             return self._actor._router.call(method, args, {}, timeout, False, repeatable=True)
         except (*ACTOR_GONE_ERRORS, Moved) as error:
             if is_final(info, error):

@@ -20,7 +20,6 @@ from __future__ import annotations
 import asyncio
 import atexit
 import contextlib
-import math
 import pickle
 import threading
 import time
@@ -29,11 +28,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-import ray
-from ray.exceptions import GetTimeoutError, RaySystemError
-
 from rayrdma.actors.objects.api.handle import Handle
 from rayrdma.actors.objects.client.blocking import result
+from rayrdma.actors.objects.client.object_arguments import fetch_arguments, fetch_arguments_async
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.threads import exit_as_error, prepare_for_shutdown
@@ -41,7 +38,6 @@ from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS
 from rayrdma.actors.objects.primitives.steps import Step
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
-from rayrdma.actors.objects.refs.ray_calls import get_result, has_object_refs
 from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process
 from rayrdma.replication.client.session import noop_for
@@ -162,12 +158,10 @@ class Claim:
     ) -> None:
         self._actor, self._undo, self._took = actor, undo, took
         self._repeatable, self._with_birth = repeatable, with_birth
-        # The response that a rollback must undo, as bytes or an ObjectRef. None if nothing was taken.
+        # The response that a rollback must undo. None if nothing was taken.
         self._response: Any = None
         self._in_flight: _InFlight | None = None
         self._future: asyncio.Future[Any] | None = None
-        self._submitting = threading.Lock()
-        self._abandoned = False
         self.decode_error = ""
 
     def call(self, method: str, *args: Any, event: WaitCall | None = None, until: float = 0.0) -> Any:
@@ -183,6 +177,7 @@ class Claim:
             if event is not None:
                 forbid_in_method("wait for another actor")
             return getattr(self._actor, method)(*args)
+        args, _ = fetch_arguments(args, {})
         call = partial(self._call, method, args, event, until)
         return self._actor._router.with_recovery(call, repeatable=self._repeatable)
 
@@ -190,6 +185,7 @@ class Claim:
         """Call a method as `call` does, without blocking the event loop."""
         if in_replicated_method():
             return self.call(method, *args, event=event, until=until)
+        args, _ = await fetch_arguments_async(args, {})
         call = partial(self._call_async, method, args, event, until)
         return await self._actor._router.with_recovery_async(call, repeatable=self._repeatable)
 
@@ -225,11 +221,7 @@ class Claim:
             args = info.spec.birth, *args
         if event is not None:
             until = _before_ttl(info, until)
-        if (callers := info.callers) is None or has_object_refs(args, {}):
-            if event is not None:
-                with contextlib.suppress(GetTimeoutError):
-                    info.wait(event, until - monotonic())
-            return self._fetch(self._submit(router, method, args))
+        callers = info.callers
         arguments, event = info.spec.pack(args, {}), event and info.addressed(event)
         self._in_flight = flight = _InFlight(callers, callers.take())
         try:
@@ -250,16 +242,7 @@ class Claim:
             args = info.spec.birth, *args
         if event is not None:
             until = _before_ttl(info, until)
-        if (callers := info.callers) is None or has_object_refs(args, {}):
-            if event is not None:
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(None if until == math.inf else until - monotonic()):
-                        await info.wait_async(event)
-            # A task is cancelled only at an `await`, so this call does not need the thread of `_submit`.
-            self._response = reference = router.remote_calls.call(method, args, {})
-            with contextlib.suppress(Exception):  # `_fetch` below raises the same exception.
-                await reference
-            return self._fetch(reference)
+        callers = info.callers
         method, arguments = method + info.method_suffix, info.spec.pack(args, {})
         if event is None:
             self._future = callers.async_session().call(method, arguments, False, False)
@@ -283,7 +266,7 @@ class Claim:
             flight.callers.release(flight.session)
 
     def _decode(self) -> Any:
-        """Decode the response of a direct call (one that bypassed Ray). Return its result, or raise its exception."""
+        """Decode the response of a call. Return its result, or raise its exception."""
         response = self._response
         try:
             value = load_received(response) if isinstance(response, bytes) else None
@@ -299,41 +282,6 @@ class Claim:
             self._response = None
         return value
 
-    def _submit(self, router: CallRouter, method: str, args: tuple[Any, ...]) -> ray.ObjectRef:
-        """Make a call through Ray. Another thread submits it, so that an interruption cannot lose its ObjectRef."""
-        errors: list[BaseException] = []
-        running = threading.Lock()
-
-        def submit() -> None:
-            try:
-                with self._submitting:
-                    if not self._abandoned:
-                        self._response = router.remote_calls.call(method, args, {})
-            except BaseException as error:
-                errors.append(error)
-            running.release()
-
-        running.acquire()
-        try:
-            start_new_thread(submit, ())
-        except RuntimeError:  # The interpreter is shutting down and cannot start threads, so submit the call here.
-            submit()
-        running.acquire()
-        if errors:
-            raise errors[0]
-        return self._response
-
-    def _fetch(self, reference: ray.ObjectRef) -> Any:
-        """Return the result of a call through Ray, or raise its exception."""
-        try:
-            value = get_result(reference)
-        except RaySystemError as error:
-            cause = error.client_exc
-            raise self._undecodable(cause if isinstance(cause, Exception) else error) from error
-        if not self._took(value):
-            self._response = None
-        return value
-
     def _undecodable(self, error: Exception) -> Exception:
         self.decode_error = f"the item cannot be unpickled: {background_failures.describe(error)}"
         return load_error_type(error)(
@@ -342,40 +290,27 @@ class Claim:
         )
 
     def _start_rollback(self) -> Cleanup | None:
-        self._abandoned = True
         if (future := self._future) is not None and not future.cancelled() and future.exception() is None:
             self._response = future.result()
-        # `_submitting` is checked first, because its holder sets `_response` before releasing it.
-        if self._submitting.locked() or self._in_flight is not None or self._response is not None:
+        if self._in_flight is not None or self._response is not None:
             return Cleanup(self._actor, self._roll_back)
         return None
 
     def _roll_back(self) -> None:
-        with self._submitting:
-            if self._in_flight is not None:
-                if (settled := self._in_flight.settle()) is not None:
-                    self._response = settled
-                self._release_session()
+        if self._in_flight is not None:
+            if (settled := self._in_flight.settle()) is not None:
+                self._response = settled
+            self._release_session()
         response = self._response
-        if isinstance(response, bytes) and not error_in(response):
-            value = _Pickled(response) if may_import(response) else load(response)
-        elif isinstance(response, ray.ObjectRef):
-            try:
-                value = get_result(response)
-            except RaySystemError:
-                # This process cannot unpickle the result. Pass the ObjectRef to `undo`, and Ray resolves it at the
-                # replicas.
-                value = response
-            except Exception:  # The call failed, so it took nothing.
-                return
-        else:
+        if not isinstance(response, bytes) or error_in(response):  # the call has failed, so it took nothing
             return
-        if isinstance(value, _Pickled | ray.ObjectRef) or self._took(value):
+        value = _Pickled(response) if may_import(response) else load(response)
+        if isinstance(value, _Pickled) or self._took(value):
             self._undo(value)
 
 
 class _InFlight:
-    """A direct call that has no response yet. Its session stays reserved, so that the log keeps the response.
+    """A call that has no response yet. Its session stays reserved, so that the log keeps the response.
 
     Attributes:
         callers: the session pool to which the session is returned.

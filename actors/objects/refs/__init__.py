@@ -1,1 +1,1 @@
-"""References that reach one actor, stand-alone or pooled, directly or through Ray."""
+"""References that reach one actor, stand-alone or pooled."""

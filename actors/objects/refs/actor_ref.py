@@ -1,15 +1,14 @@
 """The reference to a replicated actor, and the functions that create a stand-alone one or find it by name.
 
-A reference (`ActorRef`) is a log and an actor id. It knows two routes to the log: direct sessions with the replicas,
-and the gateways, which are Ray actors. A restore from storage or a move out of a pool gives the actor a new log, and
+A reference (`ActorRef`) is a log and an actor id. Calls use its sessions with the replicas. Queries about
+the actor go to its gateways. A restore from storage or a move out of a pool gives the actor a new log, and
 ``resolve`` in ``directory/recovery.py`` then returns the new reference.
 
-Everything runs on the calling thread, without locks. Routes are resolved on first use and then cached.
+Everything runs on the calling thread, without locks. Both are looked up on first use and then cached.
 """
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import time
 import uuid
@@ -31,7 +30,7 @@ from ray.exceptions import (
 )
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.objects.client.placement_dialers import RemoteDialer
+from rayrdma.actors.objects.client.placement_dialers import remote_dialer
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.code.bundle import NO_CODE
 from rayrdma.actors.objects.common.fork_hooks import forks
@@ -55,13 +54,12 @@ from rayrdma.actors.objects.persistence.storage_config import warn_if_storage_di
 from rayrdma.actors.objects.refs.endpoints import close_sessions_of_stopped_actors, local_session_pool
 from rayrdma.actors.objects.refs.exit_snapshots import snapshot_at_exit
 from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector, find_gateways
-from rayrdma.actors.objects.refs.ray_calls import HandleCalls, RemoteCalls
 from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, NotRestored, spec_from_response
 from rayrdma.actors.objects.spec.names import full_name
 from rayrdma.actors.ray_support.hash_seed import default_hash_seed
-from rayrdma.actors.ray_support.head import get, head
+from rayrdma.actors.ray_support.head import head
 from rayrdma.actors.ray_support.nodes import (
     NAMESPACE,
     actor_names,
@@ -74,15 +72,12 @@ from rayrdma.actors.ray_support.nodes import (
 from rayrdma.actors.ray_support.spread_record import has_spread
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.state_machine.context import forbid_call_in_method
 from rayrdma.steady_clock import monotonic
 from rayrdma.transports.ownership import UntrustedPath
 from rayrdma.version import FORMAT
 
-CONNECTION_CHECK_INTERVAL_S = 1.0
-"""Interval at which a wait through Ray checks that this process is still connected."""
 CREATION_ATTEMPTS = 3
 """How often a creation is attempted if the manager that has the name exits each time before it responds."""
 NAME_RELEASE_TIMEOUT_S, NAME_RELEASE_POLL_S = 3 * SHUTDOWN_TIMEOUT_S, 0.05
@@ -151,8 +146,8 @@ class ActorRef:
         return log_directory
 
     @cached_property
-    def callers(self) -> SessionPool | None:
-        """This process's sessions for calling the leader directly, or None if only Ray reaches the actor."""
+    def callers(self) -> SessionPool:
+        """This process's sessions with the actor's log."""
         forbid_call_in_method()
         directory_name = self._home
         # Fall back to TCP if the actor is on another node or belongs to another user.
@@ -160,8 +155,8 @@ class ActorRef:
             self.log_directory()
             return local_session_pool(self.name, self.spec.birth, directory_name)
         gateways = self.gateways
-        dialer = RemoteDialer(self.name, self.spec.birth, gateways.query("shares"), gateways.known_gateways)
-        return SessionPool(self.name, dialer, birth=self.spec.birth) if dialer.is_reachable else None
+        dialer = remote_dialer(self.name, self.spec.birth, gateways.query("shares"), gateways.known_gateways)
+        return SessionPool(self.name, dialer, birth=self.spec.birth)
 
     @property
     def gateways(self) -> GatewaySelector:
@@ -216,10 +211,6 @@ class ActorRef:
     def _has_spread(self) -> bool:
         return self.spec.may_spread and forks.has_ray() and has_spread(self.spec.birth)
 
-    def new_remote_calls(self) -> HandleCalls:
-        """Return a new sender of ``.remote()`` calls for one handle."""
-        return RemoteCalls(self)
-
     def transaction_obstacle(self, first: ActorRef) -> str:
         """Return why this actor cannot be in one transaction with ``first``, and the fix; empty if it can."""
         return (
@@ -250,32 +241,11 @@ class ActorRef:
         Raises:
             GetTimeoutError: the result has not changed within ``timeout`` seconds.
         """
-        if self.callers is not None:
-            return self.callers.wait(self.addressed(call), timeout)
-        deadline, response = monotonic() + timeout, None
-        while response is None:  # None means that the gateway's long poll has timed out, so poll again
-            remaining = max(0.0, deadline - monotonic())
-            response = get(self._wait_through_ray(call), remaining)
-        return response
+        return self.callers.wait(self.addressed(call), timeout)
 
     async def wait_async(self, call: WaitCall) -> Any:
         """Wait until the result of a read changes and return it, without blocking the event loop."""
-        if self.callers is not None:
-            return await self.callers.wait_async(self.addressed(call))
-        while True:
-            connected, waiting = connection(), asyncio.wrap_future(self._wait_through_ray(call).future())
-            try:
-                while not (await asyncio.wait([waiting], timeout=CONNECTION_CHECK_INTERVAL_S))[0]:
-                    if connection() != connected:  # Ray never resolves the ObjectRefs of an earlier connection
-                        raise ActorStopped("this process has disconnected from the actor's Ray cluster")
-            finally:
-                waiting.cancel()
-            if (response := waiting.result()) is not None:
-                return response
-
-    def _wait_through_ray(self, call: WaitCall) -> ray.ObjectRef:
-        gateways = self.gateways
-        return gateways.cancel_on_head_loss(gateways.current().wait.remote(ENCODE(self.addressed(call))))
+        return await self.callers.wait_async(self.addressed(call))
 
     def status(self) -> Status:
         """Return the actor's current status from a gateway. Raise ActorStopped if the actor was stopped."""
@@ -293,7 +263,7 @@ class ActorRef:
         try:
             manager = self.gateways.manager
             head().wait_until_reachable()
-            if keeps_storage:  # the managers of this `FORMAT` have no remote method for it
+            if keeps_storage:
                 stopped = manager.__ray_call__.remote(methodcaller("_release_resources"))
             else:
                 stopped = manager.stop.remote()

@@ -1,7 +1,7 @@
-"""Selects the gateway to which a process sends an actor's calls through Ray, and switches when that one fails.
+"""Selects the gateway to which a process sends its queries about an actor, and switches when that one fails.
 
-A gateway is one of the Ray actors that accept calls: the actor's manager, or a host of one of its replicas. Selection
-runs on the calling thread, as part of a call. There is no lock: the choice is replaced by a single assignment.
+A gateway is one of the Ray actors that host the actor: the actor's manager, or a host of one of its replicas. Selection
+runs on the calling thread, as part of a query. There is no lock: the choice is replaced by a single assignment.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from ray.exceptions import ActorUnschedulableError, RayActorError, RayError
 from rayrdma.actors.objects.hosting.gateway import gateways_of
 from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone
 from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.actors.objects.refs.head_loss import head_loss_canceller
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, ManagerUnavailable, spec_from_response
 from rayrdma.actors.process.omega import is_process_running
 from rayrdma.actors.ray_support.head import get, head
@@ -40,13 +39,11 @@ NODE_LOST_MESSAGE = "the actor was lost with its node"
 
 
 class GatewayRank(IntEnum):
-    """How suitable a gateway is for this process's calls. Lower is better."""
+    """How suitable a gateway is for this process's queries. Lower is better."""
 
     LOCAL_REPLICA = 0
     LOCAL_MANAGER = 1
-    """Worse than a local replica: the manager hosts the first leader, so its death also makes calls wait for a
-    failover.
-    """
+    """Worse than a local replica: the manager hosts the first leader, which a long method keeps busy."""
     REMOTE_MANAGER = 2
     """Better than a remote replica: if the manager's node is lost, Ray restarts it elsewhere and retries its calls."""
     REMOTE_REPLICA = 3
@@ -73,14 +70,12 @@ class GatewaySelector:
     Attributes:
         spec: the actor's spec, as a gateway last reported it.
         connection: identifies the connection to Ray through which the gateways were found.
-        waiter: the Ray actor handle of the actor's waiter; None until this process has needed it.
     Raises:
         RayActorError: the manager has died, for example because the actor could not be created.
         EnvironmentProblem: the actor runs on an incompatible version of rayrdma.
     """
 
     spec: ActorSpec
-    waiter: Any = None
 
     def __init__(self, name: str, manager: Any) -> None:
         self.name, self.manager = name, manager
@@ -102,7 +97,7 @@ class GatewaySelector:
         return [self.manager, *self._replica_gateways]
 
     def current(self) -> Any:
-        """Return the Ray actor to send calls to. First select again if its process has died or is suspended."""
+        """Return the Ray actor to send queries to. First select again if its process has died or is suspended."""
         if (now := monotonic()) > self._next_check_at:
             actor, pid = self._selected
             self._next_check_at = now + GATEWAY_CHECK_INTERVAL_S
@@ -140,12 +135,6 @@ class GatewaySelector:
                         raise ActorStopped from None
             time.sleep(QUERY_RETRY_DELAY_S)
         raise ActorStopped
-
-    def cancel_on_head_loss(self, call: ray.ObjectRef) -> ray.ObjectRef:
-        """Return a call's ObjectRef. If the gateway is remote, arrange to cancel the call should Ray's head be lost."""
-        if not self._selected.pid:
-            head_loss_canceller.add(call, self.connection)
-        return call
 
     def select(self, timeout: float | None = None) -> None:
         """Query all gateways, and select the one with the best `GatewayRank` among those that respond.

@@ -3,8 +3,7 @@
 All members of a pool share the pool's gateways and sessions. A call selects its member by the suffix ``@actor_id`` on
 the method name. A member may leave its pool to become a stand-alone actor; `PooledRef.follow` finds it then.
 
-Everything runs on the calling thread. A handle sends each call under its reentrant lock, which comes before the lock
-of the shared `RemoteCalls` session.
+Everything runs on the calling thread.
 """
 
 from __future__ import annotations
@@ -12,32 +11,19 @@ from __future__ import annotations
 import contextlib
 import math
 import pickle
-import threading
 import time
 from typing import Any
 
 import cloudpickle
 import msgspec
-import ray
 from ray.exceptions import GetTimeoutError
 
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.session_pool import SessionPool
-from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.persistence.pool_replay import is_stored
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector
-from rayrdma.actors.objects.refs.pool_order import pool_order
-from rayrdma.actors.objects.refs.ray_calls import (
-    ONE_RESULT,
-    CallMark,
-    HandleCalls,
-    RemoteCalls,
-    Results,
-    get_result,
-    has_object_refs,
-)
 from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.model.cached import cached_property
@@ -53,12 +39,6 @@ POOLED_ACTOR_ID_DIGITS = 16
 """The number of hexadecimal digits in the id of an actor that was created in a pool."""
 FIRST_MOVE_POLL_S, MOVE_POLL_INTERVAL_S = 0.002, 0.02
 """The bounds of the growing interval between requests for the new location of a member that is being moved."""
-MOVE_CHECK_TIMEOUT_S = 0.05
-"""How long a ``.remote()`` call waits for the pool to report whether its member has moved out."""
-SHARED_SESSION_CHECK_INTERVAL_S = 1.0
-"""The interval between checks of whether the session that handles share must be replaced."""
-LOCATION_CACHE_S = 1.0
-"""How long a handle assumes that its member is still in the pool before it checks again."""
 
 _decode_facts = msgspec.msgpack.Decoder(MemberFacts).decode
 _decode_member_list = msgspec.msgpack.Decoder(list[MemberFacts]).decode
@@ -69,7 +49,7 @@ class MoveFailed(EnvironmentProblem):
 
 
 class PoolRef:
-    """This process's reference to a pool. It sends the pool's own commands, and holds the session that members share.
+    """This process's reference to a pool. It sends the pool's own commands.
 
     Attributes:
         packed: the pickled reference to the pool, from which any process can build a `PoolRef`.
@@ -79,20 +59,12 @@ class PoolRef:
     def __init__(self, packed: bytes) -> None:
         self.packed = packed
         self.ref: ActorRef = pickle.loads(packed)
-        # A separate session for the pool's own commands, which are never forwarded to a member that has moved out.
-        self._control_calls = RemoteCalls(self.ref)
-        self._shared_calls: RemoteCalls | None = None
-        self._shared_checked_at = -math.inf
 
     def call(self, method: str, *args: Any, timeout: float | None = None) -> Any:
         """Execute one of the pool's own commands or reads, such as `FIND_MEMBER`, and return its result."""
         forbid_call_in_method()
         is_read = self.ref.spec.skips_log(method)
-        if (callers := self.ref.callers) is not None:
-            return result(callers.call(method, pack(args), is_read, timeout))
-        # Behind another thread's call, a read would be sent as a command, and the pool has no command of that name.
-        calls = RemoteCalls(self.ref) if is_read else self._control_calls
-        return get_result(calls.call(method, args, {}), timeout)
+        return result(self.ref.callers.call(method, pack(args), is_read, timeout))
 
     def find(self, name: str, short_name: str = "", *, timeout: float) -> tuple[PooledRef | None, bool]:
         """Return the member with this name, or None, and whether an actor of this name has left the pool instead.
@@ -112,26 +84,6 @@ class PoolRef:
         """Return references to at most ``limit`` of the pool's members."""
         listed = _decode_member_list(self.call(LIST_MEMBERS, limit, timeout=timeout))
         return [PooledRef(facts, self.packed) for facts in listed]
-
-    def remote_calls(self) -> RemoteCalls:
-        """Return the session for calls through Ray. Members' handles share it, because a log limits its sessions."""
-        shared = self._shared_calls
-        if shared is not None and monotonic() > self._shared_checked_at + SHARED_SESSION_CHECK_INTERVAL_S:
-            self._shared_checked_at = monotonic()
-            # Replace the session if a slow call holds it up. Also replace it regularly if this process can reach the
-            # pool only through Ray: calls to a member that has moved out are then forwarded in a session of its new
-            # log, and nothing keeps that session from expiring.
-            if shared.has_slow_call or self.ref.callers is None:
-                shared = None
-        if shared is None:
-            shared = self._shared_calls = RemoteCalls(self.ref)
-            self._shared_checked_at = monotonic()
-        return shared
-
-    def retire(self, calls: RemoteCalls) -> None:
-        """Stop giving this session to other handles, because its calls may block while Ray resolves an argument."""
-        if calls is self._shared_calls:
-            self._shared_calls = None
 
 
 _pool_of = per_process_cache(256)(PoolRef)
@@ -167,8 +119,8 @@ class PooledRef(ActorRef):
         return self.log.spec.for_pooled_actor(self.facts)
 
     @cached_property
-    def callers(self) -> SessionPool | None:
-        """The pool's sessions for direct calls, or None if only calls through Ray reach the pool."""
+    def callers(self) -> SessionPool:
+        """The pool's sessions."""
         return self.log.callers
 
     @property
@@ -205,9 +157,6 @@ class PooledRef(ActorRef):
                 time.sleep(min(FIRST_MOVE_POLL_S + (monotonic() - began) / 8, MOVE_POLL_INTERVAL_S))
         return self._moved
 
-    def new_remote_calls(self) -> HandleCalls:
-        return PooledCalls(self)
-
     def transaction_obstacle(self, first: ActorRef) -> str:
         if self.spec.birth == first.spec.birth:
             return ""
@@ -237,110 +186,6 @@ class PooledRef(ActorRef):
                     return
                 except EnvironmentProblem:  # the move has failed, so the actor is still in the pool
                     self.pool.call(STOP_MEMBER, self.facts.origin)
-
-
-class PooledCalls(HandleCalls):
-    """Sends the ``.remote()`` calls of one pooled actor's handle, through a session shared with other handles.
-
-    The handle stays on one session while it has calls in flight, which keeps them in order.
-    """
-
-    def __init__(self, ref: PooledRef) -> None:
-        self._ref = ref
-        self.forked()
-        forks.register(self)
-
-    def forked(self) -> None:
-        """Reset to having no calls in flight, initially and in a forked child."""
-        self._lock = threading.RLock()
-        self._last_call: CallMark | None = None
-        self._location_checked_at = -math.inf
-
-    def call(
-        self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], results: Results = ONE_RESULT
-    ) -> ray.ObjectRef:
-        """Submit a call that executes after this handle's calls in flight, and return an ObjectRef of its result."""
-        while True:
-            result_ref = self._try_send(self._choose_session(args, kwargs), method, args, kwargs, results)
-            if result_ref is not None:
-                return result_ref
-
-    def call_in_order(
-        self,
-        method: str,
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any],
-        timeout: float | None = None,
-        results: Results = ONE_RESULT,
-    ) -> ray.ObjectRef:
-        """Submit a call that also executes after this thread's calls to the pool's other actors.
-
-        Raises:
-            GetTimeoutError: those calls have not reached the log after ``timeout`` seconds. This call was not sent.
-        """
-        while True:
-            calls = self._choose_session(args, kwargs)
-            timeout = pool_order.wait(self._ref.log, timeout, calls)
-            try:
-                result_ref = self._try_send(calls, method, args, kwargs, results)
-            finally:
-                pool_order.record(self._ref.log, calls)
-            if result_ref is not None:
-                return result_ref
-
-    def _choose_session(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> RemoteCalls:
-        pool, last = self._ref.pool, self._last_call
-        has_references = has_object_refs(args, kwargs)
-        if last is not None and last.first_unfinished() is not None:
-            calls = last.session
-        else:
-            calls = RemoteCalls(pool.ref) if has_references else pool.remote_calls()
-        if has_references:
-            pool.retire(calls)
-        return calls
-
-    def _try_send(
-        self, calls: RemoteCalls, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], results: Results
-    ) -> ray.ObjectRef | None:
-        """Send a call in the chosen session. Return None if another thread has meanwhile sent one in another."""
-        with self._lock:
-            last = self._last_call
-            if last is not None and last.session is not calls and last.first_unfinished() is not None:
-                return None
-            result_ref = calls.call(method + self._ref.method_suffix, args, kwargs, results)
-            self._last_call = calls.mark(result_ref)
-            return result_ref
-
-    @property
-    def any_in_flight(self) -> bool:
-        """Whether any call of this handle is still in flight."""
-        if (last := self._last_call) is None:
-            return False
-        if last.first_unfinished() is None and self._last_call is last:
-            self._last_call = None
-        return self._last_call is not None
-
-    def wait_for_pool(self) -> None:
-        """Block until this handle's calls so far have finished, so that a transaction or a move cannot overtake one."""
-        last = self._last_call
-        while last is not None and (result_ref := last.first_unfinished()) is not None:
-            ray.wait([result_ref])
-
-    def has_moved(self) -> bool:
-        """Return whether the actor has left its pool and this handle has no call in flight.
-
-        The pool is queried at most once per `LOCATION_CACHE_S`. In between, the result is False.
-        """
-        if (
-            monotonic() < self._location_checked_at + LOCATION_CACHE_S
-            or self._ref.callers is None
-            or self.any_in_flight
-        ):
-            return False
-        self._location_checked_at = monotonic()
-        with contextlib.suppress(GetTimeoutError, EnvironmentProblem):  # the call that follows will raise the error
-            return self._ref.pool.find(self._ref.name, timeout=MOVE_CHECK_TIMEOUT_S)[1]
-        return False
 
 
 def require_here(response: bytes) -> bytes:

@@ -521,30 +521,17 @@ class Incarnation:
             self.omega.wake()
         return self._changes_at_last_wait != seen
 
-    async def catch_up_and_respond(self, request: Command | ReadCall) -> bytes | None:
-        """Catch up with the log, then return the response to a read or to a command that is already in the log.
-
-        Returns:
-            The response, or None if the command is not in the log or if this replica was deposed as leader meanwhile.
-        """
+    async def catch_up_and_respond(self, request: ReadCall) -> bytes | None:
+        """Catch up with the log, and return the response to a read, or None if this leader was deposed meanwhile."""
         changes = self._single_node_log.changes() if self._single_node_log is not None else None
-        if isinstance(request, Command):  # stop as soon as the command is applied; later slots do not matter
-            await self.replica.read(lambda: self.current_response(request) is not None)
-        elif await self.replica.read():
-            self._changes_when_caught_up = changes
-        else:
+        if not await self.replica.read():
             return None
+        self._changes_when_caught_up = changes
         return self.current_response(request)
 
-    def current_response(self, request: Command | ReadCall) -> bytes | None:
+    def current_response(self, request: ReadCall) -> bytes | None:
         """Return the response from this replica's current state, or None if it cannot give one."""
-        if not self.replica.state.is_readable:
-            return None
-        return (
-            self.replica.state.sessions.cached_result(request)
-            if isinstance(request, Command)
-            else self.execute_read(request)
-        )
+        return self.execute_read(request) if self.replica.state.is_readable else None
 
     def execute_read(self, read: ReadCall) -> bytes:
         """Execute a read on this replica's current state, and return the serialized result."""

@@ -95,13 +95,8 @@ class LocalCalls:
             applied = incarnation.replica.state.applied
         return response if incarnation.wal_writer.wait(applied) else AskAgain()
 
-    def read(self, request: Command | ReadCall) -> bytes | None:
-        """Catch up with the log, and return the response to a read or to a command that is already in the log.
-
-        Returns:
-            The response, or None if the request must be sent to the leader because this replica cannot respond in time
-            or the command is not in the log.
-        """
+    def read(self, request: ReadCall) -> bytes | None:
+        """Catch up with the log, and return the response to a read. Return None if the leader has to serve it."""
         supervisor = self._supervisor
         # A stored actor or a pool always uses the leader. Only the leader knows which batches are stored. In a pool, a
         # call may crash the process that many actors share, so only the leader may run one that is not committed.
@@ -111,8 +106,6 @@ class LocalCalls:
             if (incarnation := supervisor.running_incarnation()) is None or not incarnation.replica.state.is_readable:
                 return None
             try:
-                if isinstance(request, Command) and (response := incarnation.current_response(request)) is not None:
-                    return response
                 if incarnation.is_caught_up:
                     return incarnation.current_response(request)
                 task = Task(incarnation.process, incarnation.catch_up_and_respond(request), 0)

@@ -16,7 +16,6 @@ from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
-from rayrdma.actors.objects.refs.ray_calls import get_result
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
@@ -34,8 +33,6 @@ MAX_CACHED_RECEIVERS = 100_000
 
 Address: TypeAlias = tuple[Receiver, str | None]
 """A receiver and, if it is addressed by name, its sender's namespace."""
-Log: TypeAlias = SessionPool | ActorRef
-"""The sessions with an actor's log, or the actor's reference if only Ray reaches it."""
 
 
 class StaleDestination(EnvironmentProblem):
@@ -45,7 +42,7 @@ class StaleDestination(EnvironmentProblem):
 class Destination(NamedTuple):
     """A replicated actor's log, and the suffix of method names that selects the actor if that log is a pool's."""
 
-    log: Log
+    log: SessionPool
     method_suffix: str
 
 
@@ -70,10 +67,6 @@ def send_together(requests: Sequence[Request], has_backlog: bool = False) -> lis
             because this thread would otherwise retake the replica's lock again and again, ahead of the log's callers.
     """
     log = requests[0].destination.log
-    if isinstance(log, ActorRef):
-        return [
-            _outcome(_call_through_ray, log, OUTBOX_PREFIX + each.method, ENCODE(each.command)) for each in requests
-        ]
     calls = [
         (OUTBOX_PREFIX + method + destination.method_suffix, pack((ENCODE(command),)))
         for destination, command, method in requests
@@ -95,10 +88,6 @@ def _outcome(function: Callable[..., Any], *args: Any) -> Any:
         return error
 
 
-def _call_through_ray(actor: ActorRef, method: str, *args: bytes) -> Any:
-    return get_result(actor.new_remote_calls().call(method, args, {}), DELIVERY_CALL_TIMEOUT_S)
-
-
 class ReceiverCache:
     """The destinations of the receivers outside the dispatcher's own log.
 
@@ -109,8 +98,10 @@ class ReceiverCache:
     def __init__(self, find_receiver: Callable[[Receiver, ActorSpec], ActorRef | None]) -> None:
         self._find_receiver = find_receiver
         self._known: dict[Address, Destination] = {}
-        self._evicted: dict[Address, Log] = {}  # the last known log of each receiver that has not been found since
-        self._probed_at: dict[Log, float] = {}  # the monotonic time at which each log last responded to a probe
+        self._evicted: dict[
+            Address, SessionPool
+        ] = {}  # the last known log of each receiver that has not been found since
+        self._probed_at: dict[SessionPool, float] = {}  # the monotonic time at which each log last responded to a probe
 
     def get(self, address: Address) -> Destination | None:
         """Return a receiver's cached destination, or None if it needs `look_up`."""
@@ -126,7 +117,7 @@ class ReceiverCache:
         """Return a key that is equal for lookups that are likely to block together, because one log is down."""
         return self._evicted.get(address, address)
 
-    def probe(self, log: Log) -> None:
+    def probe(self, log: SessionPool) -> None:
         """Check with a read that a log responds, unless it has just done so.
 
         Raises:
@@ -136,10 +127,7 @@ class ReceiverCache:
         if monotonic() < self._probed_at.get(log, -math.inf) + PROBE_VALID_S:
             return
         try:
-            if isinstance(log, ActorRef):
-                _call_through_ray(log, CLASS_VERSION)
-            else:
-                result(log.call(CLASS_VERSION, NO_ARGUMENTS, True, DELIVERY_CALL_TIMEOUT_S))
+            result(log.call(CLASS_VERSION, NO_ARGUMENTS, True, DELIVERY_CALL_TIMEOUT_S))
         except GetTimeoutError:
             raise
         except Exception as error:
@@ -165,7 +153,7 @@ class ReceiverCache:
         # Only a handle can translate them, and a name cannot.
         if not receiver.origin and ref.spec.is_primitive:
             return UsageError(f"a {ref.spec.kind} cannot receive messages by name; pass the sender its handle")
-        found = Destination(ref, "") if ref.callers is None else Destination(ref.callers, ref.method_suffix)
+        found = Destination(ref.callers, ref.method_suffix)
         if len(self._known) + len(self._evicted) + len(self._probed_at) > MAX_CACHED_RECEIVERS:
             self._known, self._evicted, self._probed_at = {}, {}, {}
         self._evicted.pop(address, None)

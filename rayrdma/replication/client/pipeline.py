@@ -10,7 +10,6 @@ driver that waits for each reply before its next request needs only `submit`, `n
 
 from __future__ import annotations
 
-import math
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -47,7 +46,6 @@ class Call(msgspec.Struct):
         attaches: whether the command travels with ``event``, so that the leader executes it as soon as that poll ends.
         on_response: called once, with the response or with an exception.
         is_relayed: whether the caller has built the request, in a session of its own, and interprets the response.
-        reorder_until: the time after which a command that arrives before its predecessor fails with `AskAgain`.
         position: the call's place in the order of submission.
         is_abandoned: whether the caller has stopped waiting.
     """
@@ -60,7 +58,6 @@ class Call(msgspec.Struct):
     read: ReadCall | WaitCall | None = None
     on_response: Callable[[Any], object] = lambda outcome: None
     is_relayed: bool = False
-    reorder_until: float = math.inf
     position: int = 0
     is_abandoned: bool = False
 
@@ -204,7 +201,7 @@ class Pipeline:
         if (pending := self._in_flight.get(reply.number)) is None:
             return None
         call, command = pending.call, pending.command
-        if isinstance(reply, Redirect) and not (reply.early and self._gives_up_early(pending, now)):
+        if isinstance(reply, Redirect) and not (reply.early and self._gives_up_early(pending)):
             return reply
         response = reply.answer if isinstance(reply, Response) else AskAgain(early=True)
         self._leader_confirmed = True
@@ -270,10 +267,10 @@ class Pipeline:
         self._in_flight.clear()
         self._fail_held(error)
 
-    def _gives_up_early(self, pending: _Pending, now: float) -> bool:
+    def _gives_up_early(self, pending: _Pending) -> bool:
         """Return whether to stop resending a command that has arrived before its predecessor."""
         if pending.call is not None:
-            return now >= pending.call.reorder_until
+            return pending.call.is_relayed
         # An abandoned command of another session is early only after a rejection, so it can never execute.
         return pending.command is not None and pending.command.session != self._session.id
 

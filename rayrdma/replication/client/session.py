@@ -48,11 +48,6 @@ class Session:
         self.last = number
         return command
 
-    def next_untracked_command(self, method: str, arguments: bytes, oldest: int | None) -> Command:
-        """Return the next command for a caller that never sees responses. ``oldest`` is its first number in flight."""
-        self.last += 1
-        return Command(self.id, self.last, oldest or self.last, method, arguments)
-
     def on_response(self, command: Command, response: Any, repeated: bool) -> bool:
         """Record the response to a command or its no-op, and return whether to make the call again in a new session.
 

@@ -61,10 +61,7 @@ class GroupAnswers(Record, frozen=True):
 
 
 class ClientRequest(Record, frozen=True, tag="Ask"):
-    """A request from a client, with a number that the client chooses and the response repeats.
-
-    Number 0 means that the client wants no response to a command, except a `Redirect`.
-    """
+    """A request from a client, with a number that the client chooses and the response repeats."""
 
     number: int
     request: Open | Command | Configure | ReadCall | WaitCall | CommandGroup
@@ -146,12 +143,8 @@ class Server:
         self._is_batching = more
         if isinstance(message.request, CommandGroup):
             self._submit_group(client, message.number, message.request, more)
-        elif message.number or not self._replica.requests.is_queued(message.request):
+        else:
             self._replica.submit(message.request, partial(self._respond, client, message.number), more)
-        # The command is already queued, and this retry wants no response. Submitting it would replace the callback of
-        # an attempt that does, so only propose what was held back.
-        elif not more:
-            self._replica.propose()
 
     def _submit_group(self, client: int, number: int, group: CommandGroup, more: bool) -> None:
         answers: dict[int, Any] = {}
@@ -171,7 +164,7 @@ class Server:
     def _respond(self, client: int, number: int, answer: Any) -> None:
         if isinstance(answer, AskAgain):
             self._process.send(client, Redirect(number, self._process.leader(), answer.early))
-        elif number:
+        else:
             self._process.send(client, Response(number, answer))
 
     def _reveal(self, client: int, number: int, answer: Any) -> None:

@@ -26,9 +26,9 @@ DIRECT, REMOTE, NOBODY, SENDER = range(4)
 """The kinds of caller, which decide when the leader cancels a suspended call.
 
 * `DIRECT`: a blocking call or a ``call_async``. It is cancelled when its caller disconnects or stops polling.
-* `REMOTE`: a ``.remote()`` call through Ray. It is cancelled when the waiter actor stops polling.
+* `REMOTE`: a ``.remote()`` call in a stored log of a release. It is cancelled if nobody polls for it.
 * `NOBODY`: a message. It has no caller.
-* `SENDER`: a ``.remote()`` call that bypasses Ray. As in Ray, it continues if its caller exits.
+* `SENDER`: a ``.remote()`` call. As in Ray, it continues if its caller exits.
 """
 FORGOTTEN = pack_exception(EnvironmentProblem("the call has finished, but the actor no longer keeps its result"))
 

@@ -17,8 +17,8 @@ from rayrdma.replication.consensus.waits import WaitCall, digest_of
 from rayrdma.replication.serde.calls import pack
 
 THROUGH_RAY = "through .remote()"
-"""The keyword argument that marks a ``.remote()`` call of an async method. Its value says whether the call
-goes through Ray. Stored logs contain it.
+"""The keyword argument that marks a ``.remote()`` call of an async method. Its value is True only in
+logs that releases have stored, for a call that a Ray actor waited for.
 """
 NO_RESULTS = ENCODE([])
 """The response to `CALL_RESULTS` while all the calls are suspended. Otherwise it lists tickets with packed results."""

@@ -65,7 +65,7 @@ class NotHere(RayrdmaError, RuntimeError):
 
     Attributes:
         ticket: 0 unless the actor was moved out of the pool. If it was, the pool numbers each session's rejected calls
-            from 1, and this is the call's number. The calls are forwarded to the stand-alone actor in that order.
+            from 1, and this is the call's number. No caller reads it, but stored results and snapshots contain it.
     """
 
     exit_code = 69

@@ -149,11 +149,11 @@ class PortableResult:
         return (PortableResult(dump(item, "the result")) for item in unpack(self._packed))
 
 
-def portable_value(value: Any, packed: bytes | None = None) -> Any:
-    """Return what a Ray actor returns in place of a method's result, given that result and, if known, its pickle."""
+def portable_value(value: Any) -> Any:
+    """Return what a Ray actor returns in place of a method's result."""
     if type(value) in MSGPACK_TYPES:
         return value
-    packed = packed or dump(value, "the result")
+    packed = dump(value, "the result")
     return PortableResult(packed) if mentions(packed, CLASS_BY_VALUE) else value
 
 

@@ -10,24 +10,11 @@ import sys
 from itertools import pairwise
 from traceback import walk_stack, walk_tb
 
-from rayrdma.process_state import per_process
-
-_traceable: set[type[BaseException]] = per_process(set)
-"""The classes that are not an `Exception`, and yet are an interruption only if the traceback shows a signal handler."""
-
-
-def expect_exit_from_methods() -> None:
-    """Take a SystemExit in this process for the method's own, unless its traceback shows a signal handler.
-
-    Call this only if all handlers are written in Python, as those of a Ray worker are. Others leave no frame.
-    """
-    _traceable.add(SystemExit)
-
 
 def find_interruption(error: BaseException) -> BaseException | None:
     """Return the interruption that an exception is or was converted from, or None. It must still be being handled."""
     # A method that runs an event loop may raise CancelledError itself.
-    if not isinstance(error, (Exception, *_traceable)) and type(error).__module__ != "asyncio.exceptions":
+    if not isinstance(error, Exception) and type(error).__module__ != "asyncio.exceptions":
         return error
     running = {frame for frame, _ in walk_stack(sys._getframe())}
     while not _is_from_signal_handler(error):

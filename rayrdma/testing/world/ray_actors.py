@@ -39,7 +39,7 @@ class ActorDefinition:
 
 
 class Actor:
-    """A named, detached actor. Creating it registers the name and schedules the first process.
+    """A Ray actor. Creating it registers the name and schedules the first process.
 
     Attributes:
         ray_node: the node to which the actor is assigned, or None once it is dead.
@@ -48,7 +48,8 @@ class Actor:
 
     def __init__(self, store: ControlStore, definition: ActorDefinition) -> None:
         self.store, self.definition, self._kernel = store, definition, store.kernel
-        self.id, self.name = random_id(store.kernel, 16), definition.options["name"]
+        self.id = random_id(store.kernel, 16)
+        self.name = definition.options.get("name") or f"{definition.cls.__name__}-{self.id[:8]}"
         self._key = definition.options.get("namespace") or definition.job.namespace, self.name
         self._ordered = not definition.options.get("allow_out_of_order_execution")
         self._restarts = 0

@@ -20,8 +20,7 @@ from ray.util.client import ray as ray_client
 
 from rayrdma.actors.objects.code.ray_guard import install_ray_guard
 from rayrdma.actors.objects.common.threads import prepare_for_shutdown
-from rayrdma.actors.objects.direct import ray_hooks, waiting
-from rayrdma.actors.objects.direct import sender as sender_module
+from rayrdma.actors.objects.direct import ray_hooks, waiting, without_hooks
 from rayrdma.actors.objects.directory.ray_proxy import (
     check_ray_name_is_free,
     hook_ray_kill,
@@ -29,7 +28,6 @@ from rayrdma.actors.objects.directory.ray_proxy import (
     publish_proxy,
     withdraw_proxy,
 )
-from rayrdma.actors.objects.refs import early_cancel
 from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.ray_support.hash_seed import read_worker_seed
 from rayrdma.actors.ray_support.nodes import run_on_nodes
@@ -131,10 +129,6 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
     def list_named_actors(all_namespaces: bool) -> list[dict[str, str]]:
         return [{"namespace": namespace, "name": name} for namespace, name in current_worker(kernel).request().actors]
 
-    def can_call_directly() -> bool:
-        is_enabled = kernel.process.environ.get(ray_hooks.SWITCH) == "1"
-        return is_enabled and is_connected(kernel) and not sender_module.sender.is_current
-
     for name, function in _guarded_functions(kernel).items():
         linker.replace(ray, name, function)
     linker.replace(ray, "is_initialized", partial(is_connected, kernel))
@@ -164,8 +158,8 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
     # These patch the real Ray once per interpreter, so they must not run now. The simulated functions have their
     # own guard and hook, and never start a cluster.
     linker.substitute(install_ray_guard, lambda: None)
-    linker.substitute(early_cancel.hook_ray_cancel, lambda: None)
-    linker.substitute(ray_hooks.can_call_directly, can_call_directly)
+    linker.substitute(without_hooks.prepare_process, lambda: None)
+    linker.substitute(ray_hooks.has_hooks, lambda: kernel.process.environ.get(ray_hooks.SWITCH) != "0")
     linker.substitute(ray_private.nested_serialization, nullcontext)
     linker.substitute(ray_private.holds_cpu_while_blocked, lambda: False)
     linker.substitute(prepare_for_shutdown, lambda: None)
@@ -203,7 +197,7 @@ def _install_key_value_store(kernel: Kernel, linker: Linker) -> None:
 
 def _install_for_user(kernel: Kernel, linker: Linker) -> None:
     for name, function in _guarded_functions(kernel).items():
-        linker.patch(ray, name, partial(early_cancel.cancel_and_call_back, function) if name == "cancel" else function)
+        linker.patch(ray, name, partial(without_hooks.cancel, function) if name == "cancel" else function)
     for name in REFUSED_FUNCTIONS:
         linker.patch(ray, name, partial(_refuse, f"ray.{name}"))
     linker.patch(ray, "init", _init)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 from rayrdma.replication.state_machine.context import forbid_call_in_method
@@ -23,7 +24,7 @@ SIMULATED_OPTIONS = frozenset(
 
 
 class SimulatedActorClass:
-    """``ray.remote(**options)(cls)``, for named and detached actors."""
+    """``ray.remote(**options)(cls)``. An actor that is not detached ends only with its creator."""
 
     def __init__(self, kernel: Kernel, cls: type, options: Mapping[str, Any]) -> None:
         self._kernel, self._cls, self._options = kernel, cls, options
@@ -34,16 +35,17 @@ class SimulatedActorClass:
     def remote(self, *args: Any, **kwargs: Any) -> SimulatedActorHandle:
         forbid_call_in_method("Ray")
         options, worker = self._options, current_worker(self._kernel)
-        if options.keys() - SIMULATED_OPTIONS or options.get("lifetime") != "detached" or not options.get("name"):
+        if options.keys() - SIMULATED_OPTIONS:
             raise NotSimulated(f"a Ray actor with the options {options} is not simulated; see {__name__}")
         inherited = worker.actor.definition.env_vars if isinstance(worker.actor, Actor) else {}
         env_vars = {**inherited, **options.get("runtime_env", {}).get("env_vars", {})}
         arguments = Arguments(self._kernel, args, kwargs)
         store = worker.request()
-        if (existing := _find(worker, options["name"], options.get("namespace"))) is None:
-            return SimulatedActorHandle(
-                Actor(store, ActorDefinition(self._cls, options, arguments, worker.job, env_vars))
-            )
+        if (existing := _find(worker, options.get("name", ""), options.get("namespace"))) is None:
+            actor = Actor(store, ActorDefinition(self._cls, options, arguments, worker.job, env_vars))
+            if options.get("lifetime") != "detached":
+                self._kernel.process.on_exit.append(partial(actor.kill, no_restart=True))
+            return SimulatedActorHandle(actor)
         if not options.get("get_if_exists"):
             raise ValueError(f"The name {options['name']} (namespace={options.get('namespace')}) is already taken.")
         return existing

@@ -195,6 +195,7 @@ def check_simulated(kernel: Kernel, ref: object) -> None:
     if not isinstance(ref, ray.ObjectRef):
         raise TypeError(f"expected an ObjectRef, not {type(ref).__name__}")
     if not isinstance(ref, SimulatedObjectRef):
+        ref.is_nil()  # the reference of a call in an earlier simulation raises a more precise error
         raise UsageError("this ObjectRef is not from this simulated cluster; repeat the call inside the `with` block")
     if ref._kernel is not kernel:
         raise UsageError(ENDED)

@@ -52,14 +52,3 @@ def test_requests_that_have_come_together_are_decided_in_one_slot() -> None:
         assert leader.replica.state.applied == decided + 1
         assert [unpack(answer) for answer in added] == [*range(1, 10)]
         assert unpack(read) == 9, "a read sees what was asked for before it"
-
-
-def test_who_waits_for_an_answer_gets_it_though_somebody_hands_in_the_same() -> None:
-    """A caller through Ray hands its command to the leader, and Ray's actor asks for the answer."""
-    with temporary_log_directory() as folder, closing(SteppedReplica(folder, 0)) as leader:
-        asks, hands_in = (LocalSocketClient(folder.membership.socket_path(0)) for _ in range(2))
-        leader.step()  # it lets them in
-        asks.send(ClientRequest(1, Open("caller")))
-        hands_in.send(ClientRequest(0, Open("caller")))
-        leader.step()
-        assert decode_reply(asks.receive(1) or b"").number == 1

@@ -9,7 +9,6 @@ import ray
 from ray.exceptions import GetTimeoutError, TaskCancelledError
 
 import rayrdma
-from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.direct.ray_hooks import SWITCH
 from rayrdma.actors.objects.node.errors import MajorityLost
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
@@ -176,7 +175,10 @@ def cancel_the_reference(box):
 
 
 def cancel_the_reference_at_once(box):
-    ray.cancel(box.get.remote())
+    ref = box.get.remote()
+    while not ref.call.is_sent:  # an unsent call is simply dropped
+        time.sleep(1e-6)
+    ray.cancel(ref)
     time.sleep(3)
 
 
@@ -314,13 +316,10 @@ def test_a_backlog_beyond_the_limit_of_suspended_calls_fails_without_being_execu
     assert "were not executed" in caplog.text
 
 
-def test_a_cancelled_call_that_never_reached_the_log_blocks_no_later_one(box, monkeypatch):
+def test_a_cancelled_call_that_never_reached_the_log_blocks_no_later_one(box):
     box.bump.remote()
     box.bump()
-    with monkeypatch.context() as lossy:
-        lossy.setattr(SessionPool, "send_best_effort", lambda *_: None)
-        ray.cancel(box.bump.remote())
-    box.entries()  # forgets the cancelled call
+    ray.cancel(box.bump.remote())
     assert ray.get(box.bump.remote(), timeout=30) is None
 
 

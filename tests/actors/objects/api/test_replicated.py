@@ -25,9 +25,9 @@ from ray.exceptions import ActorDiedError, GetTimeoutError, TaskCancelledError
 import rayrdma
 from rayrdma.actors.objects.api.decorator import Handle
 from rayrdma.actors.objects.client.placement_dialers import RemoteDialer
+from rayrdma.actors.objects.direct import handle_queue
 from rayrdma.actors.objects.hosting import manager_actor
 from rayrdma.actors.objects.hosting.gateway import gateways_of
-from rayrdma.actors.objects.refs import ray_calls
 from rayrdma.actors.objects.replica.status import ReplicaStatus, tolerated_node_losses
 from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -246,7 +246,7 @@ def test_cancelled_calls_hold_up_nothing(on_ray: str, tally: Handle) -> None:
 
 def test_an_interrupted_call_holds_up_nothing(tally: Handle, monkeypatch: pytest.MonkeyPatch) -> None:
     under_way = tally.add.remote("a")
-    monkeypatch.setattr(ray_calls, "ENCODE", Mock(side_effect=KeyboardInterrupt))
+    monkeypatch.setattr(handle_queue, "DirectCall", Mock(side_effect=KeyboardInterrupt))
     with pytest.raises(KeyboardInterrupt):
         tally.add.remote("a")
     monkeypatch.undo()
@@ -260,9 +260,9 @@ def test_a_signal_handler_calls_in_the_midst_of_another_call(tally: Handle, monk
     def interrupted(*arguments: Any) -> bytes:
         monkeypatch.undo()
         told.extend([tally.add("b"), ray.get(tally.add.remote("b")), tally.add("b")])
-        return ray_calls.ENCODE(*arguments)
+        return handle_queue.DirectCall(*arguments)
 
-    monkeypatch.setattr(ray_calls, "ENCODE", interrupted)
+    monkeypatch.setattr(handle_queue, "DirectCall", interrupted)
     assert ray.get(tally.add.remote("a")) == 1
     assert told == [1, 2, 3]
 
@@ -382,7 +382,8 @@ def test_what_was_stopped_is_stopped_for_all(clean_world: Any) -> None:
     tally.stop()
     with pytest.raises(EnvironmentProblem, match="the actor was stopped, or Ray has shut down on this node"):
         joined.add("a")
-    for use in partial(tally.add, "a"), partial(tally.add.remote, "a"), tally.status, tally.join, tally.upgrade:
+    calls = partial(tally.add, "a"), partial(ray.get, tally.add.remote("a"))
+    for use in *calls, tally.status, tally.join, tally.upgrade:
         with pytest.raises(ActorDiedError, match=r"^the actor was stopped, or Ray has shut down"):
             use()
     with pytest.raises(ValueError, match="there is no replicated actor 'Tally-"):

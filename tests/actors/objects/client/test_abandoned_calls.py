@@ -18,7 +18,6 @@ from ray.exceptions import GetTimeoutError
 from rayrdma.actors.objects.api.handle import Handle
 from rayrdma.actors.objects.client.blocking import LogClient, result
 from rayrdma.actors.objects.client.session_pool import SessionPool
-from rayrdma.actors.objects.refs.ray_calls import RemoteCalls
 from rayrdma.actors.objects.spec.arguments import pack_checked_arguments
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.client.session import AbandonedCommands
@@ -38,7 +37,6 @@ def handle_of(double: LogDouble, birth: str) -> Any:
     spec.origin, spec.returns, spec.is_property = birth, (), lambda name: False
     callers = SessionPool("journal", double, birth=birth)
     ref = SimpleNamespace(name="journal", method_suffix="", async_calls_in_flight=0, spec=spec, callers=callers)
-    ref.new_remote_calls = lambda: RemoteCalls(ref)
     return Handle(ref)
 
 

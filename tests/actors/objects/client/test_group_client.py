@@ -9,6 +9,7 @@ import rayrdma
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.connections import new_nonce
 from rayrdma.replication.client.pipeline import MAX_GROUP_BYTES
+from rayrdma.replication.consensus.entries import Open
 from rayrdma.replication.serde.calls import pack
 
 
@@ -46,7 +47,7 @@ def test_a_group_continues_in_a_new_session_if_the_idle_one_has_expired(notes):
     add_together(notes, 1, 2)
     with notes._info.callers.borrow() as client:
         for _ in range(notes._info.spec.shape.sessions):
-            client.open(new_nonce())
+            client.ask(Open(new_nonce()))
     assert (add_together(notes, 3, 4), notes.all()) == ([3, 4], [1, 2, 3, 4])
 
 

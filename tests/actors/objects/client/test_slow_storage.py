@@ -19,7 +19,7 @@ from rayrdma.actors.objects.client.blocking import LogClient, result
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.replication.client import failover
-from rayrdma.replication.consensus.entries import Command
+from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack
 from tests.actors.leftovers import PATIENCE
@@ -57,7 +57,7 @@ def test_a_call_returns_while_the_disk_is_slow(tmp_path: Path, monkeypatch: pyte
 @pytest.mark.parametrize("in_loop", [False, True])
 def test_a_waiting_command_gets_its_slow_response(log: LogDouble, in_loop: bool) -> None:  # noqa: F811
     client = LogClient(log)
-    command = Command(client.open("nonce"), 1, 1, "add", pack(["entry"]))
+    command = Command(client.ask(Open("nonce")).session, 1, 1, "add", pack(["entry"]))
     wait = WaitCall("get", NO_ARGUMENTS, b"", command=command)
     log.delay_s = DELAY_S
     if in_loop:

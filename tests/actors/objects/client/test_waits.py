@@ -21,6 +21,7 @@ from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.testing.world.world import World
+from tests.firewall import put_behind_firewall
 
 
 def test_each_item_goes_to_one_of_many_who_wait_also_over_the_death_of_the_leader(clean_world: World) -> None:
@@ -102,7 +103,7 @@ def test_a_program_is_told_of_changes_until_it_says_stop(clean_world: World) -> 
 
 def test_ray_wakes_who_waits_where_nothing_else_reaches_the_object(clean_world: World) -> None:
     jobs = rayrdma.Queue()
-    vars(jobs._actor._info)["callers"] = None  # as behind a firewall
+    put_behind_firewall(jobs._actor)
     told: SimpleQueue[int] = SimpleQueue()
     stop = jobs._actor.size.on_change(told.put)
     with ThreadPoolExecutor(3) as pool:

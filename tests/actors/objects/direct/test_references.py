@@ -11,7 +11,6 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 import ray
@@ -25,9 +24,7 @@ from rayrdma.actors.objects.direct.call import DirectCall
 from rayrdma.actors.objects.direct.forwarding import forwarder
 from rayrdma.actors.objects.direct.object_ref import DirectObjectRef
 from rayrdma.actors.objects.direct.sender import sender
-from rayrdma.actors.objects.directory.recovery import ActorLost
 from rayrdma.transports.message_stream import MORE
-from tests.versions import NEWEST, OLDEST
 
 pytestmark = [pytest.mark.live, pytest.mark.versions]
 
@@ -78,11 +75,6 @@ def store(shared_store):
 def run(shared_ray):
     """Submit a function as a Ray task."""
     return ray.remote(lambda function, *args, **kwargs: function(*args, **kwargs)).remote
-
-
-def test_the_hooks_cover_the_versions_that_are_tested():
-    versions = [tuple(map(int, pair.partition("/")[0].split(".")[:2])) for pair in (OLDEST, NEWEST)]
-    assert tuple(versions) == ray_hooks.TESTED_RAY_VERSIONS
 
 
 def test_a_call_bypasses_ray(store):
@@ -261,12 +253,6 @@ def test_an_interrupted_submission_leaves_no_call_behind(store, monkeypatch):
             store.add.remote()
     assert len(store.all()) == count
     assert not store._router._queue.unanswered
-
-
-def test_a_call_that_may_have_executed_is_not_told_to_repeat():
-    unknown = ActorLost("check whether the call was executed")
-    with pytest.raises(ActorLost):
-        handle_queue._recover(lambda *_: (SimpleNamespace(callers=None, name="store"), unknown), None, None)
 
 
 def test_a_task_whose_deadline_has_just_passed_still_waits_validly(store, monkeypatch):

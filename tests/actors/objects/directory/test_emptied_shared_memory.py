@@ -10,11 +10,8 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.api.cluster_status import collect_statuses
-from rayrdma.actors.objects.hosting.gateway import Gateway
 from rayrdma.actors.objects.hosting.manager_actor import ActorManager
 from rayrdma.actors.objects.hosting.memory_actor import LogMemoryHost
-from rayrdma.actors.objects.node.errors import ActorStopped
-from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import Membership
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.endpoints import close_sessions_of_stopped_actors
@@ -109,13 +106,6 @@ def test_a_request_for_the_status_restores_a_stored_actor(world):
     world.host.wipe(world.kernel.nodes[0])
     assert tally.status().name == "tally"
     assert tally.value() == 1
-
-
-def test_a_gateway_that_has_not_read_its_placement_yet_reports_the_loss(world):
-    gateway = object.__new__(Gateway)
-    gateway._spec, gateway._log_directory = rayrdma.replicated(Tally).remote()._info.spec, LogDirectory("emptied")
-    with pytest.raises(ActorStopped), gateway._retry_on_node_loss():
-        gateway._log_directory.check_available()
 
 
 def use_in_every_way(name):

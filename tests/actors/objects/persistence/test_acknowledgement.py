@@ -14,7 +14,7 @@ import pytest
 from rayrdma.actors.objects.client.blocking import LogClient, result
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.replica.runner import LocalReplica
-from rayrdma.replication.consensus.entries import Command
+from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.replication.serde.calls import pack
 from rayrdma.storage.epochs import claim_epoch
@@ -31,7 +31,7 @@ def test_a_process_that_leads_as_soon_as_it_is_back_stores_what_the_log_holds(tm
         for number in (1, 2):
             replica = LocalReplica(folder, first, partial(folder.membership.claim_id, process=0))
             client = LogClient(LocalDialer(folder))
-            command = Command(client.open("a"), number, number, "sell", pack((3,)))
+            command = Command(client.ask(Open("a")).session, number, number, "sell", pack((3,)))
             assert result(client.ask(command)) == 3 * number
             replica.leave()
     assert begin(spec_of(tmp_path))[1] == 6
@@ -43,7 +43,7 @@ def test_who_asks_in_the_leaders_process_hears_only_what_is_stored(tmp_path: Pat
     first, _ = begin(spec_of(tmp_path))
     with log_of(first) as folder:
         local = LocalReplica(folder, first, partial(folder.membership.claim_id, process=0))
-        session, replica = LogClient(LocalDialer(folder)).open("a"), local._supervisor.incarnation.replica
+        session, replica = LogClient(LocalDialer(folder)).ask(Open("a")).session, local._supervisor.incarnation.replica
 
         class DecidedLater(SimpleQueue):
             def get(self, timeout: float) -> Any:
@@ -86,7 +86,9 @@ def test_who_would_rather_lose_something_does_not_wait(tmp_path: Path, flush_sec
     with log_of(first) as folder:
         replica = LocalReplica(folder, first, partial(folder.membership.claim_id, process=0))
         client = LogClient(LocalDialer(folder))
-        session = client.open("a")  # a leader's first response waits for its first heartbeat, and is stored with it
+        session = client.ask(
+            Open("a")
+        ).session  # a leader's first response waits for its first heartbeat, and is stored with it
         opened = replica.reporter.status().applied
         assert result(client.ask(Command(session, 1, 1, "sell", pack((3,))))) == 3
         if stored:
@@ -104,7 +106,7 @@ def test_who_does_not_wait_for_the_storage_is_told_nothing_by_a_cluster_that_was
     with log_of(first) as folder:
         replica = LocalReplica(folder, first, partial(folder.membership.claim_id, process=0))
         client = LogClient(LocalDialer(folder))
-        session = client.open("a")
+        session = client.ask(Open("a")).session
         run_storage_steps(open_storage_files(first.storage.place), claim_epoch("another cluster"))
         wait_for((folder.path / "elsewhere").exists, "the first cluster to look")
         command = Command(session, 1, 1, "sell", pack((3,)))

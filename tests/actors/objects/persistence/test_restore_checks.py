@@ -36,7 +36,7 @@ from rayrdma.actors.objects.spec.settings import POOL_KIND
 from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.entries import Command
+from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.executor import auditor, stand_alone
@@ -89,7 +89,7 @@ class Cluster:
             self.replica = LocalReplica(folder, spec, partial(folder.membership.claim_id, process=0), modules=modules)
             try:
                 self._client, self._numbers = LogClient(LocalDialer(folder)), count(1)
-                self._session = self._client.open(uuid4().hex)
+                self._session = self._client.ask(Open(uuid4().hex)).session
                 if self.pooled:
                     self._make_members()
                 yield self

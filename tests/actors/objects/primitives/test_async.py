@@ -17,6 +17,7 @@ from ray.util.queue import Empty
 import rayrdma
 from rayrdma.actors.objects.primitives import barriers, claims
 from rayrdma.testing import Deadlock, SimulatedCluster
+from tests.firewall import put_behind_firewall
 
 ROUTES = pytest.mark.parametrize("route", ["direct", "through Ray"])
 
@@ -28,7 +29,7 @@ def cluster(simulated_cluster: SimulatedCluster) -> SimulatedCluster:
 
 def routed(primitive: Any, route: str) -> Any:
     if route == "through Ray":
-        vars(primitive._actor._info)["callers"] = None  # As behind a firewall.
+        put_behind_firewall(primitive._actor)
     return primitive
 
 

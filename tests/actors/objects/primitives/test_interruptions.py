@@ -22,6 +22,7 @@ from rayrdma.model.errors import UsageError
 from tests.actors.fragile import UNREADABLE_IN, Fragile
 from tests.actors.leftovers import PATIENCE
 from tests.actors.objects.primitives.test_lease_renewer import wait_until
+from tests.firewall import put_behind_firewall
 
 pytest_plugins = ["tests.actors.nearby"]
 
@@ -297,7 +298,7 @@ def test_real_primitives_lose_nothing(
         for each in made:
             stack.callback(each.stop)
             if through_ray:
-                vars(each._actor._info)["callers"] = None  # As behind a firewall.
+                put_behind_firewall(each._actor)
         check_queue(jobs, SystemExit)
         check_dict(entries, TimeLimit)
         check_lock(lock, KeyboardInterrupt)

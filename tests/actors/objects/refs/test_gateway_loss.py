@@ -12,7 +12,7 @@ from tests.simulation.actors import ledger_class
 @pytest.mark.sampled
 @pytest.mark.world(nodes=3)
 @pytest.mark.parametrize("lost", [1, 2])
-def test_calls_through_ray_avoid_a_replica_whose_node_was_lost(world, lost):
+def test_calls_avoid_a_replica_whose_node_was_lost(world, lost):
     ledger = rayrdma.replicated(ledger_class(0)).options(name="ledger").remote()
     time.sleep(1)
     world.kernel.pause(manager := world.ray.actor_processes()["ledger"])

@@ -27,7 +27,7 @@ from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
 from rayrdma.actors.process.robust_mutex import RobustMutex
-from rayrdma.replication.consensus.entries import Command
+from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.log_clock import LogClock
 from rayrdma.replication.serde.calls import pack, unpack
 from tests.actors.leftovers import PATIENCE, wait_for
@@ -55,7 +55,7 @@ def serving(folder, spec):
     replica = LocalReplica(folder, spec, partial(folder.membership.claim_id, process=0))
     try:
         with closing(LogClient(LocalDialer(folder))) as client:
-            session, numbers = client.open(os.urandom(8).hex()), iter(range(1, 1 << 30))
+            session, numbers = client.ask(Open(os.urandom(8).hex())).session, iter(range(1, 1 << 30))
 
             def call(method, *args, timeout=PATIENCE):
                 number = next(numbers)

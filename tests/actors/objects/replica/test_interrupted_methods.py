@@ -10,7 +10,6 @@ import ray
 
 import rayrdma
 from rayrdma.replication.serde.calls import MethodError
-from rayrdma.replication.state_machine import interruption
 from rayrdma.replication.state_machine.interruption import find_interruption
 from tests.simulated import restart_cluster
 
@@ -74,14 +73,6 @@ def test_a_method_that_calls_exit_ends_no_gateway(world):
         with pytest.raises(MethodError, match="SystemExit"):
             ray.get(pair.leave.remote())
     assert world.ray.actor_processes() == processes
-
-
-def test_a_signal_still_ends_a_gateway(request, monkeypatch):
-    request.addfinalizer(partial(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, lambda *_: sys.exit(1))))
-    monkeypatch.setattr(interruption, "_traceable", set())
-    interruption.expect_exit_from_methods()
-    assert type(interruption_in(lambda: signal.raise_signal(signal.SIGUSR1))) is SystemExit
-    assert interruption_in(sys.exit) is None
 
 
 def time_out(number, frame):

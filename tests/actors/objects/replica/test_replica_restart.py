@@ -212,6 +212,7 @@ from unittest.mock import Mock
 
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.replica.runner import LocalReplica
+from rayrdma.replication.consensus.entries import Open
 from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.actors.objects.replica.watchdog import SharedMarkers
 from tests.actors.leftovers import wait_for
@@ -221,7 +222,7 @@ spec = spec_of(Path("/unused"))
 spec = replace(spec, storage=None, present=spec.code)
 with log_of(spec) as folder:
     replica = LocalReplica(folder, spec, partial(folder.membership.claim_id, process=0))
-    session = LogClient(LocalDialer(folder)).open("first")
+    session = LogClient(LocalDialer(folder)).ask(Open("first")).session
     replica._supervisor.incarnation.process.step = Mock(side_effect=RuntimeError)
     wait_for(lambda: not folder.membership.pid(0), "the incarnation to end")
     with contextlib.suppress(OSError), open("/dev/shm/filler", "wb", buffering=0) as filler:
@@ -234,7 +235,7 @@ with log_of(spec) as folder:
         print(error.strerror)
     wait_for(lambda: replica.reporter.status().trouble.startswith("/dev/shm is full"), "the failed restart")
     os.unlink("/dev/shm/filler")
-    print(LogClient(LocalDialer(folder)).open("first") == session)
+    print(LogClient(LocalDialer(folder)).ask(Open("first")).session == session)
     replica.leave()
 """
 

@@ -12,9 +12,8 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.actors.objects.direct.ray_hooks import SWITCH
-from rayrdma.actors.objects.hosting import forwarding, manager_actor
+from rayrdma.actors.objects.hosting import manager_actor
 from rayrdma.actors.objects.refs.pooled_ref import MoveFailed, PoolRef
 from rayrdma.actors.objects.services import member_move, pool_controller
 from rayrdma.mutants.diff import read_patches
@@ -361,20 +360,6 @@ def test_an_oversized_write_ends_the_backoff_of_failed_moves(world):
         time.sleep(0.1)
     with pytest.raises(MoveFailed, match="no processes"):
         notes.add.options(timeout=8)(HUGE)
-
-
-def test_a_forwarded_call_returns_although_sending_it_takes_seconds(world):
-    def attempt_slowly(client, message, give_up_at):
-        time.sleep(2 * (len(getattr(message.request, "arguments", b"")) > len(HUGE)))
-        reply = attempt(client, message, give_up_at)
-        return reply if time.monotonic() < give_up_at else None
-
-    move, attempt = Move(world), LogClient._attempt
-    world.linker.patch(LogClient, "_attempt", attempt_slowly)
-    world.linker.patch(forwarding, "ARGUMENT_BYTES_PER_S", len(HUGE) / 2)
-    call = move.notes.pad.remote(ray.put(HUGE))
-    move.finish()
-    assert ray.get(call, timeout=20) is None
 
 
 def test_the_caller_learns_why_the_move_fails(world):

@@ -1,4 +1,4 @@
-"""The latency metric of ``.remote()`` calls. A gateway or the caller records it, whichever waits for the log."""
+"""The latency metric of ``.remote()`` calls. The caller records it."""
 
 from __future__ import annotations
 

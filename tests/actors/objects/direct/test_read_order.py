@@ -1,18 +1,19 @@
-"""A ``.remote()`` read keeps its place among the calls of its thread, although Ray reorders calls."""
+"""A ``.remote()`` read keeps its place among the calls of its thread."""
 
 import asyncio
+import contextlib
 import os
+import sys
 import threading
-from concurrent.futures import ThreadPoolExecutor
 
 import cloudpickle
 import pytest
 import ray
+from ray.exceptions import TaskCancelledError
 
 import rayrdma
-from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.direct.ray_hooks import SWITCH
 from rayrdma.replication.executor.executor import Executor
-from rayrdma.testing.world import ray_actors
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef
 from tests.simulated import restart_cluster
 
@@ -37,8 +38,7 @@ class Tally:
 
 
 @pytest.fixture(params=["stand-alone", "stored", "pooled"])
-def tally(request, world, monkeypatch):
-    monkeypatch.setattr(ray_actors, "OVERTAKE_PROBABILITY", 0.5)
+def tally(request, world):
     if request.param == "stored":
         rayrdma.init(world.disk.path)
     handle = rayrdma.replicated(Tally).options(name="tally", pool="p" if request.param == "pooled" else None).remote()
@@ -104,15 +104,6 @@ def test_a_logged_read_may_return_something_else_when_it_is_replayed(world):
     assert rayrdma.get_actor("tally").get() == 1
 
 
-def test_concurrent_lookups_through_ray_stay_reads(world, monkeypatch):
-    """A read behind another one normally goes through the log, but a pool's own reads are no commands."""
-    rayrdma.replicated(Tally).options(name="tally", pool="p").remote().add()
-    monkeypatch.setattr(ActorRef, "callers", property(lambda _: None))  # as if the pool's port were unreachable
-    with ThreadPoolExecutor(4) as threads:
-        found = list(threads.map(rayrdma.get_actor, ["tally"] * 8))
-    assert [ray.get(tally.get.remote()) for tally in found] == [1] * 8
-
-
 def test_a_write_waits_for_a_read_although_the_write_before_it_was_cancelled(world, tally):
     argument = SimulatedObjectRef(world.kernel, "a slow task")
     world.kernel.call_later(1.0, lambda: argument.resolve(cloudpickle.dumps(False)))
@@ -120,3 +111,17 @@ def test_a_write_waits_for_a_read_although_the_write_before_it_was_cancelled(wor
     ray.cancel(tally.add.remote())
     tally.add()
     assert ray.get(read) == 0
+
+
+@pytest.mark.parametrize("hooks", ["0", "1"])
+def test_a_write_is_either_reported_as_cancelled_or_seen_by_the_next_read(world, tally, hooks):
+    os.environ[SWITCH] = hooks
+    total = 0
+    for pause_s in 0, 1e-5, 1e-4, 1e-3, 0.1:
+        written = tally.add.remote()
+        world.kernel.sleep(pause_s)
+        sys.modules["ray"].cancel(written)  # the user's function; in this module, `ray` is the framework's
+        seen = tally.get()
+        with contextlib.suppress(TaskCancelledError):
+            total = ray.get(written)
+        assert tally.get() == seen == total

@@ -1,4 +1,4 @@
-"""A thread's call that reaches a pooled actor through another one does not overtake its earlier calls through Ray."""
+"""A thread's call that reaches a pooled actor through another one does not overtake its earlier ``.remote()`` calls."""
 
 import time
 
@@ -8,11 +8,9 @@ import ray
 from ray.exceptions import GetTimeoutError, TaskCancelledError
 
 import rayrdma
-from rayrdma.actors.objects.hosting.forwarding import Forwarder
-from rayrdma.actors.objects.refs.actor_ref import ActorRef
-from rayrdma.actors.objects.refs.pooled_ref import PooledCalls
 from rayrdma.testing.world import ray_actors
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef
+from tests.firewall import put_behind_firewall
 
 pytestmark = pytest.mark.simulated_cluster(seeds=2)
 
@@ -52,12 +50,10 @@ NESTED_CALLS = {
 @pytest.mark.sampled
 @pytest.mark.parametrize("only_ray", [False, True])
 @pytest.mark.parametrize("nested", NESTED_CALLS)
-def test_a_nested_call_does_not_overtake_remote_calls(actors, monkeypatch, nested, only_ray):
+def test_a_nested_call_does_not_overtake_remote_calls(actors, nested, only_ray):
     inner, outer = actors
     if only_ray:
-        monkeypatch.setattr(ActorRef, "callers", property(lambda _: None))
-        for handle in actors:
-            vars(handle._info).pop("callers", None)
+        put_behind_firewall(*actors)
     for total in range(0, 50, 10):
         earlier = [inner.add.remote() for _ in range(9)]
         assert NESTED_CALLS[nested](outer) == total + 10
@@ -130,20 +126,11 @@ def test_a_call_of_another_thread_does_not_split_a_handles_calls_over_two_sessio
     assert ray.get([inner.add.remote(argument), inner.add.remote(10)]) == [1, 11]
 
 
-def test_a_call_that_is_dropped_after_its_actor_has_left_the_pool_blocks_no_later_call(actors, monkeypatch):
-    forward = Forwarder.forward
-
-    def drop_the_second(forwarder, command, ticket):
-        if ticket == 2:  # as Ray does with a cancelled call that the caller has also sent to the log directly
-            raise RuntimeError("dropped")
-        return forward(forwarder, command, ticket)
-
+def test_a_call_that_is_cancelled_after_its_actor_has_left_the_pool_blocks_no_later_call(simulated_cluster, actors):
     inner, _ = actors
     with cloudpickle.loads(cloudpickle.dumps(inner)).join():
         pass
-    monkeypatch.setattr(PooledCalls, "has_moved", lambda _: False)
-    monkeypatch.setattr(Forwarder, "forward", drop_the_second)
-    first, dropped, last = (inner.add.remote(amount) for amount in (1, 10, 100))
-    with pytest.raises(RuntimeError, match="dropped"):
-        ray.get(dropped)
+    never = SimulatedObjectRef(simulated_cluster._world.kernel, "an endless task")
+    first, cancelled, last = (inner.add.remote(amount) for amount in (1, never, 100))
+    ray.cancel(cancelled)
     assert ray.get([first, last], timeout=10) == [1, 101]

@@ -1,0 +1,14 @@
+"""Makes a caller reach an actor through tunnels, as it would behind a firewall."""
+
+from rayrdma.actors.objects.client.placement_dialers import TunnelDialer
+from rayrdma.actors.objects.client.session_pool import SessionPool
+from rayrdma.actors.objects.direct import sender
+
+
+def put_behind_firewall(*handles):
+    """Send these handles' next calls through tunnels. No call may be in flight."""
+    for handle in handles:
+        log = handle._info.log
+        dialer = TunnelDialer(log.name, log.spec.birth, log.gateways.query("shares"), log.gateways.known_gateways)
+        log.callers = handle._info.callers = SessionPool(log.name, dialer, birth=log.spec.birth)
+        sender.sender.channels.pop(log.spec.birth, None)
