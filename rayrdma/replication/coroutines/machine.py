@@ -42,7 +42,11 @@ from rayrdma.replication.coroutines.image import (
     undo_changes,
     with_origins,
 )
-from rayrdma.replication.coroutines.later_reads import attributes_read_after_waits, code_of_tasks
+from rayrdma.replication.coroutines.later_reads import (
+    attributes_of_periodic_loops,
+    attributes_read_after_waits,
+    code_of_tasks,
+)
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY, Tick, read_tick
 from rayrdma.replication.coroutines.resumption import OldChanges, check_same_changes, tasks_with_other_timers
 from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
@@ -464,7 +468,8 @@ class CoroutineMachine(ActorMachine):
                     converted = convert_state(copy, self._load_version, self.version, version, False, wrap)
                     upgraded = attribute_digests(converted)
         read_later = attributes_read_after_waits(self.value, self.scheduler.loop)
-        return OldChanges(before, after, upgraded, read_later, code_of_tasks(self.value, self.scheduler.loop))
+        periodic = attributes_of_periodic_loops(self.value, self.scheduler.loop)
+        return OldChanges(before, after, upgraded, read_later, periodic, code_of_tasks(self.value, self.scheduler.loop))
 
     def _try_roots(self, value: Any, old: Scheduler, old_changes: OldChanges) -> Any:
         """Run the roots of ``old`` on an upgraded state. Check that they wait as before, and return its copy."""

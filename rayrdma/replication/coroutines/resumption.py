@@ -14,7 +14,11 @@ from typing import Any, NamedTuple
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.image import attribute_digests
-from rayrdma.replication.coroutines.later_reads import attributes_read_after_waits, code_of_tasks
+from rayrdma.replication.coroutines.later_reads import (
+    attributes_of_periodic_loops,
+    attributes_read_after_waits,
+    code_of_tasks,
+)
 from rayrdma.replication.event_loop.loop import ReplicatedLoop, Timer
 
 DELAY_TOLERANCE_S = 0.001
@@ -69,6 +73,7 @@ class OldChanges(NamedTuple):
         before, after: the instance before they run, and when they wait.
         upgraded: the latter, converted to the new version.
         read_later: the names that the old code reads after those waits.
+        periodic: its `attributes_of_periodic_loops`.
         code: the `code_of_tasks`.
     """
 
@@ -76,6 +81,7 @@ class OldChanges(NamedTuple):
     after: dict[str, int | None]
     upgraded: dict[str, int | None]
     read_later: set[str]
+    periodic: set[str]
     code: list[Any]
 
 
@@ -88,6 +94,7 @@ def check_same_changes(actor: Any, loop: ReplicatedLoop, after: dict[str, int | 
     """
     before = attribute_digests(actor)
     read_later = old.read_later | attributes_read_after_waits(actor, loop)
+    periodic = old.periodic & attributes_of_periodic_loops(actor, loop)
     # Equal code may give other values, for example if a dataclass has a new field, but its two halves still match.
     has_same_code = code_of_tasks(actor, loop) == old.code
     for name in sorted(after):
@@ -100,7 +107,9 @@ def check_same_changes(actor: Any, loop: ReplicatedLoop, after: dict[str, int | 
         old_changes = old.after.get(name) != old.before.get(name)
         # If the conversion has edited the attribute too, equal changes need not give equal values.
         is_edited = old_changes and before.get(name) != old.before.get(name)
-        is_relied_on = (new_changes and name in read_later) or (old_changes and name in old.read_later)
+        # A periodic task may move a change below its sleep, because the old code would repeat it after that sleep too.
+        is_next_round = name in periodic and not new_changes and name not in old.read_later
+        is_relied_on = (new_changes or old_changes) and name in read_later and not is_next_round
         if is_relied_on and not (has_same_code or is_edited) and after[name] != old.upgraded.get(name):
             raise UsageError(
                 f"nothing was upgraded, because the versions differ in what they do to the attribute {name} before a "

@@ -6,6 +6,8 @@ from contextlib import contextmanager
 import pytest
 
 import rayrdma
+from rayrdma.replication.consensus.interface import UPGRADE
+from rayrdma.replication.serde.calls import pack, unpack
 from tests.replication.coroutines.driver import Driven
 from tests.replication.coroutines.test_machine import upgrade
 
@@ -120,6 +122,52 @@ def test_an_upgrade_is_refused_if_a_task_would_miss_a_new_change(old, new, name)
     with pytest.raises(rayrdma.UsageError, match=rf"^nothing was upgraded, .* the attribute {name} before"):
         upgrade(actor)
     check_ends_after(actor, 7)
+
+
+ADD, FOREVER = "self.tickets += 1", "while True:"
+
+
+def moved(template, change=ADD, wait=SLEEP):
+    """Return a body with a change above its wait, and one with that change below it."""
+    return template.format(f"{change}; {wait}"), template.format(f"{wait}; {change}")
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        pytest.param(*moved("{}"), id="no loop"),
+        pytest.param(*moved("{}", change="self.leave()"), id="in a method"),
+        pytest.param(*moved("for _ in range(3): {}"), id="a for loop"),
+        pytest.param(*moved("while self.jobs: {}"), id="a loop with a condition"),
+        pytest.param(*moved("while True: |  {} |  if self.go.is_set(): break"), id="a loop with a break"),
+        pytest.param(*moved("while True: {}", wait=WAIT), id="a loop that waits for an event"),
+        pytest.param(*moved(f"{{}} | {FOREVER} {SLEEP}"), id="above a loop"),
+        pytest.param(f"{ADD} | {FOREVER} {SLEEP}", f"{FOREVER} {SLEEP}; {ADD}", id="into a loop"),
+        pytest.param(f"{FOREVER} {ADD}; {SLEEP}", f"{SLEEP}; {ADD}", id="out of a loop"),
+        pytest.param(f"{FOREVER} {ADD}; {SLEEP}", f"try: |  {FOREVER} {SLEEP}; {ADD} | finally: {ADD}", id="finally"),
+    ],
+)
+def test_an_upgrade_is_refused_if_a_task_would_repeat_a_change(old, new):
+    actor = waiting(old, new)
+    digest = actor.machine.digest()
+    with pytest.raises(rayrdma.UsageError, match=r"^nothing was upgraded, .* the attribute tickets before"):
+        upgrade(actor)
+    assert actor.machine.digest() == digest
+
+
+@pytest.mark.parametrize(("change", "tickets"), [(ADD, 2), ("self.leave()", -2), ("self.jobs and self.leave()", -2)])
+def test_a_periodic_task_may_move_a_change_below_its_sleep(change, tickets):
+    actor = waiting(*moved("while True: {}", change))
+    upgrade(actor)
+    actor.sleep(8)
+    assert actor.value.tickets == tickets
+
+
+def test_an_upgrade_that_is_already_in_the_log_is_not_checked():
+    actor = waiting(*moved("{}"))
+    unpack(actor.machine.call(UPGRADE, pack((b"new",)), actor.moment()))
+    actor.sleep(8)
+    assert actor.value.tickets == 2
 
 
 def test_the_body_of_a_periodic_task_may_be_edited():
