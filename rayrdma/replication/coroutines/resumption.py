@@ -105,12 +105,10 @@ def check_same_changes(actor: Any, loop: ReplicatedLoop, after: dict[str, int | 
             )
         new_changes = after[name] != before.get(name)
         old_changes = old.after.get(name) != old.before.get(name)
-        # If the conversion has edited the attribute too, equal changes need not give equal values.
-        is_edited = old_changes and before.get(name) != old.before.get(name)
         # A periodic task may move a change below its sleep, because the old code would repeat it after that sleep too.
         is_next_round = name in periodic and not new_changes and name not in old.read_later
         is_relied_on = (new_changes or old_changes) and name in read_later and not is_next_round
-        if is_relied_on and not (has_same_code or is_edited) and after[name] != old.upgraded.get(name):
+        if is_relied_on and not has_same_code and after[name] != old.upgraded.get(name):
             raise UsageError(
                 f"nothing was upgraded, because the versions differ in what they do to the attribute {name} before a "
                 "wait that has already begun; keep the code up to that wait as it is, or let its task finish, or "

@@ -170,6 +170,35 @@ def test_an_upgrade_that_is_already_in_the_log_is_not_checked():
     assert actor.value.tickets == 2
 
 
+def migrating(old, new, edit):
+    """Return a waiting actor whose new version replaces the attributes that ``edit`` returns for the old state."""
+
+    def migrate(cls, state):
+        instance = cls.__new__(cls)
+        vars(instance).update(state, **edit(state))
+        return instance
+
+    new_class = version(new)
+    new_class.migrate = classmethod(migrate)
+    actor = Driven(version(old), versions={b"new": new_class})
+    actor.call("begin")
+    return actor
+
+
+@pytest.mark.parametrize("new", [WAIT, COUNTED.replace("1", "2")], ids=["removed", "another amount"])
+def test_a_migration_of_the_attribute_does_not_hide_a_different_change(new):
+    actor = migrating(COUNTED, new, lambda state: {"tickets": state["tickets"] * 100})
+    with pytest.raises(rayrdma.UsageError, match=r"^nothing was upgraded, .* the attribute tickets before"):
+        upgrade(actor)
+    check_ends_after(actor, 7)
+
+
+def test_a_change_may_be_edited_to_match_the_migration():
+    actor = migrating(COUNTED, COUNTED.replace("1", "100"), lambda state: {"tickets": state["tickets"] * 100})
+    upgrade(actor)
+    check_ends_after(actor, 7)
+
+
 def test_the_body_of_a_periodic_task_may_be_edited():
     actor = waiting(*(f"while True: self.tickets += {amount}; {SLEEP}" for amount in (1, 10)))
     upgrade(actor)
