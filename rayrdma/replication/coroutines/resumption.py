@@ -10,6 +10,7 @@ from __future__ import annotations
 import dis
 import math
 from collections import defaultdict
+from inspect import getattr_static
 from typing import Any, NamedTuple
 
 from rayrdma.model.errors import UsageError
@@ -99,9 +100,12 @@ def check_same_changes(actor: Any, loop: ReplicatedLoop, after: dict[str, int | 
     has_same_code = code_of_tasks(actor, loop) == old.code
     for name in sorted(after):
         if name not in before and not (name.startswith("_rayrdma") or hasattr(type(actor), name)):
+            has_migrate = isinstance(getattr_static(type(actor), "migrate", None), classmethod)
+            hook = "migrate" if has_migrate else "__setstate__"
             raise UsageError(
                 f"nothing was upgraded, because the new version creates the attribute {name} before a wait that "
-                "has already begun; set it in __setstate__, or let the waiting calls and tasks finish"
+                f"has already begun; give it a default in __init__ and {hook} and do not change it before that wait, "
+                "or let the waiting calls and tasks finish"
             )
         new_changes = after[name] != before.get(name)
         old_changes = old.after.get(name) != old.before.get(name)

@@ -199,6 +199,36 @@ def test_a_change_may_be_edited_to_match_the_migration():
     check_ends_after(actor, 7)
 
 
+CREATES, USES = "self.seen = [0]", f"{WAIT} | self.seen.append(1)"
+
+
+def test_the_remedy_for_a_new_attribute_works():
+    def with_default(body):
+        new = version(body)
+        new.__setstate__ = lambda self, state: vars(self).update(state, seen=state.get("seen", []))
+        actor = Driven(version(WAIT), versions={b"new": new})
+        actor.call("begin")
+        return actor
+
+    with pytest.raises(rayrdma.UsageError, match="__init__ and __setstate__ and do not change it before that wait"):
+        upgrade(waiting(WAIT, f"{CREATES} | {USES}"))
+    with pytest.raises(rayrdma.UsageError, match="the versions differ"):  # a default alone is not enough
+        upgrade(with_default(f"{CREATES} | {USES}"))
+    actor = with_default(USES)
+    upgrade(actor)
+    check_ends_after(actor, 7)
+    assert actor.value.seen == [1]
+
+
+def test_the_remedy_for_a_new_attribute_names_migrate_if_the_class_has_it():
+    with pytest.raises(rayrdma.UsageError, match="__init__ and migrate and do not change it before that wait"):
+        upgrade(migrating(WAIT, f"{CREATES} | {USES}", lambda state: {}))
+    actor = migrating(WAIT, USES, lambda state: {"seen": []})
+    upgrade(actor)
+    check_ends_after(actor, 7)
+    assert actor.value.seen == [1]
+
+
 def test_the_body_of_a_periodic_task_may_be_edited():
     actor = waiting(*(f"while True: self.tickets += {amount}; {SLEEP}" for amount in (1, 10)))
     upgrade(actor)
