@@ -14,6 +14,7 @@ from inspect import getattr_static
 from typing import Any, NamedTuple
 
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.coroutines.comparison import tasks_holding
 from rayrdma.replication.coroutines.image import attribute_digests
 from rayrdma.replication.coroutines.later_reads import (
     attributes_of_periodic_loops,
@@ -112,9 +113,23 @@ def check_same_changes(actor: Any, loop: ReplicatedLoop, after: dict[str, int | 
         # A periodic task may move a change below its sleep, because the old code would repeat it after that sleep too.
         is_next_round = name in periodic and not new_changes and name not in old.read_later
         is_relied_on = (new_changes or old_changes) and name in read_later and not is_next_round
+        if old_changes and not new_changes and not is_relied_on:
+            # The new code can also repeat the change through a variable, without naming the attribute again.
+            is_relied_on = _is_held_by_task(actor, name, loop)
         if is_relied_on and not has_same_code and after[name] != old.upgraded.get(name):
             raise UsageError(
                 f"nothing was upgraded, because the versions differ in what they do to the attribute {name} before a "
                 "wait that has already begun; keep the code up to that wait as it is, or let its task finish, or "
                 "cancel it"
             )
+
+
+def _is_held_by_task(actor: Any, name: str, loop: ReplicatedLoop) -> bool:
+    """Return whether a task's variables refer to a mutable part of an attribute of the dry run's instance."""
+    attributes = vars(actor)
+    value = attributes[name]
+    attributes[name] = None  # `tasks_holding` ignores whatever the instance still refers to
+    try:
+        return bool(tasks_holding([value], actor, loop))
+    finally:
+        attributes[name] = value

@@ -229,6 +229,14 @@ def test_the_remedy_for_a_new_attribute_names_migrate_if_the_class_has_it():
     assert actor.value.seen == [1]
 
 
+@pytest.mark.parametrize("part", ["self.stats", "self.stats['runs']"])
+def test_an_upgrade_is_refused_if_a_task_would_repeat_a_change_through_a_variable(part):
+    actor = waiting(f"{part}[len({part})] = 1 | {SLEEP}", f"part = {part} | {SLEEP} | part[len(part)] = 1")
+    with pytest.raises(rayrdma.UsageError, match=r"^nothing was upgraded, .* the attribute stats before"):
+        upgrade(actor)
+    check_ends_after(actor, 7)
+
+
 def test_the_body_of_a_periodic_task_may_be_edited():
     actor = waiting(*(f"while True: self.tickets += {amount}; {SLEEP}" for amount in (1, 10)))
     upgrade(actor)
