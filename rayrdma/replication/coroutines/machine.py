@@ -42,9 +42,9 @@ from rayrdma.replication.coroutines.image import (
     undo_changes,
     with_origins,
 )
-from rayrdma.replication.coroutines.later_reads import (
+from rayrdma.replication.coroutines.later_uses import (
     attributes_of_periodic_loops,
-    attributes_read_after_waits,
+    attributes_used_after_waits,
     code_of_tasks,
 )
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY, Tick, read_tick
@@ -467,9 +467,9 @@ class CoroutineMachine(ActorMachine):
                 with suppress(Exception):  # migrate may reject this state, which the actor has never had
                     converted = convert_state(copy, self._load_version, self.version, version, False, wrap)
                     upgraded = attribute_digests(converted)
-        read_later = attributes_read_after_waits(self.value, self.scheduler.loop)
+        used_later = attributes_used_after_waits(self.value, self.scheduler.loop)
         periodic = attributes_of_periodic_loops(self.value, self.scheduler.loop)
-        return OldChanges(before, after, upgraded, read_later, periodic, code_of_tasks(self.value, self.scheduler.loop))
+        return OldChanges(before, after, upgraded, used_later, periodic, code_of_tasks(self.value, self.scheduler.loop))
 
     def _try_roots(self, value: Any, old: Scheduler, old_changes: OldChanges) -> Any:
         """Run the roots of ``old`` on an upgraded state. Check that they wait as before, and return its copy."""

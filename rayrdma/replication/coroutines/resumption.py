@@ -16,9 +16,9 @@ from typing import Any, NamedTuple
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.comparison import tasks_holding
 from rayrdma.replication.coroutines.image import attribute_digests
-from rayrdma.replication.coroutines.later_reads import (
+from rayrdma.replication.coroutines.later_uses import (
     attributes_of_periodic_loops,
-    attributes_read_after_waits,
+    attributes_used_after_waits,
     code_of_tasks,
 )
 from rayrdma.replication.event_loop.loop import ReplicatedLoop, Timer
@@ -74,7 +74,7 @@ class OldChanges(NamedTuple):
     Attributes:
         before, after: the instance before they run, and when they wait.
         upgraded: the latter, converted to the new version.
-        read_later: the names that the old code reads after those waits.
+        used_later: the names that the old code uses after those waits.
         periodic: its `attributes_of_periodic_loops`.
         code: the `code_of_tasks`.
     """
@@ -82,7 +82,7 @@ class OldChanges(NamedTuple):
     before: dict[str, int | None]
     after: dict[str, int | None]
     upgraded: dict[str, int | None]
-    read_later: set[str]
+    used_later: set[str]
     periodic: set[str]
     code: list[Any]
 
@@ -95,7 +95,7 @@ def check_same_changes(actor: Any, loop: ReplicatedLoop, after: dict[str, int | 
         after: its `attribute_digests` before those were undone.
     """
     before = attribute_digests(actor)
-    read_later = old.read_later | attributes_read_after_waits(actor, loop)
+    used_later = old.used_later | attributes_used_after_waits(actor, loop)
     periodic = old.periodic & attributes_of_periodic_loops(actor, loop)
     # Equal code may give other values, for example if a dataclass has a new field, but its two halves still match.
     has_same_code = code_of_tasks(actor, loop) == old.code
@@ -106,13 +106,13 @@ def check_same_changes(actor: Any, loop: ReplicatedLoop, after: dict[str, int | 
             raise UsageError(
                 f"nothing was upgraded, because the new version creates the attribute {name} before a wait that "
                 f"has already begun; give it a default in __init__ and {hook} and do not change it before that wait, "
-                "or let the waiting calls and tasks finish"
+                "or let the waiting calls and tasks finish, or cancel them"
             )
         new_changes = after[name] != before.get(name)
         old_changes = old.after.get(name) != old.before.get(name)
         # A periodic task may move a change below its sleep, because the old code would repeat it after that sleep too.
-        is_next_round = name in periodic and not new_changes and name not in old.read_later
-        is_relied_on = (new_changes or old_changes) and name in read_later and not is_next_round
+        is_next_round = name in periodic and not new_changes and name not in old.used_later
+        is_relied_on = (new_changes or old_changes) and name in used_later and not is_next_round
         if old_changes and not new_changes and not is_relied_on:
             # The new code can also repeat the change through a variable, without naming the attribute again.
             is_relied_on = _is_held_by_task(actor, name, loop)

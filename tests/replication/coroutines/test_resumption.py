@@ -93,7 +93,6 @@ def test_an_upgrade_that_changes_what_a_task_does_before_its_wait_is_refused(old
         pytest.param(WAIT, f"self.tickets += 1 | {WAIT}", id="a counter that no variable depends on"),
         pytest.param(COUNTED, COUNTED, id="a count that both versions keep"),
         pytest.param(COUNTED, f"with self.counted(): {WAIT}", id="the same count in other words"),
-        pytest.param(WAIT, f"self.tickets = 1 | {WAIT} | self.tickets = 0", id="a value that is only overwritten"),
         pytest.param(LIMITED, WAIT, id="no limit any more"),
     ],
 )
@@ -161,6 +160,14 @@ def test_a_periodic_task_may_move_a_change_below_its_sleep(change, tickets):
     upgrade(actor)
     actor.sleep(8)
     assert actor.value.tickets == tickets
+
+
+@pytest.mark.parametrize("direction", [1, -1], ids=["down", "up"])
+def test_an_upgrade_is_refused_if_an_assignment_moves_across_the_wait(direction):
+    actor = waiting(*moved("{}", change="self.tickets = 7")[::direction])
+    actor.value.tickets = 3  # as if another call had run meanwhile
+    with pytest.raises(rayrdma.UsageError, match="the attribute tickets before"):
+        upgrade(actor)
 
 
 def test_an_upgrade_that_is_already_in_the_log_is_not_checked():

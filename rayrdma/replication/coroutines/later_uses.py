@@ -17,18 +17,18 @@ from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.serde.digest import MARSHAL_TYPES
 
 
-def attributes_read_after_waits(actor: Any, loop: ReplicatedLoop) -> set[str]:
-    """Return the names of the attributes that the tasks' code reads below its current waits.
+def attributes_used_after_waits(actor: Any, loop: ReplicatedLoop) -> set[str]:
+    """Return the names of the attributes that the tasks' code reads or assigns below its current waits.
 
     That includes the actor's methods and the module's functions that this code names, and the exits of open ``with``
     blocks. The next round of a loop makes its own changes before it waits, so it counts only for what is prepared
     above the loop.
     """
-    return _attributes_read(actor, loop, _steps_after_wait)
+    return _attributes_used(actor, loop, _steps_after_wait)
 
 
 def attributes_of_periodic_loops(actor: Any, loop: ReplicatedLoop) -> set[str]:
-    """Return the names of the attributes that the tasks' code reads in a `_periodic_loop`, and nowhere else."""
+    """Return the names of the attributes that the tasks' code uses in a `_periodic_loop`, and nowhere else."""
     coroutines: list[Any] = [task.coroutine for task in loop.tasks.values()]
     bodies = {each.cr_frame: body for each in coroutines if (body := _periodic_loop(each))}
 
@@ -38,13 +38,13 @@ def attributes_of_periodic_loops(actor: Any, loop: ReplicatedLoop) -> set[str]:
     def outside(frame: FrameType) -> Iterable[dis.Instruction]:
         return [step for step in dis.get_instructions(frame.f_code) if step.offset not in bodies.get(frame, {})]
 
-    return _attributes_read(actor, loop, inside) - _attributes_read(actor, loop, outside)
+    return _attributes_used(actor, loop, inside) - _attributes_used(actor, loop, outside)
 
 
-def _attributes_read(
+def _attributes_used(
     actor: Any, loop: ReplicatedLoop, select_steps: Callable[[FrameType], Iterable[dis.Instruction]]
 ) -> set[str]:
-    """Return the attributes read by the selected instructions of each suspended frame, and by what they may call."""
+    """Return the attributes used by the selected instructions of each suspended frame, and by what they may call."""
     names: set[str] = set()
     found: list[Any] = [task.coroutine for task in loop.tasks.values()]
     seen = {id(actor)}
@@ -148,13 +148,13 @@ def _scan(code: CodeType, module: dict[str, Any], cls: type, names: set[str]) ->
 
 
 def _scan_steps(steps: Iterable[dis.Instruction], module: dict[str, Any], cls: type, names: set[str]) -> list[Any]:
-    """Add the attributes that instructions read to ``names``. Return the members and globals that they name."""
+    """Add the attributes that instructions use to ``names``. Return the members and globals that they name."""
     named: list[Any] = []
     # Their code reads attributes of its own objects, whose names an actor may use too.
     if str(module.get("__name__")).partition(".")[0] in ("asyncio", "contextlib", "rayrdma"):
         return named
     for step in steps:
-        if step.opname in ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR", "DELETE_ATTR"):
+        if step.opname in ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR", "STORE_ATTR", "DELETE_ATTR"):
             names.add(step.argval)
             named += [vars(base)[step.argval] for base in cls.__mro__ if step.argval in vars(base)]
         elif step.opname == "LOAD_GLOBAL":
