@@ -16,6 +16,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, NamedTuple
 
+from rayrdma.actors.objects.direct import waiting as ray_functions
 from rayrdma.actors.objects.primitives import locks
 from rayrdma.testing import user_locks
 from rayrdma.testing.replicas import Replicas
@@ -70,6 +71,8 @@ class Wait(NamedTuple):
         who = "a caller" if self.caller is self.call else f"{code.co_name} ({Path(code.co_filename).name}:{self.line})"
         if self.call is None:
             return f"{who} waits for a future"
+        if self.call.f_globals is vars(ray_functions):
+            return f"{who} waits in ray.{self.call.f_code.co_name}"
         target = self.call.f_locals.get("self")
         if type(target).__module__.startswith("rayrdma.actors.objects."):
             return f"{who} waits in {type(target).__name__}.{self.call.f_code.co_name} of {target!r}"
@@ -173,6 +176,9 @@ def wait_of(stack: list[FrameType]) -> Wait | None:
     if len(library) == len(stack) or any(frame.f_code.co_name == "run_forever" for frame in library):
         return None
     caller = stack[len(library)]
+    # The simulated Ray wraps `ray.get` and `ray.wait`. Only the frames of their hooks have their parameters.
+    if len(library) > 1 and library[-2].f_globals is vars(ray_functions):
+        library.pop()
     return Wait(caller, caller.f_lineno, library[-1] if library else None)
 
 

@@ -15,6 +15,7 @@ import ray
 from rayrdma.actors.objects.api import handle
 from rayrdma.actors.objects.api.joined import Joined
 from rayrdma.actors.objects.api.subscriptions import watch
+from rayrdma.actors.objects.direct.call import DirectCall
 from rayrdma.actors.objects.direct.object_ref import DirectObjectRef
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.primitives.group import Membership
@@ -34,9 +35,12 @@ _running: set[str] = set()
 def install(linker: Linker) -> None:
     """Make the simulation's handles, groups, joined replicas, watches and references unusable once it has ended."""
     run_id, obtained = uuid.uuid4().hex, weakref.WeakSet[Any]()
+    calls = weakref.WeakSet[DirectCall]()
 
     def end() -> None:
         _running.clear()
+        for call in list(calls):
+            call.is_seen = True  # its unfetched error would otherwise be logged during a later test
         for each in list(obtained):
             each.__class__ = _ended_class(each.__class__)
 
@@ -49,6 +53,7 @@ def install(linker: Linker) -> None:
     linker.patch(handle, "watch", checked_watch)
     for kind in CallRouter, ActorRef, Joined, Membership, LocalCalls, DirectObjectRef:
         linker.patch(kind, "__init__", _recording(vars(kind)["__init__"], obtained))
+    linker.patch(DirectCall, "__init__", _recording(DirectCall.__init__, calls))
     for reference in ActorRef, PooledRef, SimulatedObjectRef:
         linker.patch(reference, "__reduce__", _reducing_with_id(vars(reference)["__reduce__"], run_id))
 
@@ -66,8 +71,8 @@ def _ended_class(kind: type) -> type:
     def refuse(self: object, name: str) -> Any:
         if name == "__class__":  # isinstance reads this
             return type(self)
-        # Only a repr or a finalizer may read these. Any other caller could go on to start a thread or a real Ray.
-        if name in ("ref", "name", "spec", "call", "_real") and _is_describing(sys._getframe(1)):
+        # Only a repr may read these. Any other caller could go on to start a thread or a real Ray.
+        if name in ("ref", "name", "spec", "call", "_real") and _is_in_repr(sys._getframe(1)):
             return object.__getattribute__(self, name)
         raise UsageError(ENDED)
 
@@ -75,9 +80,9 @@ def _ended_class(kind: type) -> type:
     return type(kind.__name__, (kind,), {"__getattribute__": refuse, "__slots__": (), **names})
 
 
-def _is_describing(frame: FrameType) -> bool:
-    """Return whether a frame belongs to a ``__repr__`` or a ``__del__``, or to a property that one reads."""
-    return any(each and each.f_code.co_name in ("__repr__", "__del__") for each in (frame, frame.f_back))
+def _is_in_repr(frame: FrameType) -> bool:
+    """Return whether a frame belongs to a ``__repr__``, or to a property that one reads."""
+    return any(each and each.f_code.co_name == "__repr__" for each in (frame, frame.f_back))
 
 
 def _reducing_with_id(reduce: Callable[[Any], tuple[Any, ...]], run_id: str) -> Callable[[Any], tuple[Any, ...]]:

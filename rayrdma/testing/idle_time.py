@@ -14,6 +14,7 @@ import math
 from collections.abc import Iterator
 from typing import Any
 
+from rayrdma.actors.objects.direct import waiting
 from rayrdma.actors.objects.direct.sender import Sender
 from rayrdma.actors.objects.primitives.lease_renewer import RENEWALS_PER_LEASE, LeaseRenewer
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
@@ -119,6 +120,9 @@ class IdleTimeSkipper:
             # A lock or queue waits in repeated requests, so its deadline is no timer, but the local variable `until`.
             frames = (frame for frame in stack if frame.f_globals.get("__name__", "").startswith("rayrdma.actors."))
             deadlines = [until for frame in frames if isinstance(until := frame.f_locals.get("until"), float)]
+            # So do `ray.get` and `ray.wait`, in short slices.
+            hooks = (frame for frame in stack if frame.f_globals is vars(waiting))
+            deadlines += [frame.f_locals["deadline"] for frame in hooks if "deadline" in frame.f_locals]
             if deadlines:
                 yield min(deadlines) - now
             elif wait is None or (wait.has_timeout and not wait.is_sleep and fiber.waits_for != USER_LOCK):
