@@ -11,6 +11,7 @@ from ray.exceptions import GetTimeoutError
 
 from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.serving import CommandGroup
+from rayrdma.replication.state_machine.outbox_records import Forget, Receive
 from rayrdma.transports.local_socket import LocalSocketClient
 from tests.simulation import patching
 
@@ -26,6 +27,7 @@ class LateDuplicates:
     def __init__(self, run):
         self._run, self._kernel = run, run.kernel
         self._random = random.Random(f"{run.seed} duplicates")
+        self._delayed = {}  # by process, the last delayed requests that deliver messages
         self._handle_request = patching.current("serving.Server.handle_request")
         self._send_together = patching.current("destinations.send_together")
         patching.replace(run.world, "serving.Server.handle_request", lambda *args, **kw: self._receive(*args, **kw))
@@ -67,8 +69,15 @@ class LateDuplicates:
                 self._kernel.spawn(process, partial(send, path), "late duplicate")
 
     def _deliver(self, requests, has_backlog=False):
+        process, commands = self._kernel.process, {type(request.command) for request in requests}
         if self._run.stopping or self._random.random() >= DELIVERY_PROBABILITY:
-            return self._send_together(requests, has_backlog)
+            results = self._send_together(requests, has_backlog)
+            # The worst moment for a duplicate is just after its receiver was allowed to forget the sender.
+            if Forget in commands and process in self._delayed and not self._run.stopping:
+                self._send_together(self._delayed.pop(process))
+            return results
+        if Receive in commands:
+            self._delayed[process] = requests
         if self._random.random() < 0.3:  # only the response is lost
             self._send_together(requests, has_backlog)
         else:
