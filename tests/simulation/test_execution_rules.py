@@ -342,3 +342,7 @@ def test_a_mutant_is_caught(patch, tmp_path, monkeypatch):
 def test_every_rule_and_scenario_has_a_mutant():
     assert {patch.name[:2] for patch in PATCHES} == {f"E{number}" for number in range(1, 7)}
     assert {patch.told_by for patch in PATCHES} == {*SCENARIOS}
+
+
+def test_every_mutant_applies():
+    assert all(Mutant(patch.name, "", patch.edits).patched_sources() for patch in PATCHES)

@@ -119,6 +119,12 @@ SIMULATOR_TESTS = (
 )
 """The tests whose subject is the simulated world, the workload or its mutants, and not the framework."""
 
+MUTANT_TESTS = (
+    "tests/mutants/test_caught.py",
+    "tests/simulation/test_execution_rules.py::test_a_mutant_is_caught",
+)
+"""The tests that run a mutant instead of the framework. Their subject is the check that has to catch it."""
+
 
 def is_within(path: str, places: Collection[str]) -> bool:
     """Return whether a path or test ID equals one of the places, or lies inside one."""
@@ -133,6 +139,7 @@ def _files_with_live_tests() -> tuple[str, ...]:
     return tuple(path for path in paths if path in FRAMEWORK_TESTS_AMONG_THEM or not is_within(path, others))
 
 
+_MUTANT_FILES = tuple(test.partition("::")[0] for test in MUTANT_TESTS)
 _ENVIRONMENT = ("pyproject.toml", "requirements.lock")
 _FIXTURES = (
     "tests/actors/heads.py",
@@ -169,6 +176,19 @@ _SUITES = (
         phases=("world",),
         paths=SIMULATOR_TESTS,
         inputs=(*_ENVIRONMENT, *SIMULATOR_TESTS, "rayrdma/testing", "tests/simulated.py", "tests/simulation"),
+    ),
+    Suite(
+        "mutants",
+        phases=("world", "plain"),
+        paths=_MUTANT_FILES,
+        inputs=(
+            *_ENVIRONMENT,
+            *_MUTANT_FILES,
+            "rayrdma/mutants",
+            "rayrdma/replication/harness",
+            "tests/mutation.py",
+            "tests/simulation/execution_rules.diff",
+        ),
     ),
     Suite(
         "cluster",
@@ -332,6 +352,8 @@ def suite_of(test_id: str, markers: Collection[str]) -> str:
         return "quick"
     if is_within(test_id, SIMULATOR_TESTS):
         return "simulator"
+    if is_within(test_id, MUTANT_TESTS) and ("world" in markers or ABOUT_THE_LOG.search(test_id)):
+        return "mutants"
     if "world" in markers and "live" not in markers:
         return "framework"
     if is_within(test_id, END_TO_END_TESTS):

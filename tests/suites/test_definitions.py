@@ -78,7 +78,7 @@ def imported_files(path: str) -> set[str]:
         ("tests/parity/test_races.py::test[tcp]", ["live", "slow"], "laboratory"),
         ("tests/parity/test_races.py::test[verbs]", ["verbs", "slow"], "verbs"),
         ("tests/mutants/test_caught.py::test[paxos: a bug]", ["slow"], "laboratory"),
-        ("tests/mutants/test_caught.py::test[replicated-log: a bug]", ["slow"], "framework"),
+        ("tests/mutants/test_caught.py::test[replicated-log: a bug]", ["slow"], "mutants"),
         ("tests/cli/test_storage.py::test", ["slow"], "framework"),
         ("tests/test_docs.py::test", ["live", "slow"], "end-to-end"),
         ("tests/test_docs.py::test", ["world", "slow"], "framework"),
