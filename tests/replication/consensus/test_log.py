@@ -89,12 +89,13 @@ def run(
     processes: int,
     *faults: Crash | Pause,
     kind: type[Asked] = Asked,
+    event_limit: int = 20_000,
     **more: Any,
 ) -> Any:
     """The protocol, after its run."""
     protocol = type("Asked", (kind,), {"script": script, "of": of, "answers": [], **more})
     with closing(Kernel(protocol, ("",) * processes, 3, Constant(), faults)) as kernel:
-        kernel.run(event_limit=20_000)
+        kernel.run(event_limit=event_limit)
     return protocol
 
 
@@ -254,6 +255,7 @@ def test_a_method_that_leaves_what_can_not_be_copied_is_refused() -> None:
 @pytest.mark.slow
 def test_a_log_whose_state_can_not_be_copied_refuses_everything() -> None:
     """As soon as the ring is full; until then it goes on: the method did so only after it had been tried."""
-    last = answers(Shelf, [*[("lock", ("a",))] * 4, ("lock", ()), *[("lock", ("more",))] * 20]).answers[-1]
+    calls = [*[("lock", ("a",))] * 4, ("lock", ()), *[("lock", ("more",))] * 20]
+    last = answers(Shelf, calls, event_limit=2_000).answers[len(calls)]  # the first answer opens the session
     assert isinstance(last, RequestRefused)
     assert "cannot be copied to other replicas: cannot pickle '_thread._local' object" in last.why
