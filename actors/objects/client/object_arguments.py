@@ -7,10 +7,11 @@ from functools import partial
 from typing import Any, TypeAlias
 
 import ray
-from ray.exceptions import RayTaskError
+from ray.exceptions import RayError, RayTaskError
 
 from rayrdma.actors.objects.client.abandoned_calls import seconds_until
 from rayrdma.actors.objects.common.fork_hooks import forks
+from rayrdma.actors.objects.common.threads import in_new_thread
 from rayrdma.actors.ray_support.head import get_result
 from rayrdma.replication.serde.values import MSGPACK_TYPES
 
@@ -66,5 +67,14 @@ async def fetch_arguments_async(args: tuple[Any, ...], kwargs: dict[str, Any]) -
 
 async def await_values(refs: dict[Any, ray.ObjectRef]) -> dict[Any, Any]:
     """Return the value of each ObjectRef under the same key. Raise as soon as one has failed."""
-    values = await asyncio.gather(*(ref.as_future() for ref in refs.values()))
+    values = await asyncio.gather(*map(_await_value, refs.values()))
     return dict(zip(refs, values, strict=True))
+
+
+async def _await_value(ref: ray.ObjectRef) -> Any:
+    try:
+        return await asyncio.shield(ref)  # Ray Client fails if one of its futures is cancelled
+    except RayError:
+        raise
+    except Exception:  # a future of Ray Client also raises a value that merely is an exception
+        return await in_new_thread(ray.get, ref)

@@ -14,15 +14,15 @@ from typing import Any, NamedTuple
 
 import ray
 from ray.exceptions import RayError, RayTaskError, TaskCancelledError
+from ray.util.client import ray as ray_client
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.objects.common.fork_hooks import forks
-from rayrdma.actors.objects.common.threads import prepare_for_shutdown
-from rayrdma.actors.objects.direct.call import DirectCall, wait_for_any
+from rayrdma.actors.objects.direct.call import DirectCall, item_of, wait_for, wait_for_any
 from rayrdma.actors.objects.direct.relay_actor import ResultRelayActor
 from rayrdma.actors.objects.direct.sender import sender
 from rayrdma.actors.ray_support import ray_private
-from rayrdma.actors.ray_support.nodes import connection, this_node_id
+from rayrdma.actors.ray_support.nodes import this_node_id
 from rayrdma.process_state import per_process
 from rayrdma.replication.serde.calls import pack_exception
 
@@ -38,6 +38,7 @@ class RelayedCall(NamedTuple):
     call: DirectCall
     relay: Any
     receipt: ray.ObjectRef
+    num_returns: int
 
 
 class ResultForwarder:
@@ -53,8 +54,18 @@ class ResultForwarder:
         self.keeps_relay = False
         self._waiting: dict[bytes, RelayedCall] = {}
         self._calls: dict[ray.ObjectRef, DirectCall] = {}  # by the ObjectRefs that are not resolved yet
-        self._connection: tuple[str, str] | None = None
         self._last_key = b""
+        self._client: object = None
+
+    def use_client(self, client: object) -> None:
+        """Make the sender use this thread's Ray Client. Wait for the calls of another one, if the process has two."""
+        if client is not self._client:
+            for key, entry in self._waiting.copy().items():
+                wait_for(entry.call, None)
+                sender.post(self._give, key)  # the call's own callback might post this only after the switch
+            self.relay = None
+            self._client = client
+            sender.post(ray_client.set_context, client)
 
     def forward(self, call: DirectCall, index: int, count: int) -> ray.ObjectRef:
         """Return a real ObjectRef of item ``index`` of the ``count`` results of a call."""
@@ -75,7 +86,6 @@ class ResultForwarder:
 
     def through_relay(self, call: DirectCall, index: int, count: int) -> ray.ObjectRef:
         """Return the ObjectRef of a task that stands in for a call. This uses only Ray's public functions."""
-        self._check_connection()
         call.is_seen = True
         self._last_key = key = uuid.uuid4().bytes
         if (relay := self.relay) is None:
@@ -88,7 +98,7 @@ class ResultForwarder:
                 sender.cancel(call)
             sender.post(lambda ref: self._calls.pop(ref, None), result_ref)
 
-        self._waiting[key] = RelayedCall(call, relay, receipt)
+        self._waiting[key] = RelayedCall(call, relay, receipt, count)
         self._calls[result_ref] = call
         call.when_done(lambda: sender.post(self._give, key))
         receipt.future().add_done_callback(on_taken)
@@ -98,21 +108,17 @@ class ResultForwarder:
         """Return the call for which an unresolved ObjectRef stands in, if any."""
         return self._calls.get(ref) if isinstance(ref, ray.ObjectRef) else None
 
-    def _check_connection(self) -> None:
-        """Notice that this process has left Ray. No hook reports that under Ray Client, or if hooks are off."""
-        current = connection()
-        if self._connection not in (None, current):
-            self.disconnect()
-        self._connection = current
-
     def _give(self, key: bytes) -> None:
-        prepare_for_shutdown()
-        self._check_connection()
         if (entry := self._waiting.pop(key, None)) is None:
             return
-        call, relay, receipt = entry
+        call, relay, receipt, count = entry
         assert call.outcome is not None
         packed = call.outcome if isinstance(call.outcome, bytes) else pack_exception(call.outcome)
+        if count > 1 and not call.has_failed:
+            try:
+                item_of(packed, 0, count)
+            except Exception as error:  # Ray would report a wrong number of results as its own failure to unpickle
+                packed = pack_exception(error)
         relay.give.remote(key, packed, [receipt])
         if not (self._waiting or self.keeps_relay):
             sender.loop.call_later(RELAY_IDLE_S, self._drop_if_idle, self._last_key)

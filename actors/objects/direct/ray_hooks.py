@@ -64,7 +64,8 @@ def _on_task_cancelled(real: Callable[..., None], error: Any, *args: Any, **kwar
         sender.cancel_calls_of(error.task_id)
 
 
-def _disconnect(real: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+def disconnect(real: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    """Send the remaining calls before a function of Ray ends this process's connection."""
     try:
         sender.disconnect()
         forwarder.disconnect()
@@ -77,7 +78,7 @@ HOOKS: dict[str, Callable[..., Any]] = {
     "ray._private.worker.get": waiting.get,
     "ray._private.worker.wait": waiting.wait,
     "ray._private.worker.cancel": waiting.cancel,
-    "ray._private.worker.disconnect": _disconnect,
+    "ray._private.worker.disconnect": disconnect,
     # Ray reads this counter only after a task with max_calls, to decide whether its worker exits.
     "ray._private.function_manager.FunctionActorManager.get_task_counter": delay_exit,
     "ray.actor.exit_actor": delay_exit,

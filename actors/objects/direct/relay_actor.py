@@ -7,6 +7,7 @@ that is stopped. If it dies, Ray restarts it and retries its calls.
 from __future__ import annotations
 
 import asyncio
+import sys
 from concurrent.futures import Future
 from typing import Any
 
@@ -30,7 +31,14 @@ class LoadsAsResult:
         self._arguments = packed, index, count
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return item_of, self._arguments
+        return _load_result, self._arguments
+
+
+def _load_result(packed: bytes, index: int, count: int) -> Any:
+    # Ray Client's server loads a value only to pickle it again, which would give its client copies of its own classes.
+    if getattr(sys.modules.get("__main__"), "__package__", None) == "ray.util.client.server":
+        return LoadsAsResult(packed, index, count)
+    return item_of(packed, index, count)
 
 
 class ResultRelay:

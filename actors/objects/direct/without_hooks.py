@@ -11,18 +11,29 @@ from functools import cache, partial, wraps
 from typing import Any
 
 import ray
+from ray.util.client import ray as ray_client
 
 from rayrdma.actors.objects.direct.call import DirectCall
 from rayrdma.actors.objects.direct.forwarding import forwarder
+from rayrdma.actors.objects.direct.ray_hooks import disconnect
 from rayrdma.actors.objects.direct.sender import sender
 from rayrdma.actors.ray_support import ray_private
+
+DISCONNECTS = "ray.shutdown", "ray.util.client.worker.Worker.close"
+"""The functions that end a driver's connection, and that of a Ray Client."""
+
+
+def prepare_relaying() -> None:
+    """Get this process ready for `relayed_refs`. Call this before the call is sent."""
+    if ray_client.is_connected():
+        forwarder.use_client(ray_client.get_context())
+    prepare_process()
+    # Every result needs the relay. A worker still gives it up, because Ray never stops a worker that owns an actor.
+    forwarder.keeps_relay = not ray_private.is_worker()
 
 
 def relayed_refs(call: DirectCall, count: int) -> list[ray.ObjectRef]:
     """Return a real ObjectRef for each of a call's ``count`` results, but at least one."""
-    prepare_process()
-    # Every result needs the relay. A worker still gives it up, because Ray never stops a worker that owns an actor.
-    forwarder.keeps_relay = not ray_private.is_worker()
     return [forwarder.through_relay(call, index, count) for index in range(max(1, count))]
 
 
@@ -37,7 +48,9 @@ def cancel(real: Callable[..., None], ray_waitable: Any, *, force: bool = False,
 
 @cache
 def prepare_process() -> None:
-    """Replace the public name ``ray.cancel``, and make a driver send its remaining calls when it exits."""
+    """Replace the public name ``ray.cancel``, and make a driver send its remaining calls before it disconnects."""
     ray_private.replace("ray.cancel", wraps(ray.cancel)(partial(cancel, ray.cancel)))
     if not ray_private.is_worker():  # Ray keeps a worker until the relay's tasks have finished
-        atexit.register(sender.disconnect)
+        atexit.register(sender.disconnect)  # a Ray Client exits without closing its connection
+        for path in DISCONNECTS:
+            ray_private.hook_in_place({path: disconnect})

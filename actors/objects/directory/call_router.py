@@ -33,7 +33,7 @@ from rayrdma.actors.objects.direct.handle_queue import HandleQueue
 from rayrdma.actors.objects.direct.object_ref import DirectObjectRef
 from rayrdma.actors.objects.direct.ray_hooks import has_hooks
 from rayrdma.actors.objects.direct.sender import sender
-from rayrdma.actors.objects.direct.without_hooks import relayed_refs
+from rayrdma.actors.objects.direct.without_hooks import prepare_relaying, relayed_refs
 from rayrdma.actors.objects.directory.async_order import AsyncCallOrder
 from rayrdma.actors.objects.directory.recovery import (
     ACTOR_GONE_ERRORS,
@@ -212,12 +212,15 @@ class CallRouter:
                 if can_restore(ref):
                     router.probe_if_idle()
                     router.ref.gateways.check_alive()
+                is_relayed = not has_hooks()
+                if is_relayed:
+                    prepare_relaying()
                 marked = {**kwargs, THROUGH_RAY: False} if method in ref.spec.waits else kwargs
                 call = self._queue.submit(router.ref, method, args, marked, self._find_again)
                 break
             except RECOVERABLE_ERRORS as error:  # safe to repeat, because an attempt that raises has sent nothing
                 router = router.recover(ref, error, repeatable=True)
-        if not has_hooks():
+        if is_relayed:
             return relayed_refs(call, count)
         return [DirectObjectRef(call)] if count <= 1 else [DirectObjectRef(call, item, count) for item in range(count)]
 

@@ -325,7 +325,7 @@ if "irect" in type(refs[0]).__name__:
     assert refs[-1].hex() != old_id
     assert ray.get(ray.remote(num_cpus=0)(lambda value: value).remote(refs[-1]), timeout=60) == ray.get(refs[-1])
 else:
-    ray.get(refs)
+    ray.shutdown()
 """
 
 
