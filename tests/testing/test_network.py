@@ -237,10 +237,12 @@ def test_a_real_executor_is_refused(hosts):
 
 def test_a_loop_on_another_fiber_is_unwound_quietly(caplog):
     unwound = []
+    events = []  # asyncio refers to tasks weakly, so a collection would otherwise destroy one too early
 
     async def wait_forever():
+        events.append(asyncio.Event())
         try:
-            await asyncio.Event().wait()
+            await events[-1].wait()
         finally:
             unwound.append(True)
 
@@ -255,7 +257,7 @@ def test_a_loop_on_another_fiber_is_unwound_quietly(caplog):
         assert asyncio.run(main(loop)) == "b"
         asyncio.run_coroutine_threadsafe(wait_forever(), loop)  # this one never starts
     assert unwound == [True]
-    del loop, hosts
+    del loop, hosts, events[:]
     gc.collect()
     assert caplog.records == []
 
