@@ -164,6 +164,7 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         # The actor's own event loop uses asyncio's tasks and locks, and none of its I/O.
         **{f"replication/event_loop/{name}.py": {"asyncio"} for name in ("loop", "refusals", "tasks")},
         **{f"replication/coroutines/{name}.py": {"asyncio"} for name in ("call_table", "comparison", "scheduler")},
+        "replication/coroutines/later_uses.py": {"asyncio"},  # to recognize a sleep
         "replication/coroutines/construction.py": {"asyncio"},
         "replication/serde/awaitables.py": {"asyncio"},
         "replication/serde/python_versions.py": {"asyncio", "pathlib"},  # to recognize queues and paths

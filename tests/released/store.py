@@ -19,7 +19,7 @@ from rayrdma.actors.objects.object_spec import ObjectSpec, Storage
 from rayrdma.actors.objects.replica import checkpoints
 from rayrdma.actors.objects.stored_object import Settings
 from rayrdma.actors.objects.storing import begin_epoch
-from rayrdma.replication.entries import Command
+from rayrdma.replication.entries import Command, Open
 from rayrdma.replication.packing import pack
 from rayrdma.transports.storage_places import place_of
 from tests.actors.leftovers import wait_for
@@ -46,7 +46,7 @@ def store_shop(folder: Path) -> None:
         with log_of(spec) as log:
             replica = LocalReplica(log, spec, partial(log.membership.claim_id, process=0))
             client = LogClient(LocalDialer(log))
-            session = client.open("a caller")
+            session = client.ask(Open("a caller")).session
             for number in range(1, SOLD + 1):
                 result(client.ask(Command(session, number, number, "sell", pack(("apple", 1)))))
             replica.leave()

@@ -18,7 +18,7 @@ from ray.exceptions import GetTimeoutError
 
 import rayrdma
 from rayrdma.mutants.diff import read_patches
-from rayrdma.replication.consensus.entries import Command
+from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.executor.follower import LOST_RESULT
 from rayrdma.replication.serde.calls import NO_ARGUMENTS
@@ -197,7 +197,7 @@ def cached_read(_):
     with SimulatedCluster() as cluster:
         notes = create()
         with notes._info.callers.borrow() as client:
-            session = client.open("nonce")
+            session = client.ask(Open("nonce")).session
         commands = [Command(session, number, 1, name, NO_ARGUMENTS) for number, name in ((1, "add_pid"), (2, "get"))]
         notes._info.callers.send_best_effort(commands)
         cluster.advance(3)
@@ -218,7 +218,7 @@ def cached_ticket(_):
             for follower in () if is_same else followers:
                 follower.machine.scheduler.table.last_ticket += 1
             with inbox._info.callers.borrow() as client:
-                session = client.open("nonce")
+                session = client.ask(Open("nonce")).session
             calls = enumerate(("add_pid", "take"), 1)
             inbox._info.callers.send_best_effort([Command(session, n, 1, name, NO_ARGUMENTS) for n, name in calls])
             cluster.advance(3)

@@ -37,7 +37,7 @@ def frame_content(owner: Any) -> list[Any]:
         variables.clear()
     while others and others[-1] is None:  # the slot of the handled exception, which is empty until the first one
         others.pop()
-    live = [name for name in plain if _is_open_generator(plain[name]) or is_used_later(code, frame.f_lasti, name)]
+    live = [name for name in plain if _is_open_generator(plain[name]) or is_read_later(code, frame.f_lasti, name)]
     return [frame.f_lasti, *live, *map(plain.__getitem__, live), *others]
 
 
@@ -47,7 +47,7 @@ def _is_open_generator(value: Any) -> bool:
 
 
 @lru_cache(maxsize=4096)
-def is_used_later(code: CodeType, offset: int, name: str) -> bool:
+def is_read_later(code: CodeType, offset: int, name: str) -> bool:
     """Return whether any path from the instruction at ``offset`` uses a local variable before it assigns to it."""
     if not _INTROSPECTION.isdisjoint(code.co_names):
         return True

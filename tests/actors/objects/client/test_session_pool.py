@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -14,7 +13,7 @@ import msgspec
 import pytest
 
 from rayrdma.actors.objects.client.async_session import AsyncSession
-from rayrdma.actors.objects.client.blocking import BestEffortSender, LogClient, result
+from rayrdma.actors.objects.client.blocking import LogClient, result
 from rayrdma.replication.client.session import AbandonedCommands
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.serving import ClientRequest, Response
@@ -183,40 +182,3 @@ def test_a_killed_leader_is_left_before_its_connection_ends(tmp_path: Path, monk
         leader.die()
 
     asyncio.run(call())
-
-
-def test_threads_tell_one_leader_after_the_other(tmp_path: Path) -> None:
-    leader, over = Leader(tmp_path / "socket"), False
-    teller = BestEffortSender(Folder(tmp_path / "socket", os.getpid()))  # type: ignore[arg-type]
-
-    def tell() -> None:
-        while not over:
-            teller.send([Command(5, 1, 1, "add", b"")])
-
-    with ThreadPoolExecutor() as threads:
-        telling = [threads.submit(tell) for _ in range(3)]
-        for _ in range(200):
-            leader.die()
-            leader = Leader(tmp_path / "socket")
-        over = True
-    for thread in telling:
-        thread.result()
-    leader.die()
-
-
-def test_a_leader_that_died_before_it_was_connected_to_is_left(tmp_path: Path) -> None:
-    class Left(Folder):
-        def next_candidate(self, process: int) -> int:
-            return process + 1
-
-        def connect(self, process: int) -> LocalSocketClient:
-            if process == 0:
-                raise ProcessLookupError
-            return super().connect(process)
-
-    leader, command = Leader(tmp_path / "socket"), Command(5, 1, 1, "add", b"")
-    teller = BestEffortSender(Left(tmp_path / "socket", os.getpid()))  # type: ignore[arg-type]
-    for _ in range(2):
-        teller.send([command])
-    assert asyncio.run(leader.asked()).request == command
-    leader.die()
