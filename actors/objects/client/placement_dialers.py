@@ -133,7 +133,7 @@ class TunnelDialer(RemoteDialer):
 
     def check_available(self) -> None:
         forks.require_ray()
-        if is_worker_exiting():
+        if is_worker_exiting() and not self.open_nodes:
             raise ActorStopped("only Ray reaches the actor, and this process has disconnected from Ray")
         super().check_available()
 

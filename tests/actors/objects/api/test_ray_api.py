@@ -19,7 +19,6 @@ from ray.util.queue import Empty, _QueueActor
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy, PlacementGroupSchedulingStrategy
 
 import rayrdma
-from rayrdma.actors.ray_support.nodes import actors_of
 
 pytestmark = pytest.mark.live
 GUIDE = Path(__file__).parents[4] / "docs/guides/migrating.md"
@@ -353,12 +352,11 @@ class AsyncQueue(_QueueActor):
 def test_async_methods(unpooled):
     cls = unpooled.decorator(num_cpus=0, name="queue", namespace="api", lifetime="detached")(AsyncQueue)
     queue = unpooled.create(1, cls=cls)
-    waiting = [queue.get.remote() for _ in range(200)]  # more than a gateway has threads
+    waiting = [queue.get.remote() for _ in range(200)]
     with pytest.raises(Empty):
         ray.get(queue.get.remote(timeout=0.05))
     if unpooled.kind == "alone":
         os.kill(wait_for(lambda: queue.status().leader).pid, signal.SIGKILL)
-        ray.kill(*actors_of("api::queue", r"/waiter-\w+").values(), no_restart=False)
     ray.get([queue.put.remote(ray.put(number) if number == 7 else number) for number in range(200)])
     assert sorted(ray.get(waiting)) == [*range(200)]
 

@@ -211,7 +211,7 @@ def test_what_can_not_be_asked_holds_up_nothing(on_ray: str, tally: Handle) -> N
             ray.get(tally.drop.remote("a"))
     with pytest.raises(ValueError, match="it failed"):
         ray.get(tally.add.remote(fail.remote()))
-    with pytest.raises(TypeError, match="pickle"):
+    with pytest.raises(UsageError, match="pickle"):
         tally.add.remote(ray.put("a"), threading.Lock())
     endless = never.remote()
     ray.cancel(tally.add.remote(endless))
