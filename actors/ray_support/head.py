@@ -15,7 +15,7 @@ import time
 from typing import Any
 
 import ray
-from ray.exceptions import GetTimeoutError, RayTaskError
+from ray.exceptions import GetTimeoutError
 from ray.experimental.internal_kv import _internal_kv_get
 from ray.util.client import ray as client
 
@@ -137,14 +137,6 @@ def get(answer: ray.ObjectRef, timeout: float | None = None) -> Any:
                 raise
             head().check()
     return ray.get(answer, timeout=max(0.0, left))
-
-
-def get_result(call: ray.ObjectRef, timeout: float | None = None) -> Any:
-    """Call `get`, but raise the task's own exception, without Ray's wrapper."""
-    try:
-        return get(call, timeout)
-    except RayTaskError as error:
-        raise error.cause from error
 
 
 def _is_fault_tolerant() -> bool:

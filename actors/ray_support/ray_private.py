@@ -64,10 +64,7 @@ REMOTE_DECORATOR = "ray._private.worker._make_remote"
 KILL = "ray._private.worker.kill"
 """If Ray lacks this name, ``ray.kill`` rejects a replicated actor's handle, and ends only the proxy of a named one."""
 HAS_WARNED_OF_BLOCKING = "ray._private.worker.blocking_get_inside_async_warned"
-"""If Ray lacks this name, it warns once that a proxy blocks its event loop, when another thread waits."""
-
-ray_method = inspect.unwrap(ray.method)
-"""The original ``ray.method``. Under Ray Client, the wrapped decorator rejects some of the options that we use."""
+"""If Ray lacks this name, it warns once that a waiter or a proxy blocks its event loop, when another thread waits."""
 
 _in_background = ContextVar("whether this thread or task must not start a Ray", default=False)
 
@@ -166,7 +163,7 @@ def without_core_worker() -> Iterator[None]:
 
 def current_task_id() -> object:
     """Return the id of the task or the actor's call that is running in this thread or coroutine; None in a driver."""
-    return getattr(_global_worker(), "current_task_id", None) if is_worker() else None
+    return _global_worker().current_task_id if is_worker() else None
 
 
 @cache

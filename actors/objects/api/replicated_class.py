@@ -41,6 +41,7 @@ from rayrdma.actors.objects.code.class_inspection import (
 )
 from rayrdma.actors.objects.code.constructor import construct, construction_loop
 from rayrdma.actors.objects.code.reference_check import check_no_transient_refs
+from rayrdma.actors.objects.common.ray_tasks import get_result
 from rayrdma.actors.objects.directory.create import (
     NewMember,
     accept_existing,
@@ -63,7 +64,6 @@ from rayrdma.actors.objects.spec.limits import shape_for, state_capacity_bytes
 from rayrdma.actors.objects.spec.names import check_actor_name, full_name
 from rayrdma.actors.objects.spec.ray_options import NodeAffinity, apply_ray_options, node_affinity
 from rayrdma.actors.objects.spec.settings import Settings
-from rayrdma.actors.ray_support.head import get_result
 from rayrdma.actors.ray_support.nodes import first_nodes
 from rayrdma.clusters.needs import NODE_ID_LABEL
 from rayrdma.model.errors import EnvironmentProblem, UsageError

@@ -11,8 +11,8 @@ from ray.exceptions import RayError, RayTaskError
 
 from rayrdma.actors.objects.client.abandoned_calls import seconds_until
 from rayrdma.actors.objects.common.fork_hooks import forks
+from rayrdma.actors.objects.common.ray_tasks import get_result
 from rayrdma.actors.objects.common.threads import in_new_thread
-from rayrdma.actors.ray_support.head import get_result
 from rayrdma.replication.serde.values import MSGPACK_TYPES
 
 Arguments: TypeAlias = tuple[tuple[Any, ...], dict[str, Any]]

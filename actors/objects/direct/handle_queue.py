@@ -78,7 +78,13 @@ class HandleQueue:
         return False
 
     def submit(
-        self, ref: ActorRef, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], recover: Recover
+        self,
+        ref: ActorRef,
+        method: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        recover: Recover,
+        has_hooks: bool,
     ) -> DirectCall:
         """Start a call. Its arguments are serialized before this returns."""
         dependencies: dict[int | str | None, ray.ObjectRef] = {}
@@ -90,7 +96,8 @@ class HandleQueue:
             dependencies[None], arguments = ray.put(arguments), b""
         call = DirectCall(ref, method, arguments, ref.spec.skips_log(method))
         call.dependencies = dependencies or None
-        call.parent_task = current_task_id()
+        # Without the hooks, Ray may lack this private id. It then cancels the relay's task with its parent.
+        call.parent_task = current_task_id() if has_hooks else None
         return self._post(call, recover)
 
     def barrier(self, ref: ActorRef, recover: Recover) -> DirectCall:

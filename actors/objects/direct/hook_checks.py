@@ -45,6 +45,7 @@ def check_hooks_work() -> None:
     """Pass the reference of a finished call to Ray's public functions, once the hooks are installed."""
     call = DirectCall(cast(ActorRef, None))  # only an error's message would name the actor
     call.finish(dump(PROBE_RESULT, "the result"))
+    call.parent_task = ray_private.current_task_id()
     ref = DirectObjectRef(call)
     with ray_private.nested_serialization():
         if ray.get(ref, timeout=0) != PROBE_RESULT or ray.wait([ref], timeout=0) != ([ref], []):

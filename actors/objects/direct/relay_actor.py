@@ -13,8 +13,8 @@ from typing import Any
 
 import ray
 
+from rayrdma.actors.objects.common.ray_tasks import ray_method
 from rayrdma.actors.objects.direct.call import item_of
-from rayrdma.actors.ray_support.ray_private import ray_method
 from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.replication.serde.calls import error_in, make_portable, unpack
 

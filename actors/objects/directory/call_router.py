@@ -216,7 +216,7 @@ class CallRouter:
                 if is_relayed:
                     prepare_relaying()
                 marked = {**kwargs, THROUGH_RAY: False} if method in ref.spec.waits else kwargs
-                call = self._queue.submit(router.ref, method, args, marked, self._find_again)
+                call = self._queue.submit(router.ref, method, args, marked, self._find_again, has_hooks=not is_relayed)
                 break
             except RECOVERABLE_ERRORS as error:  # safe to repeat, because an attempt that raises has sent nothing
                 router = router.recover(ref, error, repeatable=True)

@@ -19,6 +19,7 @@ from ray.exceptions import RayActorError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.objects.common.fork_hooks import forks
+from rayrdma.actors.objects.common.ray_tasks import ray_method
 from rayrdma.actors.objects.common.scheduler import Job
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.killing import end_actor, restart_actor
@@ -29,7 +30,6 @@ from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR
 from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.ray_support.nodes import connection
-from rayrdma.actors.ray_support.ray_private import ray_method
 from rayrdma.process_state import per_process
 from rayrdma.replication.coroutines.call_table import MAX_SUSPENDED_CALLS
 from rayrdma.replication.serde.calls import make_portable, portable_value

@@ -29,6 +29,7 @@ from rayrdma.actors.objects.code.importer import BundleImporter
 from rayrdma.actors.objects.code.upgrade_dry_run import dry_run_upgrade
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
+from rayrdma.actors.objects.common.ray_tasks import ray_method
 from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
@@ -56,7 +57,6 @@ from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.process.omega import is_process_dead
 from rayrdma.actors.ray_support.head import head
 from rayrdma.actors.ray_support.nodes import actors_of, addresses, draining, this_node_id
-from rayrdma.actors.ray_support.ray_private import ray_method
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import CodeUnavailable
 from rayrdma.transports.service import FrameHandler

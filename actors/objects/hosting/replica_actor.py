@@ -18,6 +18,7 @@ import ray
 from ray.exceptions import ActorDiedError
 
 from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.common.ray_tasks import ray_method
 from rayrdma.actors.objects.common.scheduler import Job
 from rayrdma.actors.objects.hosting.gateway import (
     CALLS_GROUP,
@@ -31,7 +32,7 @@ from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, ManagerUnavailable, spec_from_response
 from rayrdma.actors.ray_support.nodes import NAMESPACE, pinned_actor_options, this_node_id
-from rayrdma.actors.ray_support.ray_private import actor_class_by_name, ray_method
+from rayrdma.actors.ray_support.ray_private import actor_class_by_name
 from rayrdma.version import FORMAT
 
 KILL_WAIT_S = 10.0
