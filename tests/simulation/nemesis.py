@@ -207,7 +207,10 @@ class Nemesis:
         self._record("kill_client", client.name, clients=[client.name])
 
     def pause(self):
-        self._pause("pause", self._pick_servers(), [])
+        servers = self._pick_servers()
+        # For the clients that use it, a paused tunnel is a partition.
+        has_tunnel = any(process.name.startswith("tunnel-") for process in servers)
+        self._pause("pause", servers, [client.name for client in self.run.outside_clients() if has_tunnel])
 
     def pause_client(self):
         client = self.random.choice(self.run.working)

@@ -83,6 +83,10 @@ class Run:
     def _has(self, feature):
         return feature in self.configuration.features
 
+    def outside_clients(self):
+        """Return the clients that a firewall keeps from the actors."""
+        return list(self.clients.values())[::2] if self.configuration.has_firewall else []
+
     def execute(self):
         """Run the workload, and raise `Violation` if a guarantee is broken."""
         apply_limits(self.world, self.configuration)
@@ -92,7 +96,7 @@ class Run:
             self.finish([prober := self.start_client(Prober)], "probing the actors")
             self.kernel.kill(prober.process)
         if self.configuration.has_firewall:
-            install_firewall(self.world, lambda process: process in list(self.clients)[::2])
+            install_firewall(self.world, lambda process: self.clients.get(process) in self.outside_clients())
         if self._has("duplicates"):
             LateDuplicates(self)
         roles = [Caller] * 2 + [Streamer if self._has("remote") else Caller] + [Tenant] * self._has("ttl")

@@ -51,8 +51,13 @@ class Connections:
         """End an attempt that got no reply, and close its connection unless the replica is remote and may be slow."""
         pid, connection = self.open[self.failover.replica]
         may_respond = timed_out and isinstance(connection, TcpCaller | TunnelCaller) and connection.delivered
-        if not self.failover.on_no_reply(request, monotonic(), pid is not None, may_respond):
+        is_only = may_respond and self._has_one_candidate()
+        if not self.failover.on_no_reply(request, monotonic(), pid is not None, may_respond, is_only):
             self.disconnect()
+
+    def _has_one_candidate(self) -> bool:
+        first = self._dialer.next_candidate(-1)
+        return self._dialer.next_candidate(first) == first
 
     def switch(self, redirect: Redirect | None) -> None:
         """Choose the replica for the next attempt: the one that a redirect names, or else the next candidate.

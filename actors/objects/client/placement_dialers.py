@@ -41,9 +41,12 @@ class RemoteDialer:
         instance_id: identifies the actor's instance, so that a newer actor of the same name is not mistaken for it.
         shares: the last known placement, which may be outdated or empty.
         gateways: the actor's gateways with the manager first. If empty, they are looked up on first use.
+    Attributes:
+        source: the position of the gateway that has reported ``shares``.
     """
 
     prefers_local_reads = single_node = False
+    source = 0
 
     def __init__(self, name: str, instance_id: str, shares: MachineShares, gateways: Sequence[Any] = ()) -> None:
         self._name, self._instance_id, self._shares = name, instance_id, shares
@@ -93,11 +96,14 @@ class RemoteDialer:
             if self._name not in (gateways := actors_of(self._name, GATEWAY_SUFFIX)):
                 raise ActorStopped
             self._gateways, self._request, self._connection = list(gateways.values()), None, connection()
-        request, position, deadline = self._request or self._ask(0)
+        # The port of a single-node actor belongs to the gateway that has reported it, which may be the silent process.
+        first = (self.source + 1) % len(self._gateways) if len(self._shares) == 1 else 0
+        request, position, deadline = self._request or self._ask(first)
         if ray.wait([request], timeout=0)[0]:
             # A final error leaves the request in place, so that every later check raises it too.
             try:
                 self._shares, self._request = ray.get(request), None
+                self.source = position
                 return
             except MajorityLost:
                 raise

@@ -194,9 +194,10 @@ class Membership:
         return str(self._path / f"{process}.socket")
 
     def live_socket_path(self, process: int) -> str:
-        """Return the socket path of ``process``, or that of another live process on this node if it is not alive."""
-        is_alive = process in self.alive()
-        return self.socket_path(process if is_alive else next(self.alive(), process))
+        """Return the socket path of ``process``, or that of another process on this node if it is dead or paused."""
+        alive = list(self.alive())
+        candidates = [each for each in alive if is_process_running(self.pid(each) or 0)] or alive
+        return self.socket_path(process if process in candidates else min(candidates, default=process))
 
     def register_server(self) -> None:
         """Record that this process serves the other nodes. The file is empty, so that it fits into a full /dev/shm."""

@@ -156,6 +156,7 @@ class ActorRef:
             return local_session_pool(self.name, self.spec.birth, directory_name)
         gateways = self.gateways
         dialer = remote_dialer(self.name, self.spec.birth, gateways.query("shares"), gateways.known_gateways)
+        dialer.source = gateways.position
         return SessionPool(self.name, dialer, birth=self.spec.birth)
 
     @property

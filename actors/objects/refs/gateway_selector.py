@@ -96,6 +96,11 @@ class GatewaySelector:
         """The gateways as of the last selection, with the manager first."""
         return [self.manager, *self._replica_gateways]
 
+    @property
+    def position(self) -> int:
+        """The selected gateway's position in `known_gateways`, or 0 if it is no longer listed."""
+        return next((index for index, each in enumerate(self.known_gateways) if each is self._selected.actor), 0)
+
     def current(self) -> Any:
         """Return the Ray actor to send queries to. First select again if its process has died or is suspended."""
         if (now := monotonic()) > self._next_check_at:

@@ -26,6 +26,8 @@ MIN_LIVENESS_CHECK_S, MAX_LIVENESS_CHECK_S = 0.0005, 0.016
 """The bounds of the doubling interval at which a waiting client checks that the replica is still alive."""
 KEEP_SLOW_CONNECTION_S = 4.0
 """The minimum time for which a remote connection that may still respond is kept open."""
+KEEP_ONLY_CONNECTION_S = 0.5
+"""The same, if the actor has no other node to try meanwhile. Only a new connection can avoid a paused process."""
 REPLICA_CHECK_AFTER_S, REPLICA_CHECK_INTERVAL_S = 2.0, 0.6
 """When, and then how often, a client without a response checks that any replica is left. The check goes through Ray and
 may take a second, so it must not start during a normal failover.
@@ -67,12 +69,15 @@ class Failover:
         interval_s = now - self._attempt_at + MIN_LIVENESS_CHECK_S
         return interval_s if type(request) is WaitCall else min(interval_s, MAX_LIVENESS_CHECK_S)
 
-    def on_no_reply(self, request: Request, now: float, is_local: bool, may_respond: bool) -> bool:
+    def on_no_reply(
+        self, request: Request, now: float, is_local: bool, may_respond: bool, is_only: bool = False
+    ) -> bool:
         """End an attempt that got no reply, and return whether to keep its connection.
 
         Args:
             is_local: whether the replica is on this node.
             may_respond: whether the replica is remote and has received the request, and the client only timed out.
+            is_only: whether the client has no other node to try.
         """
         # An attempt that ends before its deadline indicates a dead replica, not a slow one.
         if now >= self.deadline(request):
@@ -84,7 +89,8 @@ class Failover:
         # A new connection would repeat the key exchange and lose the response, which makes a slow node slower. The time
         # is limited because the replica may be paused. A long poll must disconnect: otherwise the leader would execute
         # its attached command (a queue's get, for example) for a caller that has left.
-        keep_s = max(KEEP_SLOW_CONNECTION_S, self._attempt_at - self._waiting_since)
+        min_keep_s = KEEP_ONLY_CONNECTION_S if is_only else KEEP_SLOW_CONNECTION_S
+        keep_s = max(min_keep_s, self._attempt_at - self._waiting_since)
         keep_until = self.slow.pop(self.replica, self._attempt_at + keep_s)
         if may_respond and type(request) is not WaitCall and now < keep_until:
             self.slow[self.replica] = keep_until

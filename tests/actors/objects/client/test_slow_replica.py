@@ -1,4 +1,4 @@
-"""A caller on another node keeps its connection to a replica that is only slow."""
+"""A remote caller of a multi-node actor keeps its connection to a replica that is only slow."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ class RemoteDialer:
     def __init__(self, double: LogDouble) -> None:
         server = TcpServer("tcp://127.0.0.1:*", lambda process: "secret", lambda *_: None, lambda process: double.path)
         self._address, self.connections = f"{server.address}|secret", 0
-        self.check_available, self.next_candidate = double.check_available, double.next_candidate
+        self.check_available = double.check_available
+
+    def next_candidate(self, process: int) -> int:
+        return (process + 1) % 2
 
     def reload(self):
         return self
@@ -33,6 +36,8 @@ class RemoteDialer:
         return None
 
     def connect(self, process: int) -> TcpCaller:
+        if process:  # the log's other node
+            raise ProcessLookupError
         self.connections += 1
         return TcpCaller(self._address, process)
 

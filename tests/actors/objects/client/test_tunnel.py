@@ -68,6 +68,39 @@ def test_calls_survive_the_loss_of_the_leaders_node(world, tally):
     assert ray.get(calls, timeout=20) == [*range(2, 22)]
 
 
+@pytest.mark.parametrize("paused", ["tally", "tally/replica-0", "tally/replica-1"])
+@pytest.mark.parametrize("has_firewall", [False, True])
+def test_a_caller_on_another_node_avoids_a_paused_process_of_a_single_node_actor(world, paused, has_firewall):
+    def call():
+        handle = rayrdma.get_actor("tally")
+        handle.add()
+        world.kernel.pause(world.ray.actor_processes()[paused])
+        results.put(handle.add.options(timeout=1.5)())
+
+    Tally.options(name="tally").remote()
+    time.sleep(1)
+    install_firewall(world, lambda process: has_firewall and process.name == "caller")
+    results = SimpleQueue()
+    world.start_client(world.add_node(), "caller", call)
+    assert results.get(timeout=5) == 2
+
+
+def test_a_slow_call_executes_once_although_its_caller_reconnects(world):
+    @rayrdma.replicated
+    class Slow:
+        total = 0
+
+        def add(self, seconds):
+            time.sleep(seconds)
+            self.total += 1
+            return self.total
+
+    slow = Slow.remote()
+    put_behind_firewall(slow)
+    assert slow.add.options(timeout=4)(3) == 1
+    assert ray.get(slow.add.remote(3), timeout=4) == 2
+
+
 def test_a_stopped_actor_raises_and_its_tunnel_ends(world, tally):
     rayrdma.get_actor("tally").stop()
     with pytest.raises(ActorDiedError):
