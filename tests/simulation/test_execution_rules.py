@@ -19,10 +19,12 @@ from ray.exceptions import GetTimeoutError
 import rayrdma
 from rayrdma.mutants.diff import read_patches
 from rayrdma.replication.consensus.entries import Command, Open
+from rayrdma.replication.consensus.serving import ClientRequest
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.executor.follower import LOST_RESULT
 from rayrdma.replication.serde.calls import NO_ARGUMENTS
 from rayrdma.testing import SimulatedCluster
+from rayrdma.transports.local_socket import LocalSocketClient
 from tests.actors.determinism import machines
 from tests.mutation import rejecting_missing_names
 from tests.simulation.actors import SOURCES
@@ -192,6 +194,16 @@ def cached_exception(_):
         assert cached == [[LOST_RESULT]] * 2
 
 
+def send_together(cluster, commands):
+    """Send commands to the leader, so that it executes all of them before a follower can report a difference."""
+    _, leader = leader_of(cluster)
+    connection = LocalSocketClient(leader.log_dir.membership.socket_path(leader.incarnation.replica_id.process))
+    for command in commands:
+        connection.send(ClientRequest(command.number, command))
+    cluster.advance(0.01)
+    connection.close()
+
+
 def cached_read(_):
     """A follower that has diverged must not keep its own result of a read that went through the log."""
     with SimulatedCluster() as cluster:
@@ -199,7 +211,7 @@ def cached_read(_):
         with notes._info.callers.borrow() as client:
             session = client.ask(Open("nonce")).session
         commands = [Command(session, number, 1, name, NO_ARGUMENTS) for number, name in ((1, "add_pid"), (2, "get"))]
-        notes._info.callers.send_best_effort(commands)
+        send_together(cluster, commands)
         cluster.advance(3)
         cached = {each.is_leader: each.incarnation.executor._open[session].answers[2] for _, each in cluster._replicas}
         assert cached[True] != cached[False] == LOST_RESULT
@@ -220,7 +232,7 @@ def cached_ticket(_):
             with inbox._info.callers.borrow() as client:
                 session = client.ask(Open("nonce")).session
             calls = enumerate(("add_pid", "take"), 1)
-            inbox._info.callers.send_best_effort([Command(session, n, 1, name, NO_ARGUMENTS) for n, name in calls])
+            send_together(cluster, [Command(session, n, 1, name, NO_ARGUMENTS) for n, name in calls])
             cluster.advance(3)
             expected = leader._open[session].answers[2] if is_same else LOST_RESULT
             assert [each._open[session].answers for each in followers] == [{1: LOST_RESULT, 2: expected}] * 2
