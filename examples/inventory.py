@@ -12,4 +12,4 @@ class Inventory(dict):
 inventory = Inventory.remote()
 inventory.add("apple", 3)
 os.kill(inventory.status().leader.pid, 9)
-print("apples after the kill:", inventory.get("apple"))
+print(f"apples after the kill: {inventory.get('apple')}")
