@@ -13,12 +13,14 @@ import pytest
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
+from rayrdma.actors.objects.determinism.patches import ImportWatcher
 from rayrdma.testing.world.world import World
 
 ENVIRONMENT = {"RAYRDMA_STORAGE_PATH": "/simulated/storage"}
 POOLS = pytest.mark.parametrize("pool", [None, "pool"], ids=["alone", "pooled"])
 SHOP = """
 import rayrdma
+from rayrdma.actors.objects.determinism.patches import ImportWatcher
 
 def price():
     return {price}
@@ -85,7 +87,9 @@ def test_a_class_of_the_test_module_survives_a_power_loss(pool, nodes):
         assert ledger.add(Entry(2)) == [Entry(1), Entry(2)]
         restart(world)
         assert rayrdma.get_actor("ledger").add(Entry(3)) == [Entry(1), Entry(2), Entry(3)]
-        assert (sys.modules[__name__], sys.meta_path) == (module, finders)
+        assert sys.modules[__name__] is module
+        # The replicas watch for the import of PyTorch, unless an earlier test has imported it.
+        assert [each for each in sys.meta_path if each in finders or type(each) is not ImportWatcher] == finders
         assert not world.kernel.crashes
     assert (sys.modules[__name__], sys.meta_path) == (module, finders)
 
