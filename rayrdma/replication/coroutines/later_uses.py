@@ -16,6 +16,9 @@ from rayrdma.replication.coroutines.frames import FRAME_ATTRIBUTES
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.serde.digest import MARSHAL_TYPES
 
+ASSIGNMENTS = ("STORE_ATTR",)
+USES = ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR", "DELETE_ATTR", *ASSIGNMENTS)
+
 
 def attributes_used_after_waits(actor: Any, loop: ReplicatedLoop) -> set[str]:
     """Return the names of the attributes that the tasks' code reads or assigns below its current waits.
@@ -25,6 +28,13 @@ def attributes_used_after_waits(actor: Any, loop: ReplicatedLoop) -> set[str]:
     above the loop.
     """
     return _attributes_used(actor, loop, _steps_after_wait)
+
+
+def assignments_around_waits(actor: Any, loop: ReplicatedLoop) -> tuple[set[str], set[str]]:
+    """Return the attributes that the tasks' code assigns only above its current waits, and only below them."""
+    above = _attributes_used(actor, loop, _steps_before_wait, ASSIGNMENTS)
+    below = _attributes_used(actor, loop, _steps_after_wait, ASSIGNMENTS)
+    return above - below, below - above
 
 
 def attributes_of_periodic_loops(actor: Any, loop: ReplicatedLoop) -> set[str]:
@@ -42,7 +52,10 @@ def attributes_of_periodic_loops(actor: Any, loop: ReplicatedLoop) -> set[str]:
 
 
 def _attributes_used(
-    actor: Any, loop: ReplicatedLoop, select_steps: Callable[[FrameType], Iterable[dis.Instruction]]
+    actor: Any,
+    loop: ReplicatedLoop,
+    select_steps: Callable[[FrameType], Iterable[dis.Instruction]],
+    opnames: tuple[str, ...] = USES,
 ) -> set[str]:
     """Return the attributes used by the selected instructions of each suspended frame, and by what they may call."""
     names: set[str] = set()
@@ -55,12 +68,12 @@ def _attributes_used(
         if type(part) in FRAME_ATTRIBUTES:
             frame = getattr(part, FRAME_ATTRIBUTES[type(part)])
             if frame is not None:
-                found += _scan_steps(select_steps(frame), frame.f_globals, type(actor), names)
+                found += _scan_steps(select_steps(frame), frame.f_globals, type(actor), names, opnames)
                 names |= _prepared_for_loop(frame.f_code, frame.f_lasti)
                 # The frame also refers to its own function, of which only the selected part counts.
                 found += [each for each in gc.get_referents(part) if not _has_code(each, frame.f_code)]
         elif type(part) is FunctionType:
-            found += _scan(part.__code__, part.__globals__, type(actor), names)
+            found += _scan(part.__code__, part.__globals__, type(actor), names, opnames)
             found.append(unwrap(part))
         elif isinstance(part, MethodType | property | staticmethod | classmethod):
             found += gc.get_referents(part)
@@ -95,6 +108,10 @@ def code_of_tasks(actor: Any, loop: ReplicatedLoop) -> list[Any]:
             content += [part.co_code, part.co_names, *(each for each in part.co_consts if type(each) is not CodeType)]
             found += [each for each in part.co_consts if type(each) is CodeType]
     return content
+
+
+def _steps_before_wait(frame: FrameType) -> list[dis.Instruction]:
+    return [step for step in dis.get_instructions(frame.f_code) if step.offset < frame.f_lasti]
 
 
 def _steps_after_wait(frame: FrameType) -> list[dis.Instruction]:
@@ -143,22 +160,31 @@ def _has_code(part: Any, code: CodeType) -> bool:
     return type(part) is FunctionType and part.__code__ is code
 
 
-def _scan(code: CodeType, module: dict[str, Any], cls: type, names: set[str]) -> list[Any]:
-    return _scan_steps(dis.get_instructions(code), module, cls, names)
+def _scan(
+    code: CodeType, module: dict[str, Any], cls: type, names: set[str], opnames: tuple[str, ...] = USES
+) -> list[Any]:
+    return _scan_steps(dis.get_instructions(code), module, cls, names, opnames)
 
 
-def _scan_steps(steps: Iterable[dis.Instruction], module: dict[str, Any], cls: type, names: set[str]) -> list[Any]:
+def _scan_steps(
+    steps: Iterable[dis.Instruction],
+    module: dict[str, Any],
+    cls: type,
+    names: set[str],
+    opnames: tuple[str, ...] = USES,
+) -> list[Any]:
     """Add the attributes that instructions use to ``names``. Return the members and globals that they name."""
     named: list[Any] = []
     # Their code reads attributes of its own objects, whose names an actor may use too.
     if str(module.get("__name__")).partition(".")[0] in ("asyncio", "contextlib", "rayrdma"):
         return named
     for step in steps:
-        if step.opname in ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR", "STORE_ATTR", "DELETE_ATTR"):
+        if step.opname in opnames:
             names.add(step.argval)
+        if step.opname in USES:
             named += [vars(base)[step.argval] for base in cls.__mro__ if step.argval in vars(base)]
         elif step.opname == "LOAD_GLOBAL":
             named.append(module.get(step.argval))
         elif type(step.argval) is CodeType:
-            named += _scan(step.argval, module, cls, names)
+            named += _scan(step.argval, module, cls, names, opnames)
     return named

@@ -43,6 +43,7 @@ from rayrdma.replication.coroutines.image import (
     with_origins,
 )
 from rayrdma.replication.coroutines.later_uses import (
+    assignments_around_waits,
     attributes_of_periodic_loops,
     attributes_used_after_waits,
     code_of_tasks,
@@ -469,7 +470,9 @@ class CoroutineMachine(ActorMachine):
                     upgraded = attribute_digests(converted)
         used_later = attributes_used_after_waits(self.value, self.scheduler.loop)
         periodic = attributes_of_periodic_loops(self.value, self.scheduler.loop)
-        return OldChanges(before, after, upgraded, used_later, periodic, code_of_tasks(self.value, self.scheduler.loop))
+        assigned_above, _ = assignments_around_waits(self.value, self.scheduler.loop)
+        code = code_of_tasks(self.value, self.scheduler.loop)
+        return OldChanges(before, after, upgraded, used_later, assigned_above, periodic, code)
 
     def _try_roots(self, value: Any, old: Scheduler, old_changes: OldChanges) -> Any:
         """Run the roots of ``old`` on an upgraded state. Check that they wait as before, and return its copy."""

@@ -17,6 +17,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.comparison import tasks_holding
 from rayrdma.replication.coroutines.image import attribute_digests
 from rayrdma.replication.coroutines.later_uses import (
+    assignments_around_waits,
     attributes_of_periodic_loops,
     attributes_used_after_waits,
     code_of_tasks,
@@ -75,6 +76,7 @@ class OldChanges(NamedTuple):
         before, after: the instance before they run, and when they wait.
         upgraded: the latter, converted to the new version.
         used_later: the names that the old code uses after those waits.
+        assigned_above: the names that it assigns only above those waits.
         periodic: its `attributes_of_periodic_loops`.
         code: the `code_of_tasks`.
     """
@@ -83,6 +85,7 @@ class OldChanges(NamedTuple):
     after: dict[str, int | None]
     upgraded: dict[str, int | None]
     used_later: set[str]
+    assigned_above: set[str]
     periodic: set[str]
     code: list[Any]
 
@@ -99,6 +102,9 @@ def check_same_changes(actor: Any, loop: ReplicatedLoop, after: dict[str, int | 
     periodic = old.periodic & attributes_of_periodic_loops(actor, loop)
     # Equal code may give other values, for example if a dataclass has a new field, but its two halves still match.
     has_same_code = code_of_tasks(actor, loop) == old.code
+    # Running an assignment again changes no value, so only the code shows that it has moved below the wait.
+    _, assigned_below = assignments_around_waits(actor, loop)
+    repeated = (old.assigned_above & assigned_below) - periodic
     for name in sorted(after):
         if name not in before and not (name.startswith("_rayrdma") or hasattr(type(actor), name)):
             has_migrate = isinstance(getattr_static(type(actor), "migrate", None), classmethod)
@@ -116,7 +122,8 @@ def check_same_changes(actor: Any, loop: ReplicatedLoop, after: dict[str, int | 
         if old_changes and not new_changes and not is_relied_on:
             # The new code can also repeat the change through a variable, without naming the attribute again.
             is_relied_on = _is_held_by_task(actor, name, loop)
-        if is_relied_on and not has_same_code and after[name] != old.upgraded.get(name):
+        differs = not has_same_code and after[name] != old.upgraded.get(name)
+        if (is_relied_on and differs) or name in repeated:
             raise UsageError(
                 f"nothing was upgraded, because the versions differ in what they do to the attribute {name} before a "
                 "wait that has already begun; keep the code up to that wait as it is, or let its task finish, or "

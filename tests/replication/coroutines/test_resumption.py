@@ -165,7 +165,6 @@ def test_a_periodic_task_may_move_a_change_below_its_sleep(change, tickets):
 @pytest.mark.parametrize("direction", [1, -1], ids=["down", "up"])
 def test_an_upgrade_is_refused_if_an_assignment_moves_across_the_wait(direction):
     actor = waiting(*moved("{}", change="self.tickets = 7")[::direction])
-    actor.value.tickets = 3  # as if another call had run meanwhile
     with pytest.raises(rayrdma.UsageError, match="the attribute tickets before"):
         upgrade(actor)
 
