@@ -89,7 +89,8 @@ class Failover:
         # A new connection would repeat the key exchange and lose the response, which makes a slow node slower. The time
         # is limited because the replica may be paused. A long poll must disconnect: otherwise the leader would execute
         # its attached command (a queue's get, for example) for a caller that has left.
-        min_keep_s = KEEP_ONLY_CONNECTION_S if is_only else KEEP_SLOW_CONNECTION_S
+        reconnects_soon = is_only and type(request) is not ReadCall  # the log keeps no response to a read
+        min_keep_s = KEEP_ONLY_CONNECTION_S if reconnects_soon else KEEP_SLOW_CONNECTION_S
         keep_s = max(min_keep_s, self._attempt_at - self._waiting_since)
         keep_until = self.slow.pop(self.replica, self._attempt_at + keep_s)
         if may_respond and type(request) is not WaitCall and now < keep_until:
