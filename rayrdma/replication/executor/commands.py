@@ -40,7 +40,6 @@ class MethodInfo:
         calls: how many calls the leader has counted towards its next routine check.
         checks: how many calls the leader has checked against a savepoint.
         changes_globals: whether the last checked call changed a global, which a trial would change again.
-        needs_foreground_trial: whether a trial in a fork has failed or differed, so that later ones must not use one.
         digests: how many calls have had a digest in their outcome.
         exemptions: how many calls the leader has exempted from the replay in a rollback.
         number: the largest integer argument that needs no further check. A larger one might be a size to allocate.
@@ -57,7 +56,6 @@ class MethodInfo:
     calls: int = 0
     checks: int = 0
     changes_globals: bool = False
-    needs_foreground_trial: bool = False
     digests: int = 0
     exemptions: int = 0
     number: int = 0
@@ -72,10 +70,6 @@ class MethodInfo:
         """Count a call that the leader is about to execute."""
         self.calls += 1
         self.total_bytes += self.bytes_per_call
-
-    def check_again(self) -> None:
-        """Make the leader check the method's next call as if it were the first."""
-        self.calls = self.checks = 0
 
 
 class Replaced(Exception):

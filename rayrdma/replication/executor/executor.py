@@ -23,7 +23,6 @@ from msgspec.structs import replace
 
 from rayrdma.model.regions import UNLIMITED_BYTES, Piece
 from rayrdma.replication.consensus.entries import (
-    Audit,
     Batch,
     Command,
     Configure,
@@ -37,7 +36,6 @@ from rayrdma.replication.consensus.interface import ACCEPT_STATE, BackgroundCall
 from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT, Sessions, replaced
 from rayrdma.replication.coroutines.planner import Planner
 from rayrdma.replication.executor.auditor import NO_FINDINGS, Auditor, Host, StateDiverged
-from rayrdma.replication.executor.background_trials import BackgroundTrials
 from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
     MAX_AUTOMATIC_STATE_BYTES,
@@ -53,8 +51,6 @@ from rayrdma.replication.executor.trial import TRIAL_DIFFERS
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 from rayrdma.replication.state_machine.outcomes import StateDigester, outcome_of, state_digest
 
-MAX_TRIAL_NS = 100_000_000
-"""A call that took longer than this gets no trial, which would take as long again."""
 MAX_SHARED_SLOT_STATE_BYTES = 1 << 12
 """A method that has logged a larger state than this gets a slot to itself, so that a batch never holds many states."""
 MIN_COST_AGE_NS, COST_AGE_NS_PER_BYTE = 250_000_000, 4000
@@ -67,12 +63,10 @@ class Savepoint(NamedTuple):
     Attributes:
         check: takes the command's result. If the command must not be logged, it rolls it back and raises `Replaced`.
         reproduces: returns whether a trial on a copy of the earlier state leads to the given digest.
-        digest: returns the digest of the actor's current state. Unlike `state_digest`, it changes nothing.
     """
 
     check: Callable[[bytes], None]
     reproduces: Callable[[StateDigester], bool]
-    digest: StateDigester
 
 
 class Executor(Auditor):
@@ -88,7 +82,6 @@ class Executor(Auditor):
         self._logs_large_states: set[str] = set()  # method names, without an actor id
         self._replacements: dict[int, Replaced] = {}  # by position in that batch
         self._needs_state = False  # whether the running command did something that only the leader can know
-        self._trials = BackgroundTrials(self._fork)
         self._is_slow, self._cost_expiry_ns = False, 0  # the result of `is_slow_to_copy`, and until when it holds
 
     @abstractmethod
@@ -122,14 +115,6 @@ class Executor(Auditor):
     def prefers_background_copy(self, min_bytes: int) -> bool:
         self._cost_expiry_ns = 0
         return self.is_slow_to_copy()
-
-    def restore_extra_state(self, data: bytes) -> None:
-        super().restore_extra_state(data)
-        self._trials.cancel()
-
-    def due_audits(self, covered_slot: int = 0) -> Sequence[Audit] | None:
-        audits = super().due_audits(covered_slot)
-        return [*self._trials.collect(), *(audits or ())] if self._trials.running else audits
 
     def may_log_state(self, info: MethodInfo) -> bool:
         """Return whether a call that is about to be replicated by state can be. Raise `Replaced` if it has to be."""
@@ -203,8 +188,10 @@ class Executor(Auditor):
             raise refusal(too_large_for_state(info))
         by_state = is_declared or ((bool(self.findings) or self.may_verify) and self._is_by_state(info, addressed))
         by_state = by_state and self.may_log_state(info)
-        began = self._host.clock() if (savepoint := self.savepoint(info, addressed, command, by_state)) else 0
-        execution.effect, execution.clock_ns, self._needs_state = "is replicated by state" if by_state else "", 0, False
+        savepoint = self.savepoint(info, addressed, command, by_state)
+        execution.effect = "is replicated by state" if by_state else ""
+        execution.clock_ns = 0
+        self._needs_state = False
         has_written = self._host.watch_writes() if savepoint is not None and info.is_user_code else None
         result = self.run(command)
         if has_written is not None and has_written() and not execution.effect:
@@ -213,16 +200,19 @@ class Executor(Auditor):
             raise self._step_down_error
         if execution.unreproduced and (error := self._abandon_rollback()):
             raise refusal(error)
-        effect, clock_ns, is_sampled, digest = execution.effect, execution.clock_ns, False, None
+        # The checks below run user code too, which may overwrite these.
+        effect = execution.effect
+        clock_ns = execution.clock_ns
+        is_sampled = False
+        digest = None
         if effect and clock_ns:
             # A jump of no length, which tells every later replay of this command how far its clock has got.
             command[2].clock_jumps.append((clock_ns, clock_ns))
         if savepoint is not None:
-            is_quick = self._host.clock() - began < MAX_TRIAL_NS
             savepoint.check(result)
             info.checks += 1
             if info.is_user_code and not effect and is_power_of_two(info.checks):
-                is_sampled, digest, effect = self._sample(info, addressed, savepoint, is_quick)
+                is_sampled, digest, effect = self._sample(info, addressed, savepoint)
         participants = self.take_participants()
         actors, findings = participants or addressed, NO_FINDINGS
         if effect and not by_state and info.names:
@@ -246,9 +236,7 @@ class Executor(Auditor):
             info.method, result, state_hash, self.sent_digest(actors), clock_ns, participants, findings
         )
 
-    def _sample(
-        self, info: MethodInfo, actors: Actors, savepoint: Savepoint, is_quick: bool
-    ) -> tuple[bool, StateDigester | None, str]:
+    def _sample(self, info: MethodInfo, actors: Actors, savepoint: Savepoint) -> tuple[bool, StateDigester | None, str]:
         """Give the checked call that has just run a trial, if that is affordable.
 
         Returns:
@@ -257,12 +245,8 @@ class Executor(Auditor):
         is_slow = self._is_slow_to_digest(actors)
         if is_slow and info.checks > 1:
             return False, None, ""
-        is_deferred = is_slow and self.copies_in_background and not self.must_verify(actors)
-        if not is_quick or info.changes_globals or not self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES):
-            return not is_deferred, None, ""
-        expected = cache(partial(state_digest, savepoint.digest))
-        if is_deferred and self._trials.start(actors[0], info, partial(savepoint.reproduces, expected)):
-            return False, None, ""
+        if info.changes_globals or not self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES):
+            return not is_slow, None, ""
         digest = cache(partial(state_digest, partial(self.state_digest, actors, False)))
         return True, digest, "" if savepoint.reproduces(digest) else TRIAL_DIFFERS
 

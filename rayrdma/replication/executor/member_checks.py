@@ -25,6 +25,7 @@ from rayrdma.replication.executor.executor import Savepoint
 from rayrdma.replication.executor.trial import copy_for_trial, reproduces
 from rayrdma.replication.pools.member_record import MemberRecord, read_class, read_record
 from rayrdma.replication.pools.member_table import (
+    EXECUTE_TIMEOUT_S,
     LOAD_MEMBER_TIMEOUT_S,
     MAX_MEMBER_BYTES,
     MAX_OUTGROWN_BYTES,
@@ -180,7 +181,8 @@ class MemberChecks:
             before = saved[origin]
             if len(saved) > 1 or before.since or pool.participants or member.has_called_others:
                 return True  # a copy cannot call other members, so only followers can check this command
-            pool.markers.start_call(origin, f"the trial of {info.method}", pool.deadline(record))
+            # Besides the call itself, a trial loads and digests a copy of the state.
+            pool.markers.start_call(origin, f"the trial of {info.method}", pool.deadline(record) + EXECUTE_TIMEOUT_S)
             try:
                 value = load_state(before.state, member.use_modules())
                 copy = copy_for_trial(member, value, before.mail, record.atomic)
@@ -189,7 +191,7 @@ class MemberChecks:
                 pool.markers.end_call()
 
         member.has_called_others = False
-        return Savepoint(check, trial, lambda: member.digest())
+        return Savepoint(check, trial)
 
     def save_participant(self, member: Member) -> None:
         """Keep a member's state from before the running command, if that command is checked."""

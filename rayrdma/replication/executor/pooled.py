@@ -270,7 +270,6 @@ class PoolExecutor(Executor):
 
     def _on_upgraded(self, origin: str) -> None:
         self._methods.clear()  # members that keep the old version lose its findings too, and so need new trials
-        self._trials.cancel(origin)
         for record in self._records((origin,)):
             self.forget_findings(call_name(record.kind, ""))
 

@@ -273,7 +273,6 @@ class StandAloneExecutor(Executor):
         result = super().replay(method, arguments, moment)
         if method == UPGRADE:
             self._methods, self.findings = {}, {}
-            self._trials.cancel("")
         return result
 
     def admit(self, call: tuple[MethodInfo, Actors] | None, command: Call) -> bool:
@@ -322,7 +321,7 @@ class StandAloneExecutor(Executor):
         self.machine.forget_calls()
         check_class = watch_class(cls, info) if decision is CHECK else None
         check = partial(self._check, info, command, before, check_class, by_state)
-        return Savepoint(check, partial(self._reproduces, command, before), self.machine.digest)
+        return Savepoint(check, partial(self._reproduces, command, before))
 
     def _decide(self, info: MethodInfo, command: Call) -> check_policy.Decision:
         cost = self.size + self._instance_cost
