@@ -26,8 +26,7 @@ from rayrdma.replication.consensus.entries import (
     Outcome,
 )
 from rayrdma.replication.consensus.interface import BackgroundCall
-from rayrdma.replication.consensus.log import AUDIT_INTERVAL_MS
-from rayrdma.replication.executor.budget import TimeBudget
+from rayrdma.replication.executor.budget import WorkBudget
 from rayrdma.replication.executor.commands import (
     MAX_AUTOMATIC_STATE_BYTES,
     MAX_LOGGED_STATE_BYTES,
@@ -39,25 +38,25 @@ from rayrdma.replication.executor.follower import Follower, read_report
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.outcomes import state_digest
+from rayrdma.replication.state_machine.unit import PICKLE_NS_PER_BYTE
 from rayrdma.replication.state_machine.verifier import Difference, MethodNames
 from rayrdma.version import DIGEST_FORMAT
 
 MAX_CALL_DIGEST_BYTES = 1 << 16
-"""The state size below which a command's outcome gets a digest whenever the time budget allows it."""
+"""The state size below which a command's outcome gets a digest whenever the budget allows it."""
 EARLY_DIGESTS = 4
 """How many of a method's first calls get digests of a larger state too. They show whether its results only vary."""
 DIGEST_TIME_DIVISOR = 200
 """The digests in outcomes, in audits and in the background each take at most one part in this many of the time."""
 CALL_DIGEST_BURST_NS, AUDIT_BURST_NS = 20_000_000, 200_000_000
 """How much unused time can accumulate for each. It lets every call of a short burst get a digest."""
-MIN_BACKGROUND_DIGEST_NS = 25_000_000
-"""A background digest is charged its duration without the wait for the last poll, but at least this minimum."""
+FORK_NS = 25_000_000
+"""The assumed cost of the fork for a background digest."""
 COMMANDS_PER_LARGE_AUDIT = 1024
 """How many commands change a large state or a primitive before it gets an audit."""
 MAX_AUDITS_AT_ONCE = 16
 REPAIR_TIME_DIVISOR, REPAIR_BURST_NS = 20, 1_000_000_000
-"""The caps on the time that a leader spends on digests, and on copies, of a large state for a follower that differs.
-"""
+"""The cap on the time that a leader spends on digests and copies of a large state for a follower that differs."""
 SNAPSHOT_NS_PER_BYTE = 2
 """The assumed cost of a snapshot, for that cap."""
 PROBATION_COMMANDS = 256
@@ -79,7 +78,7 @@ class Host(NamedTuple):
 
     Attributes:
         key: a secret for the random numbers of the commands that this replica executes first.
-        clock: returns a monotonic time in nanoseconds. Results never depend on it.
+        clock: returns a monotonic time in nanoseconds. It only spaces the checkpoints of an atomic actor.
         markers: where the attempts of a stand-alone actor are recorded. A pool has its own.
         verify: whether a stand-alone actor has ``verify=True``.
         on_diverged: called with the difference before this replica fails a call as a leader that has diverged. It may
@@ -115,11 +114,11 @@ class Auditor(Follower):
         self._host, self.key = host, host.key
         self.initial_state, self.copies_in_background = host.initial_state, host.fork is not None
         self._outcomes: list[Outcome | None] | None = None  # those of the batch that is being executed first
-        self._call_digests = TimeBudget(host.clock, DIGEST_TIME_DIVISOR, CALL_DIGEST_BURST_NS)
-        self._audit_digests = TimeBudget(host.clock, DIGEST_TIME_DIVISOR, AUDIT_BURST_NS)
-        self._background_digests = TimeBudget(host.clock, DIGEST_TIME_DIVISOR, AUDIT_BURST_NS)
-        self._repairs = TimeBudget(host.clock, REPAIR_TIME_DIVISOR, REPAIR_BURST_NS)
-        self._proofs = TimeBudget(host.clock, REPAIR_TIME_DIVISOR, REPAIR_BURST_NS)
+        meter = self._execution.digest_work
+        self._call_digests = WorkBudget(meter, DIGEST_TIME_DIVISOR, CALL_DIGEST_BURST_NS)
+        self._audit_digests = WorkBudget(meter, DIGEST_TIME_DIVISOR, AUDIT_BURST_NS)
+        self._background_digests = WorkBudget(meter, DIGEST_TIME_DIVISOR, AUDIT_BURST_NS)
+        self._repairs = WorkBudget(meter, REPAIR_TIME_DIVISOR, REPAIR_BURST_NS)
         self._unaudited: dict[str, int] = {}  # how many commands have changed each actor since its last digest
         self._slow_to_digest: set[str] = set()  # the actors whose last audit needed a background digest
         self._may_vary: set[MethodNames] = set()  # the methods whose results differ, until a digest shows why
@@ -127,7 +126,6 @@ class Auditor(Follower):
         self._repaired_at: dict[str, int] = {}  # the slot of each actor's last repair
         self._states_in_flight: list[str] = []  # the actors whose state the uncommitted batch carries
         self._has_verifier = False  # whether a follower has reported since a result last waited for one in vain
-        self._digest_began_ns: int | None = None  # the log time of the deferred digest, if this term has started it
         self._follower_deadline_ns = 0
         self._snapshot_slot = 0  # the slot of the last snapshot that was taken for the followers
         self._snapshot_deadline_ns = 0  # the log time at which it counts as failed
@@ -163,7 +161,8 @@ class Auditor(Follower):
         return None if fork is None else fork(function, BACKGROUND_TIMEOUT_S + self.size / BACKGROUND_BYTES_PER_S)
 
     def begin_term(self) -> None:
-        self._has_verifier, self._digest_began_ns, self._may_vary = False, None, set()
+        self._has_verifier = False
+        self._may_vary = set()
 
     def apply(self, slot: int, batch: Batch) -> list[Any]:
         # Another leader that executes a command has reproduced those slots. One that has diverged only logs refusals.
@@ -314,7 +313,7 @@ class Auditor(Follower):
             elif request.wants == DIGEST_RESULT:
                 outcome = self._deferred_outcome(actor) if self._is_digesting(actor) else None
             elif request.wants == PROOF:
-                outcome = self._audit_digest(actor, self._proofs)
+                outcome = self._audit_digest(actor, self._repairs)
             else:
                 outcome = self._repair(request)
         self._outcomes.append(outcome)
@@ -326,18 +325,17 @@ class Auditor(Follower):
         return not (self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES) and self.is_quick_to_digest(actors))
 
     def _deferred_outcome(self, actor: str) -> Outcome | None:
-        if self._deferred_digest is None or not self._deferred_digest.is_ready:
+        deferred = self._deferred_digest
+        if deferred is None or not deferred.is_ready:
             return None
-        began_ns, self._digest_began_ns = self._digest_began_ns, None
-        if not (digest := self._take_deferred_digest()):
+        digest = self._take_deferred_digest()
+        if not digest:  # the fork has failed, so the audit is due again
             self._unaudited[actor] = COMMANDS_PER_LARGE_AUDIT
             return None
-        if began_ns is not None:
-            duration_ns = max(MIN_BACKGROUND_DIGEST_NS, self.time - began_ns - int(AUDIT_INTERVAL_MS * 1e6))
-            self._background_digests.charge(began_ns, duration_ns)
+        self._background_digests.charge(self.time, max(FORK_NS, deferred.work_ns))
         return Outcome(state=digest, format=DIGEST_FORMAT)
 
-    def _audit_digest(self, actor: str, budget: TimeBudget) -> Outcome | None:
+    def _audit_digest(self, actor: str, budget: WorkBudget) -> Outcome | None:
         if self.time < budget.available_ns:
             return None
         is_slow = self.copies_in_background and self._is_slow_to_digest((actor,))
@@ -346,7 +344,6 @@ class Auditor(Follower):
             return None
         self._unaudited.pop(actor, None)
         if is_slow and self._begin_background_digest(actor):
-            self._digest_began_ns = self.time
             return Outcome(digest_follows=True)
         with budget.spending(self.time):
             return Outcome(state=state_digest(lambda: self.state_digest((actor,), True)), format=DIGEST_FORMAT)
@@ -363,10 +360,11 @@ class Auditor(Follower):
         findings = self._record_findings(request.findings, is_small)
         if not (is_small or self.unverified) and self.time < self._repairs.available_ns:  # followers report again
             return Outcome(findings=findings)
-        with self._repairs.spending(self.time):
-            state = self._publish_state(actors, request.wants == SNAPSHOT)
-        if self.is_snapshot_due:  # it is taken after the commit, so its time cannot be measured here
+        state = self._publish_state(actors, request.wants == SNAPSHOT)
+        if self.is_snapshot_due:
             self._repairs.charge(self.time, self.size * SNAPSHOT_NS_PER_BYTE)
+        elif state:
+            self._repairs.charge(self.time, len(state) * PICKLE_NS_PER_BYTE)
         if state is not None:
             self._repaired_at[request.actor_id] = self._slot
             if is_small and any(SUSPECT_SEPARATOR in finding.method for finding in request.findings):

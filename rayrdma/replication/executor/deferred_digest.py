@@ -7,7 +7,16 @@ leader's result. A replica that applies it waits for its own, so that it cannot 
 from __future__ import annotations
 
 from rayrdma.replication.consensus.interface import BackgroundCall
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.verifier import Difference
+
+
+def digest_with_cost(machine: ActorMachine) -> list[bytes]:
+    """Return an actor's digest and its assumed duration, as the result of a `DeferredDigest`'s background call."""
+    meter = machine.execution.digest_work
+    before_ns = meter.total_ns
+    digest = machine.digest()
+    return [b"%d %d" % (digest, meter.total_ns - before_ns)]
 
 
 class DeferredDigest:
@@ -16,10 +25,15 @@ class DeferredDigest:
     Args:
         source: the call that computes the digest, or the digest itself.
         difference: what this replica had not reproduced of the actor when the digest began.
+    Attributes:
+        work_ns: the assumed duration of the background call, once `result` has returned.
     """
 
     def __init__(self, source: BackgroundCall | int, actor: str, difference: Difference | None) -> None:
-        self._source, self.actor, self.difference = source, actor, difference
+        self._source = source
+        self.actor = actor
+        self.difference = difference
+        self.work_ns = 0
 
     @property
     def is_ready(self) -> bool:
@@ -29,4 +43,10 @@ class DeferredDigest:
     def result(self) -> int:
         """Wait for the digest and return it; 0 if it could not be computed."""
         source = self._source
-        return source if isinstance(source, int) else int(source.read(0, source.wait()) or 0)
+        if isinstance(source, int):
+            return source
+        output = source.read(0, source.wait())
+        if not output:
+            return 0
+        digest, self.work_ns = map(int, output.split())
+        return digest

@@ -54,7 +54,11 @@ from rayrdma.replication.state_machine.outcomes import StateDigester, outcome_of
 MAX_SHARED_SLOT_STATE_BYTES = 1 << 12
 """A method that has logged a larger state than this gets a slot to itself, so that a batch never holds many states."""
 MIN_COST_AGE_NS, COST_AGE_NS_PER_BYTE = 250_000_000, 4000
-"""The cost of a snapshot is estimated again once the last estimate is older than both."""
+
+
+def estimate_lifetime_ns(measured_bytes: int) -> int:
+    """Return for how much log time to trust an estimate that took the pickling of this many bytes."""
+    return max(MIN_COST_AGE_NS, measured_bytes * COST_AGE_NS_PER_BYTE)
 
 
 class Savepoint(NamedTuple):
@@ -104,8 +108,7 @@ class Executor(Auditor):
         if self.copies_in_background and self.time >= self._cost_expiry_ns:
             with self.working("a snapshot"):
                 self._is_slow = self._has_costly_snapshot()
-            age_ns = min(self.size, MIN_BACKGROUND_BYTES) * COST_AGE_NS_PER_BYTE
-            self._cost_expiry_ns = self.time + max(MIN_COST_AGE_NS, age_ns)
+            self._cost_expiry_ns = self.time + estimate_lifetime_ns(min(self.size, MIN_BACKGROUND_BYTES))
         return self._is_slow
 
     def in_background(self, function: Callable[[], Sequence[Piece]]) -> BackgroundCall | None:

@@ -107,7 +107,7 @@ class Follower(Sessions, ABC):
 
     @abstractmethod
     def digest_in_background(self, actor: str) -> BackgroundCall | None:
-        """Start a call whose result is an actor's `state_digest` in decimal, or return None if that is impossible."""
+        """Start `digest_with_cost` for an actor in the background, or return None if that is impossible."""
 
     def is_deferred(self, actor: str, outcome: Outcome | None = None, is_command: bool = False) -> bool:
         """Return whether this process has deferred an actor's commands. If so, keep the last one's outcome with it."""

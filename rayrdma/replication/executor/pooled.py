@@ -38,6 +38,7 @@ from rayrdma.replication.executor.commands import (
     fatal_call_refusal,
     refusal,
 )
+from rayrdma.replication.executor.deferred_digest import digest_with_cost
 from rayrdma.replication.executor.executor import Executor, Savepoint
 from rayrdma.replication.executor.member_checks import (
     TOO_LARGE_REASON,
@@ -225,7 +226,7 @@ class PoolExecutor(Executor):
         if (member := self._pool.loaded.get(actor)) is None or member.record.leaves:
             return None
         self.exempt_from_rollbacks((actor,))
-        return self._pool.serialize_in_background(member, lambda: [b"%d" % member.digest()])
+        return self._pool.serialize_in_background(member, partial(digest_with_cost, member))
 
     def exempt_from_rollbacks(self, actors: Actors) -> None:
         for member in filter(None, map(self._pool.loaded.get, actors)):

@@ -49,7 +49,8 @@ from rayrdma.replication.executor.commands import (
     too_large_for_state,
     watch_class,
 )
-from rayrdma.replication.executor.executor import Executor, Savepoint
+from rayrdma.replication.executor.deferred_digest import digest_with_cost
+from rayrdma.replication.executor.executor import Executor, Savepoint, estimate_lifetime_ns
 from rayrdma.replication.executor.old_moves import CATCH_UP, replay_catch_up
 from rayrdma.replication.executor.trial import copy_for_trial, reproduces
 from rayrdma.replication.pools.markers import ExecutionMarkers
@@ -72,9 +73,6 @@ from rayrdma.replication.state_machine.outcomes import StateDigester, call_name,
 from rayrdma.version import DIGEST_FORMAT
 
 ITSELF: Actors = ("",)
-MIN_MEASURE_INTERVAL_NS = 1_000_000_000
-MEASURE_TIME_DIVISOR = 50
-"""Confirming that a state is still large takes at most one part in this many of the time."""
 SLOW_SNAPSHOT_BYTES = RENEWAL_SIZE_FACTOR * MIN_BACKGROUND_BYTES
 """A snapshot that is as much work as this size of built-in values is taken in the background."""
 MAX_KNOWN_METHODS = 1024
@@ -140,7 +138,7 @@ class StandAloneExecutor(Executor):
     def digest_in_background(self, actor: str) -> BackgroundCall | None:
         # The checkpoint gets a fork of its own, so that a rollback need not wait for the digest, which is much slower.
         self.exempt_from_rollbacks(ITSELF)
-        return self._fork(lambda: [b"%d" % self.machine.digest()])
+        return self._fork(partial(digest_with_cost, self.machine))
 
     def sent_digest(self, actors: Actors) -> int:
         return self.machine.outbox.digest()
@@ -151,15 +149,14 @@ class StandAloneExecutor(Executor):
         # The size is an estimate that grows with every call's arguments, so measure before giving up.
         if max_bytes <= self._at_least[0] and self.time < self._at_least[1] and not is_exact:
             return False
-        began_ns = self._host.clock()
         try:
             if is_smaller(self.machine.value, max_bytes):
                 self._at_least = 0, 0
                 return True
         except Exception:  # the next snapshot reports a state that cannot be pickled
             return self.size < max_bytes
-        valid_ns = max(MIN_MEASURE_INTERVAL_NS, MEASURE_TIME_DIVISOR * (self._host.clock() - began_ns))
-        self._at_least, self.size = (max_bytes, self.time + valid_ns), max(self.size, max_bytes)
+        self._at_least = max_bytes, self.time + estimate_lifetime_ns(max_bytes)
+        self.size = max(self.size, max_bytes)
         return False
 
     def _save(self) -> SavedState:

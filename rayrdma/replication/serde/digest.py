@@ -48,6 +48,8 @@ Two such chains that are longer than this have the same digest.
 """
 MAX_QUICK_PARTS, MAX_QUICK_ITEMS = 5_000, 200_000
 """The number of containers and instances, and of the values in them, up to which callers can wait for a digest."""
+NS_PER_PART, NS_PER_ITEM, NS_PER_BYTE = 5_000, 50, 3
+"""What a `WorkMeter` assumes for each container or instance, for each value in one, and for each hashed byte."""
 MARSHAL_VERSION = 2
 """The last marshal version whose output does not depend on whether two equal values are the same object."""
 HEAP_TYPE_FLAG = 1 << 9
@@ -63,7 +65,13 @@ _Links: TypeAlias = tuple[int, list[int], bool]
 """The index of a part, those of the parts in it, and whether their order is ignored."""
 
 
-def digest(value: Any, opener: Opener | None = None) -> int:
+class WorkMeter:
+    """Adds up the assumed duration of digests. It depends only on their values, and not on the node or its load."""
+
+    total_ns = 0
+
+
+def digest(value: Any, opener: Opener | None = None, meter: WorkMeter | None = None) -> int:
     """Return a 64-bit hash that is equal for equal values, regardless of PYTHONHASHSEED.
 
     Args:
@@ -71,10 +79,10 @@ def digest(value: Any, opener: Opener | None = None) -> int:
     Raises:
         TypeError: a part of the value cannot be pickled.
     """
-    return without_collections(lambda: _refine(*_first_colours(value, opener or decompose_part)))
+    return without_collections(lambda: _refine(*_first_colours(value, opener or decompose_part, meter)))
 
 
-def _first_colours(value: Any, opener: Opener) -> tuple[list[int], list[_Links]]:
+def _first_colours(value: Any, opener: Opener, meter: WorkMeter | None) -> tuple[list[int], list[_Links]]:
     """Return the colour of each part's scalar content, and the links of the parts that contain other parts."""
     # All non-scalar parts. The list also keeps the temporaries from ``__reduce_ex__`` alive, so their ids stay unique.
     found: list[Any] = [[value]]
@@ -82,6 +90,7 @@ def _first_colours(value: Any, opener: Opener) -> tuple[list[int], list[_Links]]
     hashes: list[bytes] = []
     links: list[_Links] = []
     are_scalars, new_hash = MARSHAL_TYPES.issuperset, blake2b(digest_size=8).copy
+    item_count = byte_count = 0
     for part in found:  # breadth-first: the loop appends to the list
         tag, content = opener(part)
         if not are_scalars(map(type, content)):
@@ -94,11 +103,14 @@ def _first_colours(value: Any, opener: Opener) -> tuple[list[int], list[_Links]]
                         found.append(each)
             links.append((len(hashes), inner, tag == "set"))
         own = new_hash()
-        own.update(dumps((tag, content[:ITEMS_PER_CHUNK]), MARSHAL_VERSION))
-        if len(content) > ITEMS_PER_CHUNK:
-            for start in range(ITEMS_PER_CHUNK, len(content), ITEMS_PER_CHUNK):
-                own.update(dumps((tag, content[start : start + ITEMS_PER_CHUNK]), MARSHAL_VERSION))
+        for start in range(0, len(content) or 1, ITEMS_PER_CHUNK):
+            chunk = dumps((tag, content[start : start + ITEMS_PER_CHUNK]), MARSHAL_VERSION)
+            own.update(chunk)
+            byte_count += len(chunk)
+        item_count += len(content)
         hashes.append(own.digest())
+    if meter is not None:
+        meter.total_ns += len(found) * NS_PER_PART + item_count * NS_PER_ITEM + byte_count * NS_PER_BYTE
     return [*map(int.from_bytes, hashes)], links
 
 

@@ -42,7 +42,7 @@ from rayrdma.replication.serde.calls import (
     unpack,
 )
 from rayrdma.replication.serde.decimal_settings import ActorDecimals
-from rayrdma.replication.serde.digest import cached_property_names, decompose_part, digest
+from rayrdma.replication.serde.digest import WorkMeter, cached_property_names, decompose_part, digest
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES, mentions
 from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, MissingMember
 from rayrdma.replication.serde.values import check_copyable, dump, load, load_received, load_snapshot
@@ -399,7 +399,8 @@ class ActorMachine:
             UsageError: a method has stored a value that cannot be copied. The message names the attribute.
         """
         try:
-            return _digest_with_cached(self.value, self._cached_by_commands) ^ self.outbox.digest()
+            of_instance = _digest_with_cached(self.value, self._cached_by_commands, self.execution.digest_work)
+            return of_instance ^ self.outbox.digest()
         except Exception:
             check_copyable(self.value)
             raise
@@ -456,11 +457,11 @@ def _unloadable(name: str, error: Exception) -> UsageError:
     )
 
 
-def _digest_with_cached(value: Any, names: Iterable[str]) -> int:
+def _digest_with_cached(value: Any, names: Iterable[str], meter: WorkMeter | None = None) -> int:
     """Return the digest of an instance, including these ``cached_property`` values, which commands may have changed."""
     if not (kept := frozenset(names)):
-        return digest(value)
-    return digest(value, lambda part: decompose_part(part, kept) if part is value else decompose_part(part))
+        return digest(value, None, meter)
+    return digest(value, lambda part: decompose_part(part, kept) if part is value else decompose_part(part), meter)
 
 
 def lease_seconds_held(value: Any, moment: Moment) -> float:

@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from rayrdma.replication.serde.digest import WorkMeter
+
 
 class Execution:
     """The record of the call that a state machine is executing. All members of a pool share one.
@@ -22,12 +24,14 @@ class Execution:
         logged_clock_ns: in a replay, how far the leader's execution of the command got; 0 if that is unknown.
         sources: the random generators of the running call. They are created on first use, and reset for each call.
         unreproduced: the actor id and method of each earlier call that a rollback has replayed with another result.
+        digest_work: what the digests of the state machine's actors have cost so far.
         log_time_ns: returns the current log time. None if there is no log.
     """
 
     __slots__ = (
         "blocks_effects",
         "clock_ns",
+        "digest_work",
         "effect",
         "is_first",
         "is_replay",
@@ -40,6 +44,7 @@ class Execution:
     def __init__(self) -> None:
         self.is_replay = False
         self.is_first = False
+        self.digest_work = WorkMeter()
         self.effect = ""
         self.blocks_effects = False
         self.clock_ns = 0

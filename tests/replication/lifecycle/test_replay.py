@@ -167,12 +167,21 @@ def test_a_raised_error_may_be_reworded_and_renamed(monkeypatch):
     assert not differences([SHOW], first, later, digests=False)
 
 
-def test_digests_stay_within_their_share_of_the_time():
-    ticks, step_ns = count(), 1_000_000  # each call and each digest takes one step
-    sessions = started(host=Host(clock=lambda: next(ticks) * step_ns))
+def digested_slots(step_ns, rows=0, host=factory.NO_HOST):
+    sessions = started(host=host)
+    sessions.machine.value.rows = [[] for _ in range(rows)]
     batches = executed(sessions, [("ignore", 0)] * 5_000, step_ns)
-    digests = sum(bool(outcome.state) for batch in batches for outcome in batch.outcomes)
-    assert 45 <= digests <= 52, "a burst of 20, one in 200 after that, and a few with a trial"
+    return [slot for slot, batch in enumerate(batches) if any(outcome.state for outcome in batch.outcomes)]
+
+
+def test_digests_stay_within_their_share_of_the_time():
+    slots = digested_slots(1_000_000, rows=185)  # each call and each digest takes a millisecond
+    assert 45 <= len(slots) <= 52, "a burst of 20, one in 200 after that, and a few with a trial"
+
+
+def test_a_slow_node_checks_the_same_calls():
+    slow = Host(clock=count(step=10**9).__next__)
+    assert digested_slots(1_000, host=slow) == digested_slots(1_000)
 
 
 def test_a_batch_without_outcomes_is_replayed_and_its_errors_are_listed():
