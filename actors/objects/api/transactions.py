@@ -11,8 +11,8 @@ from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, can_res
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef, PoolRef
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.interface import TRANSACTION
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.pool_machine import TRANSACTION
 from rayrdma.replication.serde.calls import unpack
 from rayrdma.replication.state_machine.context import in_replicated_method
 

@@ -22,6 +22,8 @@ It changes nothing. Its argument is the packed exception, which it returns to th
 """
 ACCEPT_STATE = "accept the state"
 """The built-in command that makes the leader's state the actor's, although it does not reflect an acknowledged call."""
+TRANSACTION = "together"
+"""The command of a pool that executes several calls, all or none. Stored logs contain this name."""
 TICK = "run the event loop"
 """The built-in command that fires the timers of an actor's coroutines, or cancels some."""
 CLASS_VERSION = "version of the class"

@@ -93,6 +93,7 @@ class Scheduler:
                 loop.run_until_idle()
         if (result := table.take_result(ticket)) is not None:
             self.finished -= 1  # the command's response has the result, so nobody polls for it
+            self._machine.execution.other_results.remove(result)
             return result
         if message is None:
             return pack_exception(CallSuspended(ticket))
@@ -200,7 +201,9 @@ class Scheduler:
         del self.calls[record.ticket]
         if record.caller != NOBODY:
             self.finished += 1
-            self.table.add_result(record.ticket, self._pack(task, outcome))
+            result = self._pack(task, outcome)
+            self.table.add_result(record.ticket, result)
+            self._machine.execution.other_results.append(result)
         elif is_error:
             self.table.add_failure(f"{self.name(task)} by a message raised {error_in(pack_exception(outcome))}")
 

@@ -293,7 +293,6 @@ class Auditor(Follower):
         findings = NO_FINDINGS
         if difference is not None:
             self._host.on_diverged(difference)
-            self._drop_doubtful_results()
             is_small = self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES)
             findings = self._record_findings(_findings_of(difference, is_small), is_small)
         if (state := self._publish_state(actors)) is None:

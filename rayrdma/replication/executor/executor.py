@@ -10,12 +10,19 @@ Rules:
         stops serving the actor until the leader has logged its state. If the leader itself disagrees, calls fail.
     E5  For a method that cannot be replayed, the outcome carries the resulting state, and followers do not run it.
     E6  A batch without a key is from an earlier release. It is replayed with the real clock, and is not verified.
+
+What users can rely on as a result:
+    G1  After a failover, rollback or restore, each acknowledged write is accounted for: its replay matches its outcome,
+        a later digest of the state matches, or a logged state replaces it. Otherwise the actor raises `StateDiverged`.
+    G2  A difference that no write has revealed may go unnoticed until a digest finds it, unless ``verify=True``.
+        Digests and trials only decide how soon that is. No measured duration selects them.
 """
 
 from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import cache, partial
 from typing import Any, NamedTuple
 
@@ -49,7 +56,7 @@ from rayrdma.replication.executor.commands import (
 )
 from rayrdma.replication.executor.trial import TRIAL_DIFFERS
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
-from rayrdma.replication.state_machine.outcomes import StateDigester, outcome_of, state_digest
+from rayrdma.replication.state_machine.outcomes import StateDigester, outcome_of, state_digest, with_all_results
 
 MAX_SHARED_SLOT_STATE_BYTES = 1 << 12
 """A method that has logged a larger state than this gets a slot to itself, so that a batch never holds many states."""
@@ -194,6 +201,7 @@ class Executor(Auditor):
         savepoint = self.savepoint(info, addressed, command, by_state)
         execution.effect = "is replicated by state" if by_state else ""
         execution.clock_ns = 0
+        execution.other_results = other_results = []
         self._needs_state = False
         has_written = self._host.watch_writes() if savepoint is not None and info.is_user_code else None
         result = self.run(command)
@@ -235,9 +243,16 @@ class Executor(Auditor):
             return result, outcome_of(info.method, result, clock_ns=clock_ns, findings=findings)
         known = 0 if digest is None or participants else digest()
         state_hash = self._digest_after(info, actors, bool(participants), is_sampled, command[2].time_ns, known)
-        return result, outcome_of(
-            info.method, result, state_hash, self.sent_digest(actors), clock_ns, participants, findings
-        )
+        sent = self.sent_digest(actors)
+        outcome = outcome_of(info.method, result, state_hash, sent, clock_ns, participants, findings)
+        if other_results or (outcome.checksum and not outcome.error):
+            with self.inspecting(addressed[0]):
+                outcome = with_all_results(outcome, info.method, result, other_results)
+        return result, outcome
+
+    def inspecting(self, actor: str) -> AbstractContextManager[None]:
+        """Return a context in which a hang or a crash is blamed on an actor, although its method has returned."""
+        return nullcontext()
 
     def _sample(self, info: MethodInfo, actors: Actors, savepoint: Savepoint) -> tuple[bool, StateDigester | None, str]:
         """Give the checked call that has just run a trial, if that is affordable.

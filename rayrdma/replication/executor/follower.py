@@ -20,10 +20,9 @@ from rayrdma.replication.executor.deferred_digest import DeferredDigest
 from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.outcomes import first_error, state_digest
-from rayrdma.replication.state_machine.verifier import Difference, MethodNames, Verifier
+from rayrdma.replication.state_machine.verifier import Difference, MethodNames, Replayed, Verifier
 
 MAX_FINDINGS = 256
-MAX_DOUBTFUL_RESULTS = 1024
 LOST_RESULT = pack_exception(
     EnvironmentProblem(
         "the call was executed, but its result was lost with the leader, and its method is not repeatable"
@@ -70,8 +69,6 @@ class Follower(Sessions, ABC):
         self._slot = 0
         self._needs_snapshot: bool | None = None  # whether only a snapshot can repair this replica; None if unknown
         self._expected: Iterator[Outcome | None] | None = None
-        # The checksums of large results whose bytes differ from the leader's. Their values may still be equal.
-        self._doubtful: dict[int, None] = {}
         self._awaited_slot = 0  # the last slot whose result the leader holds back until a follower has verified it
         self._unchecked: set[str] = set()  # the actors with such slots that this replica could not execute
         self._deferred_digest: DeferredDigest | None = None
@@ -141,6 +138,7 @@ class Follower(Sessions, ABC):
             if stored.clock_ns:
                 moment.clock_jumps.extend(stored.clock_jumps)
                 self._execution.logged_clock_ns = stored.clock_ns
+        self._execution.other_results = []
         result = self.machine.call(method, arguments, moment)
         participants = self.take_participants()
         if self._execution.unreproduced:
@@ -192,16 +190,16 @@ class Follower(Sessions, ABC):
         """Compare a replay with its outcome, and return the result to cache for a client that retries."""
         actors, verifier = stored.actors or addressed, self.verifier
         sent = None if stored.sent is None else self.sent_digest(actors)
-        if result == stored.result and sent == stored.sent and not stored.state and changed == stored.actors:
+        is_identical = result == stored.result and sent == stored.sent and changed == stored.actors
+        if is_identical and not (stored.state or stored.other_results):  # the common case
             if info.is_user_code:
                 verifier.record_call(actors, info.names)
             return result
         digest = partial(self.state_digest, actors, bool(stored.actors))
         others = [actor for actor in changed if actor not in actors] if stored.format else ()
         label = partial(self.call_label, info, addressed)
-        differs = verifier.check(
-            label, info.method, info.names, stored, (result, sent, digest), actors, self._slot, others
-        )
+        replayed = Replayed(result, self._execution.other_results, sent, digest)
+        differs = verifier.check(label, info.method, info.names, stored, replayed, actors, self._slot, others)
         # A ticket acknowledges nothing, and without it the caller can neither collect nor cancel its suspended call.
         if stored.error and stored.checksum and stored.checksum == crc32(result):
             return result
@@ -212,15 +210,11 @@ class Follower(Sessions, ABC):
             # The leader's result comes from a state that this replica lacks, and that `accept_state` may give up.
             if differs and any(not each.varying for each in filter(None, map(verifier.differences.get, actors))):
                 return LOST_RESULT
-            # An outcome has only the class of an exception, and nothing of a message's result.
+            # An outcome has only the class of an exception, and not a delivery's receipts.
             if not (stored.result or stored.checksum):
                 return LOST_RESULT
-        if stored.checksum and not differs and (checksum := crc32(result)) != stored.checksum:
-            self._doubtful[checksum] = None
-            if len(self._doubtful) > MAX_DOUBTFUL_RESULTS:
-                del self._doubtful[next(iter(self._doubtful))]
-            if any(actor in verifier.differences for actor in actors):
-                return LOST_RESULT
+        elif stored.value_digest and not first_error(info.method, result):
+            return result  # if it differs, a digest has shown that it comes from the leader's state all the same
         return (stored.result or LOST_RESULT) if differs else result
 
     def audit(self, request: Audit, slot: int) -> bytes:
@@ -281,8 +275,6 @@ class Follower(Sessions, ABC):
 
     def on_state_replaced(self, actors: Actors) -> None:
         """Forget what was known about the earlier state of some actors, which now have a state from the log."""
-        if any(actor in self.verifier.differences for actor in actors):
-            self._drop_doubtful_results()
         self._needs_snapshot = None
         if any(map(self._is_digesting, actors)):
             self._deferred_digest = None
@@ -298,20 +290,10 @@ class Follower(Sessions, ABC):
         """Forget the findings about the methods whose names have this prefix, because their class was upgraded."""
         self.findings = {name: why for name, why in self.findings.items() if not name.startswith(prefix)}
 
-    def _drop_doubtful_results(self) -> None:
-        """Make sure that no client gets a result of the state that is being replaced."""
-        for session in self._open.values() if self._doubtful else ():
-            for number, result in session.answers.items():
-                if crc32(result) in self._doubtful:
-                    session.answers[number] = LOST_RESULT
-
     def cached_result(self, command: Command) -> bytes | None:
         """Return the cached result of a command, or None if the leader may have a different one."""
         result = super().cached_result(command)
-        is_doubtful = result == LOST_RESULT or (
-            result is not None and self._doubtful and crc32(result) in self._doubtful
-        )
-        return None if is_doubtful else result
+        return None if result == LOST_RESULT else result
 
     @property
     def has_diverged(self) -> bool:

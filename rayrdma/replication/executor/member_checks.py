@@ -11,7 +11,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import UPGRADE, Call, CodeUnavailable, StateTooLarge
+from rayrdma.replication.consensus.interface import TRANSACTION, UPGRADE, Call, CodeUnavailable, StateTooLarge
 from rayrdma.replication.executor import check_policy
 from rayrdma.replication.executor.check_policy import CHECK, SKIP
 from rayrdma.replication.executor.commands import (
@@ -33,7 +33,7 @@ from rayrdma.replication.pools.member_table import (
     size_to_measure_at,
 )
 from rayrdma.replication.pools.members import Member
-from rayrdma.replication.pools.pool_machine import START_MOVE, TRANSACTION, Pool
+from rayrdma.replication.pools.pool_machine import START_MOVE, Pool
 from rayrdma.replication.serde.calls import may_import, pack, small_object_bytes
 from rayrdma.replication.serde.instance import load_state
 from rayrdma.replication.serde.values import load

@@ -8,6 +8,7 @@ a call, the leader may log a *refusal*, which returns an error, or a *move*, whi
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any
 
@@ -20,6 +21,7 @@ from rayrdma.replication.consensus.interface import (
     ACCEPT_STATE,
     CLASS_VERSION,
     REFUSE,
+    TRANSACTION,
     UPGRADE,
     BackgroundCall,
     Call,
@@ -49,7 +51,7 @@ from rayrdma.replication.executor.member_checks import (
 from rayrdma.replication.executor.old_moves import DIVERT_SESSION, replay_diversion
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord
-from rayrdma.replication.pools.member_table import MAX_MEMBER_BYTES
+from rayrdma.replication.pools.member_table import LOAD_MEMBER_TIMEOUT_S, MAX_MEMBER_BYTES
 from rayrdma.replication.pools.members import Member, not_in_pool_error
 from rayrdma.replication.pools.pool_machine import (
     CREATE_MEMBER,
@@ -59,7 +61,6 @@ from rayrdma.replication.pools.pool_machine import (
     LOCATE_MEMBER,
     POOL_READS,
     START_MOVE,
-    TRANSACTION,
     Pool,
 )
 from rayrdma.replication.serde.calls import error_in, may_import, pack, pack_exception
@@ -217,6 +218,12 @@ class PoolExecutor(Executor):
         """Call a function that may run a member's pickling code, under the watchdog."""
         with self._pool.pickling(member):
             return function()
+
+    def inspecting(self, actor: str) -> AbstractContextManager[None]:
+        member = self._pool.loaded.get(actor)
+        if member is None or not member.record.watched:
+            return nullcontext()
+        return self._pool.pickling(member, LOAD_MEMBER_TIMEOUT_S)
 
     def is_quick_to_digest(self, actors: Actors) -> bool:
         members = filter(None, map(self._pool.loaded.get, actors))

@@ -33,7 +33,7 @@ from rayrdma.replication.state_machine.actor_machine import lease_seconds_held
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outcomes import ReplayDiffers, call_name, read_outcomes
 from rayrdma.replication.state_machine.unit import MIN_HISTORY_BYTES, call_weight
-from rayrdma.replication.state_machine.verifier import Verifier
+from rayrdma.replication.state_machine.verifier import Replayed, Verifier
 
 CALL_DEADLINE_S = 2.0
 """How long the leader may take for a call or a read, by default, before the watchdog kills the process."""
@@ -417,8 +417,10 @@ def run_deferred(member: Member) -> None:
     for (method, arguments, moment), stored in zip_longest(record.deferred, read_outcomes(record.outcomes)):
         with member.execution.replaying():
             result = member.call(method, arguments, moment)
+            other_results = member.execution.other_results
         if stored is not None:
-            label, replayed = partial(call_name, record.kind, method), (result, member.outbox.digest(), member.digest)
+            label = partial(call_name, record.kind, method)
+            replayed = Replayed(result, other_results, member.outbox.digest(), member.digest)
             verifier.check(label, method, (method,), stored, replayed, ("",))
     for difference in verifier.differences.values():
         raise ReplayDiffers(record.name, difference.text)

@@ -32,7 +32,7 @@ import msgspec
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Piece, Record
-from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE, CodeUnavailable, Moment
+from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE, TRANSACTION, CodeUnavailable, Moment
 from rayrdma.replication.consensus.outages import downtime_ns
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_calls import MemberCalls
@@ -42,7 +42,7 @@ from rayrdma.replication.pools.members import ClassLoader
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack_exception, unpack
 from rayrdma.replication.serde.values import dump, load
 
-CREATE_MEMBER, STOP_MEMBER, EXPIRE_MEMBER, TRANSACTION, LOCATE_MEMBER = "make", "stop", "expire", "together", "where"
+CREATE_MEMBER, STOP_MEMBER, EXPIRE_MEMBER, LOCATE_MEMBER = "make", "stop", "expire", "where"
 START_MOVE, FINISH_MOVE, REPORT_MOVE_ERROR, REMOVE_EXPIRED, CLOSE_POOL = "move out", "moved", "stuck", "tidy", "close"
 """The method names of the pool's own commands, which `Pool` maps to its handlers. Stored logs contain them."""
 FIND_MEMBER, LIST_MEMBERS, EXPORT_MEMBER, GET_MAINTENANCE = "find", "list", "export", "chores"

@@ -249,6 +249,8 @@ class ActorMachine:
             result = pack_exception(error)
         else:
             result = self.call(message.method, arguments, moment)
+        if message.then:
+            self.execution.other_results.append(result)
         return Receipt(message.number, result if message.then else b"", error_in(result))
 
     def _record_cached_properties(self) -> None:

@@ -23,6 +23,8 @@ class Execution:
             neither read the clock nor slept. The next command starts no earlier.
         logged_clock_ns: in a replay, how far the leader's execution of the command got; 0 if that is unknown.
         sources: the random generators of the running call. They are created on first use, and reset for each call.
+        other_results: the packed results that the command has produced for others than its caller: those of suspended
+            calls that it has finished, and of messages with ``then``.
         unreproduced: the actor id and method of each earlier call that a rollback has replayed with another result.
         digest_work: what the digests of the state machine's actors have cost so far.
         log_time_ns: returns the current log time. None if there is no log.
@@ -37,6 +39,7 @@ class Execution:
         "is_replay",
         "log_time_ns",
         "logged_clock_ns",
+        "other_results",
         "sources",
         "unreproduced",
     )
@@ -50,16 +53,20 @@ class Execution:
         self.clock_ns = 0
         self.logged_clock_ns = 0
         self.sources: Any = None
+        self.other_results: list[bytes] = []
         self.unreproduced: list[tuple[str, str]] = []
         self.log_time_ns: Callable[[], int] | None = None
 
     @contextmanager
     def replaying(self) -> Iterator[None]:
         """Replay an earlier call in the ``with`` block, without disturbing the record of the running one."""
-        saved = self.is_replay, self.effect, self.clock_ns, self.sources
-        self.is_replay, self.clock_ns, self.sources = True, 0, None
+        saved = self.is_replay, self.effect, self.clock_ns, self.sources, self.other_results
+        self.is_replay = True
+        self.clock_ns = 0
+        self.sources = None
+        self.other_results = []
         self.effect = ""  # after an effect a replay's clock follows real time, which would change the earlier call
         try:
             yield
         finally:
-            self.is_replay, self.effect, self.clock_ns, self.sources = saved
+            self.is_replay, self.effect, self.clock_ns, self.sources, self.other_results = saved

@@ -7,25 +7,26 @@ from __future__ import annotations
 
 import reprlib
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 from zlib import crc32
 
 import msgspec
+from msgspec.structs import replace
 
 from rayrdma.legacy import MOVED_NAMES
 from rayrdma.replication.consensus.entries import Finding, Outcome
-from rayrdma.replication.consensus.interface import TICK, UPGRADE, CodeUnavailable
+from rayrdma.replication.consensus.interface import TICK, TRANSACTION, UPGRADE, CodeUnavailable
 from rayrdma.replication.serde.calls import error_class_name, error_in
-from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.digest import decompose_part, digest
 from rayrdma.replication.serde.python_versions import HAS_OTHER_PICKLES, native_digests
-from rayrdma.replication.serde.values import PICKLE_PREFIX, load
+from rayrdma.replication.serde.values import PICKLE_PREFIX, load, load_own
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Receipt
 from rayrdma.version import DIGEST_FORMAT
 
 MAX_RESULT_BYTES = 256
-"""The size limit of a stored result. If a result is larger, the outcome only has its checksum."""
+"""The size limit of a stored result. If a result is larger, the outcome has hashes of it instead."""
 MAX_ERROR_CHARS = 200
 SUSPENDED_ERROR = "CallSuspended"
 """The `Outcome.error` of a call that waits. Its outcome has a checksum, so that a follower can compare the ticket."""
@@ -69,6 +70,35 @@ def outcome_of(
     return Outcome(result, "", state, DIGEST_FORMAT, sent, 0, clock_ns, actors, b"", findings)
 
 
+def with_all_results(outcome: Outcome, method: str, result: bytes, other_results: Sequence[bytes]) -> Outcome:
+    """Extend an `outcome_of` to a large pickled result, and to the command's other results. This may run user code."""
+    is_large_pickle = outcome.checksum and not outcome.error and result[:1] == PICKLE_PREFIX
+    return replace(
+        outcome,
+        value_digest=_value_digest(method, result) if is_large_pickle else 0,
+        other_results=tuple(with_all_results(outcome_of("", each), "", each, ()) for each in other_results),
+    )
+
+
+def _value_digest(method: str, result: bytes) -> int:
+    """Return a hash of a result that this process has packed. Equal values have the same one. It is never 0."""
+    try:
+        value = load_own(result)
+        if method == TRANSACTION:  # its result is a list of packed results
+            value = [*map(load_own, value)]
+        return digest(value, _decompose_with_checksums) or 1
+    except (Exception, SystemExit):  # perhaps only the caller can load it, so only equal bytes count as equal
+        return crc32(result) or 1
+
+
+def _decompose_with_checksums(part: Any) -> tuple[str, Any]:
+    """Decompose a part of a result. The bytes of a large one take much longer to digest than their checksum."""
+    tag, content = decompose_part(part)
+    if bytes in map(type, content):
+        content = [crc32(each) if type(each) is bytes else each for each in content]
+    return tag, content
+
+
 def _error_classes_in(method: str, result: bytes) -> str:
     return ", ".join(map(error_class_name, _errors(method, result)))
 
@@ -105,42 +135,62 @@ def has_digest(state: StateDigester, expected: int) -> bool:
 
 
 def compare_results(method: str, stored: Outcome, result: bytes) -> str:
-    """Return how a replay's packed result differs from an outcome, or an empty string if it is not known to."""
+    """Return how a replay's packed result differs from an outcome, or an empty string if it does not."""
     same_errors = _current_names(stored.error) == _current_names(_error_classes_in(method, result))
-    # Large pickles with different checksums may still be equal values, but large strings or bytes cannot be.
-    is_other_text = stored.checksum and result[:1] != PICKLE_PREFIX and (crc32(result) or 1) != stored.checksum
-    if same_errors and not is_other_text and (not stored.result or is_equal_result(stored.result, result)):
+    if same_errors and _has_stored_value(method, stored, result):
         return ""
-    error = first_error(method, result)
-    now = (
-        f"raises {error}"
-        if error
-        else "succeeds"
-        if method.startswith(OUTBOX_PREFIX)
-        else f"returns {_format_result(result)}"
-    )
-    then = (
-        f"raised {stored.error}" if stored.error else f"returned {_format_result(stored.result)}" * bool(stored.result)
-    )
-    return f"{now}, but it {then or ('returned another value' if same_errors else 'succeeded')} originally"
+    if error := first_error(method, result):
+        now = f"raises {error}"
+    else:
+        now = "succeeds" if method.startswith(OUTBOX_PREFIX) else f"returns {_format_result(result)}"
+    if stored.error:
+        then = f"raised {stored.error}"
+    elif stored.result:
+        then = f"returned {_format_result(stored.result)}"
+    else:
+        then = "returned another value" if same_errors else "succeeded"
+    return f"{now}, but it {then} originally"
 
 
-def result_to_keep(result: bytes | None) -> bytes | None:
-    """Return what `is_reproduced` needs of a packed result. None stands for an exception."""
-    return result if result is None or len(result) <= MAX_RESULT_BYTES else b""
+def _has_stored_value(method: str, stored: Outcome, result: bytes) -> bool:
+    if stored.result:
+        return is_equal_result(stored.result, result)
+    # Errors compare by class, and a delivery's values are among its other results.
+    if stored.error or not stored.checksum:
+        return True
+    if (crc32(result) or 1) == stored.checksum:
+        return True
+    if stored.value_digest:
+        return _value_digest(method, result) == stored.value_digest
+    # Release 0.2.0 stored only the checksum, which differs even between the pickles of equal values.
+    return stored.value_digest is None and result[:1] == PICKLE_PREFIX
 
 
-def is_reproduced(kept: bytes | None, replayed: bytes | None) -> bool:
-    """Return whether a rollback's replay of a call gave the original result, as far as that is known.
+def compare_other_results(stored: Outcome, results: Sequence[bytes]) -> str:
+    """Return how a replay's `Execution.other_results` differ from an outcome's, or an empty string if they do not."""
+    if len(results) < len(stored.other_results):
+        return "finishes fewer calls than it did originally"
+    # A surplus result has not been acknowledged, or is one that release 0.2.0 did not record.
+    for expected, result in zip(stored.other_results, results, strict=False):
+        if difference := compare_results("", expected, result):
+            return f"finishes a call that {difference}"
+    return ""
 
-    Elements may come in another order, because a restored set has one.
+
+def is_reproduced(original: bytes | None, replayed: bytes | None) -> bool:
+    """Return whether a rollback's replay of a call gave the original packed result. None stands for an exception.
+
+    The elements of a list or tuple may come in another order, because the sets of a restored state have one.
     """
-    if not (kept and replayed):
-        return (kept is None) == (replayed is None)
-    with suppress(Exception):
-        if kept != replayed and all(type(value) in (list, tuple) for value in map(load, (kept, replayed))):
-            return sorted(map(digest, load(kept))) == sorted(map(digest, load(replayed)))
-    return is_equal_result(kept, replayed)
+    if original == replayed or original is None or replayed is None:
+        return original == replayed
+    try:
+        first, second = load_own(original), load_own(replayed)
+        if type(first) is type(second) and type(first) in (list, tuple):
+            return sorted(map(digest, first)) == sorted(map(digest, second))
+        return digest(first) == digest(second)
+    except Exception:  # only equal bytes count as equal then
+        return False
 
 
 def _current_names(classes: str) -> list[str]:
@@ -169,7 +219,9 @@ def _load_result(result: bytes) -> Any:
 
 def _format_result(result: bytes) -> str:
     with suppress(Exception):
-        return " ".join(reprlib.repr(_load_result(result)).split())
+        # A large result is this process's own, and may hold a script's class, which `load` would overwrite.
+        value = load_own(result) if len(result) > MAX_RESULT_BYTES else _load_result(result)
+        return " ".join(reprlib.repr(value).split())
     return "a value"
 
 

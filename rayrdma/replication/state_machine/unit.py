@@ -17,10 +17,10 @@ from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYT
 from rayrdma.replication.state_machine.history import History
 from rayrdma.replication.state_machine.interruption import find_interruption
 from rayrdma.replication.state_machine.outbox import removed_positions
-from rayrdma.replication.state_machine.outcomes import is_reproduced, result_to_keep
+from rayrdma.replication.state_machine.outcomes import is_reproduced
 
 CALL_WEIGHT_BYTES = 256
-"""The weight of a call in a history, besides its arguments and its duration."""
+"""The weight of a call in a history, besides its arguments, its result and its duration."""
 PICKLE_NS_PER_BYTE = 20
 """The assumed speed of pickling. It converts a call's duration into weight, which bounds the duration of a rollback."""
 MIN_HISTORY_BYTES = 1 << 15
@@ -36,7 +36,7 @@ class PastCall(NamedTuple):
     Attributes:
         cancellations: the positions of its successful message cancellations (see `removed_positions`).
         pending_messages: the number of messages in the outbox when it started; None if another process executed it.
-        result: what `result_to_keep` has kept, if this process executed it. None stands for an exception.
+        result: its packed result, if this process executed it. None stands for an exception.
     """
 
     method: str
@@ -129,8 +129,9 @@ class ExecutionUnit(ActorMachine, ABC):
     def remember(self, method: str, arguments: bytes, result: bytes | None) -> None:
         """Add the call that has just run to the history. Without a result, it has raised and its changes are kept."""
         cancellations = removed_positions(self.outgoing) if self.outgoing else ()
-        call = PastCall(method, arguments, self.moment, cancellations, self.pending_at_start, result_to_keep(result))
+        call = PastCall(method, arguments, self.moment, cancellations, self.pending_at_start, result)
         self.history.commands.append(call)
+        self.history.weight += len(result or b"")
 
     def roll_back(self) -> None:
         """Undo the running call, with the messages that it has sent.

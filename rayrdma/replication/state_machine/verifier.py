@@ -8,13 +8,19 @@ other call, so the leader gives each later call of that method a digest of its o
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
 from rayrdma.model.regions import Record
 from rayrdma.replication.consensus.entries import Outcome
-from rayrdma.replication.state_machine.outcomes import StateDigester, compare_results, first_error, has_digest
+from rayrdma.replication.state_machine.outcomes import (
+    StateDigester,
+    compare_other_results,
+    compare_results,
+    first_error,
+    has_digest,
+)
 from rayrdma.version import DIGEST_FORMAT
 
 MethodNames: TypeAlias = tuple[str, ...]
@@ -38,6 +44,22 @@ class Difference(Record, frozen=True):
     suspects: tuple[MethodNames, ...]
     varying: tuple[MethodNames, ...] = ()
     culprits: tuple[MethodNames, ...] = ()
+
+
+class Replayed(NamedTuple):
+    """What the replay of a command has done.
+
+    Attributes:
+        result: its packed result.
+        other_results: its `Execution.other_results`.
+        sent: the digest of the messages that its actors have sent so far.
+        state: returns the digest of their state.
+    """
+
+    result: bytes
+    other_results: Sequence[bytes]
+    sent: int | None
+    state: StateDigester
 
 
 class Verifier:
@@ -77,7 +99,7 @@ class Verifier:
         method: str,
         names: MethodNames,
         stored: Outcome,
-        replayed: tuple[bytes, int | None, StateDigester],
+        replayed: Replayed,
         actors: Sequence[str],
         slot: int = 0,
         others: Sequence[str] = (),
@@ -86,14 +108,15 @@ class Verifier:
 
         Args:
             describe: returns the command's display name.
-            replayed: the replay's packed result, its digest of the sent messages, and a function to digest the state.
             actors: the actors that the outcome's digests cover.
             others: further actors that the command may have changed.
         """
-        (result, sent, state), is_comparable = replayed, stored.format == DIGEST_FORMAT
+        result, other_results, sent, state = replayed
+        is_comparable = stored.format == DIGEST_FORMAT
         self.record_call(actors, names)
         found = result_differs = compare_results(method, stored, result)
         has_returned = not (found and (stored.error or first_error(method, result)))
+        found = found or compare_other_results(stored, other_results)
         if has_returned and names in self.exempt:
             found = ""
         if is_comparable and stored.sent is not None and sent != stored.sent:

@@ -19,6 +19,7 @@ from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.commands import MAX_LOGGED_STATE_BYTES
 from rayrdma.replication.lifecycle import replay
 from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine import outcomes, verifier
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Message, Receive
@@ -76,7 +77,16 @@ def differences(calls, first, later, digests=True, create_sessions=factory.creat
 
 KEEP, SHOW = ("keep",), ("show",)
 MESSAGE = OUTBOX_PREFIX + "keep", ENCODE(Receive("sender", [Message("keep", pack(), number=1)]))
+QUESTION = OUTBOX_PREFIX + "show", ENCODE(Receive("sender", [Message("show", pack(), then=("hear", pack()), number=1)]))
+TEXT = "a" * 300
 CASES = [
+    ([SHOW], lambda: [TEXT, 1], lambda: [TEXT, 2], False, "Ledger.show returns ['aaa"),
+    ([SHOW], lambda: {"a": bytes(999)}, lambda: {"a": b"1" * 999}, False, "Ledger.show returns {'a'"),
+    ([SHOW], lambda: TEXT, lambda: [TEXT], False, "Ledger.show returns ['aaa"),
+    ([SHOW], lambda: [TEXT, TEXT, {1, 9}], lambda: [TEXT, TEXT.lower(), {9, 1}], False, None),
+    ([SHOW], lambda: [TEXT, 1], lambda: [TEXT, 2], True, None),
+    ([QUESTION], int, str, False, "a message to Ledger.show finishes a call that returns '', but it returned 0"),
+    ([QUESTION], int, int, False, None),
     ([KEEP], int, gone, False, "Ledger.keep raises AttributeError: gone, but it returned None"),
     ([KEEP], gone, int, False, "Ledger.keep returns None, but it raised AttributeError"),
     ([SHOW], int, str, False, "Ledger.show returns '', but it returned 0"),
@@ -234,3 +244,9 @@ def test_only_a_released_snapshot_exempts_a_varying_method(is_released):
     reader.restore_extra_state(ENCODE((0, {}, {}, [("Ledger.show",)])) if is_released else writer.extra_state())
     assert reader.verifier.varying == writer.verifier.varying
     assert reader.verifier.exempt == ({("Ledger.show",)} if is_released else set())
+
+
+def test_a_large_pickle_that_a_release_has_stored_is_not_compared():
+    stored = outcomes.outcome_of("show", dump([TEXT, TEXT], ""))
+    assert stored.value_digest is None
+    assert not outcomes.compare_results("show", stored, dump([TEXT, TEXT.lower()], ""))

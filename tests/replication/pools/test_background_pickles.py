@@ -10,10 +10,9 @@ from pathlib import Path
 import pytest
 
 from rayrdma.mutants.diff import read_patches
-from rayrdma.replication.consensus.interface import Moment
+from rayrdma.replication.consensus.interface import TRANSACTION, Moment
 from rayrdma.replication.pools import member_calls, member_table, members
 from rayrdma.replication.pools.member_table import MAX_FORKS
-from rayrdma.replication.pools.pool_machine import TRANSACTION
 from rayrdma.replication.serde.calls import pack, unpack
 from tests.mutation import rejecting_missing_names
 from tests.replication.pool_members import Led, replica

@@ -14,7 +14,7 @@ from rayrdma.actors.objects.primitives.collections import Count, Entries
 from rayrdma.actors.objects.primitives.lock_state import Leases
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Batch
-from rayrdma.replication.consensus.interface import UPGRADE, CodeUnavailable, StateTooLarge
+from rayrdma.replication.consensus.interface import TRANSACTION, UPGRADE, CodeUnavailable, StateTooLarge
 from rayrdma.replication.executor import member_checks
 from rayrdma.replication.pools import pool_machine as pools
 from rayrdma.replication.pools.markers import ExecutionMarkers
@@ -31,7 +31,6 @@ from rayrdma.replication.pools.pool_machine import (
     REMOVE_EXPIRED,
     START_MOVE,
     STOP_MEMBER,
-    TRANSACTION,
     Chores,
     PoolFull,
 )

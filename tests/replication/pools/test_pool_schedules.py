@@ -15,11 +15,11 @@ from rayrdma.model.errors import UsageError
 from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import mutate
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
-from rayrdma.replication.consensus.interface import REFUSE
+from rayrdma.replication.consensus.interface import REFUSE, TRANSACTION
 from rayrdma.replication.executor import member_checks, pooled
 from rayrdma.replication.executor.factory import NO_HOST
 from rayrdma.replication.pools import member_calls, member_table, members, pool_machine
-from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, STOP_MEMBER, TRANSACTION
+from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, STOP_MEMBER
 from rayrdma.replication.serde.calls import error_in, pack, unpack
 from rayrdma.replication.state_machine import unit
 from rayrdma.replication.state_machine.context import call_within_pool

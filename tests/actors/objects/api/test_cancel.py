@@ -8,9 +8,8 @@ from msgspec.structs import replace
 
 import rayrdma
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import Moment
+from rayrdma.replication.consensus.interface import TRANSACTION, Moment
 from rayrdma.replication.pools.members import POOLED_REF_MODULE
-from rayrdma.replication.pools.pool_machine import TRANSACTION
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import call_within_pool

@@ -37,11 +37,11 @@ from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Command, Open
-from rayrdma.replication.consensus.interface import Moment
+from rayrdma.replication.consensus.interface import TRANSACTION, Moment
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.executor import auditor, stand_alone
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
-from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, EMPTY_POOL_SNAPSHOT, TRANSACTION
+from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, EMPTY_POOL_SNAPSHOT
 from rayrdma.replication.serde import pickling
 from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.serde.instance import pack_state
