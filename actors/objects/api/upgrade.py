@@ -21,9 +21,9 @@ from rayrdma.actors.objects.code.class_inspection import check_supports_event_lo
 from rayrdma.actors.objects.common.background_failures import describe
 from rayrdma.actors.objects.common.ray_tasks import get_result
 from rayrdma.actors.objects.directory.call_router import CallRouter
-from rayrdma.actors.objects.hosting.gateway import gateways_of
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef, pool_of
+from rayrdma.actors.objects.refs.ray_actors import gateways_of
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import UPGRADE

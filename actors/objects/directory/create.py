@@ -24,17 +24,12 @@ from rayrdma.actors.objects.directory.pool_registry import (
     pool_ray_name,
     prepare_retry,
 )
+from rayrdma.actors.objects.hosting.creation import create_actor, name_taken_error, require_class
 from rayrdma.actors.objects.node.errors import MajorityLost
 from rayrdma.actors.objects.node.transport import AUTO
 from rayrdma.actors.objects.persistence.pool_replay import POOL_NAME_PATTERN, POOL_NAME_PREFIX
 from rayrdma.actors.objects.persistence.storage_config import warn_if_storage_differs, warn_not_stored
-from rayrdma.actors.objects.refs.actor_ref import (
-    ActorRef,
-    create_actor,
-    find_running_actor,
-    name_taken_error,
-    require_class,
-)
+from rayrdma.actors.objects.refs.actor_ref import ActorRef, find_running_actor
 from rayrdma.actors.objects.refs.exit_snapshots import snapshot_at_exit
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef, PoolRef, pool_of
 from rayrdma.actors.objects.services.member_move import convert_to_stand_alone, move_out

@@ -36,6 +36,7 @@ from rayrdma.actors.objects.directory.pool_registry import (
     prepare_retry,
 )
 from rayrdma.actors.objects.directory.ray_client import run_in_cluster
+from rayrdma.actors.objects.hosting.creation import create_actor
 from rayrdma.actors.objects.hosting.placement import choose_nodes
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.transport import AUTO
@@ -49,7 +50,7 @@ from rayrdma.actors.objects.persistence.pool_replay import (
 )
 from rayrdma.actors.objects.persistence.records import read_description, similar_stored_names
 from rayrdma.actors.objects.persistence.storage_config import resolve_storage
-from rayrdma.actors.objects.refs.actor_ref import ActorRef, create_actor, find_global_actor, find_running_actor
+from rayrdma.actors.objects.refs.actor_ref import ActorRef, find_global_actor, find_running_actor
 from rayrdma.actors.objects.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS, PooledRef, PoolRef, pool_of
 from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.local_calls import LocalCalls

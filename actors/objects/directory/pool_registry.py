@@ -19,11 +19,12 @@ from hashlib import blake2b
 from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorError
 
 from rayrdma.actors.objects.directory.namespaces import running_actor_names
-from rayrdma.actors.objects.hosting.gateway import collect_failures, gateways_of
+from rayrdma.actors.objects.hosting.gateway import collect_failures
 from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost
 from rayrdma.actors.objects.persistence.pool_replay import MAX_LISTED_NAMES, POOL_NAME_PREFIX, format_name_list
 from rayrdma.actors.objects.refs.actor_ref import find_global_actor, find_running_actor
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef, PoolRef, pool_of
+from rayrdma.actors.objects.refs.ray_actors import gateways_of
 from rayrdma.actors.objects.replica.wal_writer import WAL_JOB
 from rayrdma.actors.objects.spec.actor_spec import NotRestored, Storage
 from rayrdma.actors.ray_support.nodes import actor_names, connection

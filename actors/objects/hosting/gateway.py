@@ -24,11 +24,10 @@ from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorErr
 
 import rayrdma.version
 from rayrdma.actors.objects.client.blocking import LogClient
-from rayrdma.actors.objects.client.placement_dialers import GATEWAY_SUFFIX, RelocatingDialer
+from rayrdma.actors.objects.client.placement_dialers import RelocatingDialer
 from rayrdma.actors.objects.code.importer import BundleImporter
 from rayrdma.actors.objects.code.upgrade_dry_run import dry_run_upgrade
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.common.ray_tasks import ray_method
 from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone
 from rayrdma.actors.objects.node.log_directory import LogDirectory
@@ -37,6 +36,7 @@ from rayrdma.actors.objects.node.port_check import probe_port
 from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.objects.node.transport import VERBS
 from rayrdma.actors.objects.persistence.ownership import check_storage_is_shared
+from rayrdma.actors.objects.refs.ray_actors import gateways_of
 from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.markers import has_uncommitted_death
 from rayrdma.actors.objects.replica.runner import LocalReplica
@@ -378,12 +378,6 @@ class Gateway:
 def reject_memory_access(part: int, process: int) -> FrameHandler:
     """Raise LookupError, because the TCP server of a single-node actor relays calls but serves no memories."""
     raise LookupError(part)
-
-
-def gateways_of(name: str) -> dict[str, Any]:
-    """Return a replicated actor's gateways, by Ray actor name, with the manager first."""
-    forks.require_ray()
-    return actors_of(name, GATEWAY_SUFFIX)
 
 
 def collect_failures(actors: Iterable[Any]) -> tuple[Failure, ...]:

@@ -31,14 +31,8 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.scheduler import NEVER, Job
 from rayrdma.actors.objects.hosting.activity import ActivityMonitor
-from rayrdma.actors.objects.hosting.gateway import (
-    GATEWAY_RAY_OPTIONS,
-    LARGE_STATE_BYTES,
-    LARGE_STATE_REPLICAS,
-    Gateway,
-    gateways_of,
-)
-from rayrdma.actors.objects.hosting.placement import MemoryPlacement, stop_helper_actors
+from rayrdma.actors.objects.hosting.gateway import GATEWAY_RAY_OPTIONS, LARGE_STATE_BYTES, LARGE_STATE_REPLICAS, Gateway
+from rayrdma.actors.objects.hosting.placement import MemoryPlacement
 from rayrdma.actors.objects.hosting.replica_actor import assign_replicas, release_free_heap, start_replica_actors
 from rayrdma.actors.objects.hosting.reservation import replica_resources
 from rayrdma.actors.objects.hosting.spec_store import SpecKey, delete_spec, load_spec
@@ -55,6 +49,7 @@ from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShare
 from rayrdma.actors.objects.persistence.ownership import begin_epoch, end_epoch, write_first_heartbeat
 from rayrdma.actors.objects.persistence.storage_config import publish_takeover
+from rayrdma.actors.objects.refs.ray_actors import gateways_of, stop_helper_actors
 from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.status import NOT_PARTICIPATING, Status, StatusMetrics
 from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_JOB

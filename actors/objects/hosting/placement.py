@@ -29,6 +29,7 @@ from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.port_check import check_ports_reachable
 from rayrdma.actors.objects.node.segments import MachineShare, MachineShares
 from rayrdma.actors.objects.node.transport import AUTO, VERBS
+from rayrdma.actors.objects.refs.ray_actors import SHUTDOWN_TIMEOUT_S
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, VerbsUnavailable
 from rayrdma.actors.ray_support.nodes import (
     actors_of,
@@ -59,10 +60,7 @@ FULL_NODE_BACKOFF_S = 60.0
 MEMORY_CHECK_TIMEOUT_S = 0.5
 """How long a node has to confirm that it still has its memories. A node that does not respond is assumed to have them.
 """
-SHUTDOWN_TIMEOUT_S = 5.0
-"""How long an actor's Ray actors have to shut down cleanly. One that does not respond is presumably on a lost node."""
 MOVE_JOB = "move to another node"
-NO_MANAGER = object()
 
 logger = logging.getLogger(__name__)
 
@@ -444,27 +442,4 @@ class MemoryPlacement:
             if replicas and draining():
                 time.sleep(DRAIN_GRACE_S)
         for actor in (*replicas, *memories):
-            ray.kill(actor)
-
-
-def stop_helper_actors(name: str, manager: Any = None) -> None:
-    """Stop a replicated actor's replica actors and memory actors, and remove the memories. The manager stays.
-
-    Args:
-        manager: the actor's manager, unless it is the caller. If another manager has taken the name meanwhile, that
-            one's Ray actors are left alone. Pass `NO_MANAGER` if the name was free.
-    """
-    # Stop the replicas first, because one that is still starting would report its missing memories as an error.
-    for suffix, final_method in (r"/replica-\d+", "replicas"), (r"/memory-\d+", "stop"):
-        actors = list(actors_of(name, suffix).values())
-        # Check after the listing, so that no delay of this process can make it list a newer actor's parts unnoticed.
-        if manager is not None and actors_of(name, "").get(name, manager) != manager:
-            return
-        if actors:  # wait with a timeout, because some of them may be on a lost node
-            ray.wait(
-                [getattr(actor, final_method).remote() for actor in actors],
-                num_returns=len(actors),
-                timeout=SHUTDOWN_TIMEOUT_S,
-            )
-        for actor in actors:
             ray.kill(actor)

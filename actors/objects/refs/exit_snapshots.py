@@ -12,7 +12,7 @@ import os
 import ray
 from ray.exceptions import RayError
 
-from rayrdma.actors.objects.hosting.gateway import gateways_of
+from rayrdma.actors.objects.refs.ray_actors import gateways_of
 from rayrdma.actors.ray_support.ray_private import owns_cluster
 from rayrdma.model.errors import RayrdmaError
 from rayrdma.process_state import per_process

@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError, RayError
 
-from rayrdma.actors.objects.hosting.gateway import gateways_of
 from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone
 from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.refs.ray_actors import gateways_of
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, ManagerUnavailable, spec_from_response
 from rayrdma.actors.process.omega import is_process_running
 from rayrdma.actors.ray_support.head import get, head

@@ -24,6 +24,7 @@ from ray.exceptions import ActorDiedError
 
 from rayrdma.actors.objects.code.bundle import read_code
 from rayrdma.actors.objects.common.subprocess_call import call_in_subprocess
+from rayrdma.actors.objects.hosting.creation import create_actor
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.persistence.interrupted_moves import was_stopped
 from rayrdma.actors.objects.persistence.pool_replay import (
@@ -33,7 +34,7 @@ from rayrdma.actors.objects.persistence.pool_replay import (
     stand_alone_settings,
 )
 from rayrdma.actors.objects.persistence.records import Description, Snapshot
-from rayrdma.actors.objects.refs.actor_ref import ActorRef, create_actor
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.gateway_selector import find_gateways
 from rayrdma.actors.objects.refs.pooled_ref import PoolRef
 from rayrdma.actors.objects.replica.directory_protocol import Directory

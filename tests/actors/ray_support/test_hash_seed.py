@@ -12,9 +12,9 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.objects.directory.create import leave_pool
+from rayrdma.actors.objects.hosting import creation
 from rayrdma.actors.objects.persistence import backups, pool_replay, replay
 from rayrdma.actors.objects.persistence.records import read_description
-from rayrdma.actors.objects.refs import actor_ref
 from rayrdma.actors.ray_support.hash_seed import VARIABLE
 from rayrdma.storage.paths import actor_path_of
 from tests.simulated import restart_cluster
@@ -82,11 +82,11 @@ def test_the_user_s_seed_is_used(world, where):
 
 
 def test_an_actor_that_was_stored_without_a_seed_gets_one(world):
-    with_hash_seed = actor_ref._with_hash_seed
-    world.linker.patch(actor_ref, "_with_hash_seed", lambda spec, is_new: spec)
+    with_hash_seed = creation._with_hash_seed
+    world.linker.patch(creation, "_with_hash_seed", lambda spec, is_new: spec)
     create(world)
     assert seeds(world) == {None}
-    world.linker.patch(actor_ref, "_with_hash_seed", with_hash_seed)
+    world.linker.patch(creation, "_with_hash_seed", with_hash_seed)
     restart_cluster(world)
     assert rayrdma.get_actor("tally", storage_path=world.disk.path).add() == 2
     time.sleep(1)

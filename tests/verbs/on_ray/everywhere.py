@@ -4,18 +4,18 @@ from dataclasses import replace
 
 import pytest
 
-from rayrdma.actors.objects.refs import actor_ref
+from rayrdma.actors.objects.hosting import creation
 
 
 @pytest.fixture(autouse=True)
 def verbs_everywhere(monkeypatch):
-    start, started = actor_ref._start_ray_actors, []
+    start, started = creation._start_ray_actors, []
 
     def start_with_verbs(name, spec, *args):
         ref = start(name, replace(spec, transport="verbs"), *args)
         started.append(ref.log_directory().segments.transport)
         return ref
 
-    monkeypatch.setattr(actor_ref, "_start_ray_actors", start_with_verbs)
+    monkeypatch.setattr(creation, "_start_ray_actors", start_with_verbs)
     yield
     assert {*started} <= {"verbs"}

@@ -8,8 +8,8 @@ import ray
 import rayrdma
 from rayrdma.actors.objects.api import upgrade
 from rayrdma.actors.objects.directory.call_router import CallRouter
-from rayrdma.actors.objects.hosting.gateway import gateways_of
 from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector
+from rayrdma.actors.objects.refs.ray_actors import gateways_of
 from rayrdma.version import FORMAT
 from tests.simulation.actors import ledger_class
 

@@ -27,7 +27,7 @@ from rayrdma.actors.objects.api.decorator import Handle
 from rayrdma.actors.objects.client.placement_dialers import RemoteDialer
 from rayrdma.actors.objects.direct import handle_queue
 from rayrdma.actors.objects.hosting import manager_actor
-from rayrdma.actors.objects.hosting.gateway import gateways_of
+from rayrdma.actors.objects.refs.ray_actors import gateways_of
 from rayrdma.actors.objects.replica.status import ReplicaStatus, tolerated_node_losses
 from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError

@@ -12,8 +12,8 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.directory.create import leave_pool
-from rayrdma.actors.objects.hosting.placement import stop_helper_actors
 from rayrdma.actors.objects.refs.actor_ref import find_running_actor
+from rayrdma.actors.objects.refs.ray_actors import stop_helper_actors
 from rayrdma.actors.objects.services import member_move
 from rayrdma.replication.pools.pool_machine import LOCATE_MEMBER
 from rayrdma.testing.world.world import World

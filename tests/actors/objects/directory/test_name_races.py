@@ -9,9 +9,8 @@ import ray
 import rayrdma
 from rayrdma.actors.objects.directory import create, lookup, pool_registry, recovery
 from rayrdma.actors.objects.directory.call_router import CallRouter
-from rayrdma.actors.objects.hosting import manager_actor
+from rayrdma.actors.objects.hosting import creation, manager_actor
 from rayrdma.actors.objects.node.errors import MajorityLost
-from rayrdma.actors.objects.refs import actor_ref
 from rayrdma.actors.objects.refs.pooled_ref import PoolRef
 from rayrdma.actors.objects.services import member_move, pool_controller
 from rayrdma.actors.ray_support.nodes import NAMESPACE, actor_names
@@ -135,7 +134,7 @@ def test_every_caller_gets_the_reason_for_a_refused_restore(world, stored):
     def start_first_caller():
         first.append(in_client(world, get, world.disk.path))
         wait_for(lambda: "tally" in actor_names(), 0.002)  # a refused actor has its name only briefly
-        before(world, actor_ref, "GatewaySelector", clean_up_as_the_first_caller, lambda *_: is_driver())
+        before(world, creation, "GatewaySelector", clean_up_as_the_first_caller, lambda *_: is_driver())
 
     def is_driver():
         return world.kernel.process is world.kernel.main.process
@@ -264,7 +263,7 @@ def test_a_move_after_a_takeover_outlasts_a_claim_by_the_previous_owner(world, s
 @pytest.mark.slow
 @pytest.mark.world(nodes=3)
 def test_an_actor_does_not_expire_while_its_creator_waits_for_a_silent_node(world):
-    before(world, actor_ref, "_check_no_firewall", lambda: world.network.partition(world.kernel.nodes[2:]))
+    before(world, creation, "_check_no_firewall", lambda: world.network.partition(world.kernel.nodes[2:]))
     tally = Tally.options(name="tally", ttl=2).remote()
     world.network.heal()
     assert tally.add() == 1

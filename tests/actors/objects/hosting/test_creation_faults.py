@@ -7,10 +7,10 @@ import pytest
 import ray
 
 import rayrdma
+from rayrdma.actors.objects.hosting import creation
 from rayrdma.actors.objects.hosting.manager_actor import ActorManager
 from rayrdma.actors.objects.hosting.memory_actor import LogMemoryHost
-from rayrdma.actors.objects.hosting.placement import stop_helper_actors
-from rayrdma.actors.objects.refs import actor_ref
+from rayrdma.actors.objects.refs.ray_actors import stop_helper_actors
 from rayrdma.actors.objects.replica import clock
 from rayrdma.actors.ray_support.nodes import NAMESPACE, addresses
 from rayrdma.replication.consensus.log_clock import SAVED_OFFSET_TOLERANCE_NS
@@ -188,7 +188,7 @@ def test_a_late_cleanup_after_a_failed_restore_leaves_the_next_restore_alone(wor
     Tally.options(name="tally", storage_path=world.disk.path).remote().add()
     restart_cluster(world)
     world.disk.full, restored = True, []
-    world.linker.patch(actor_ref, "stop_helper_actors", clean_up_late)
+    world.linker.patch(creation, "stop_helper_actors", clean_up_late)
     with pytest.raises(rayrdma.EnvironmentProblem, match="No space left"):
         restore()
     assert restored[0].add() == 2

@@ -6,9 +6,9 @@ from unittest.mock import Mock
 import pytest
 
 import rayrdma
+from rayrdma.actors.objects.hosting import creation
 from rayrdma.actors.objects.hosting.placement import choose_nodes
 from rayrdma.actors.objects.node import port_check
-from rayrdma.actors.objects.refs import actor_ref
 from rayrdma.actors.ray_support import nodes
 from tests.simulated import in_client
 from tests.tally import Tally
@@ -41,7 +41,7 @@ def test_a_node_that_fails_during_the_choice_of_nodes_is_no_usage_error(monkeypa
 @pytest.mark.world(nodes=3)
 @pytest.mark.parametrize("fault", ["lost node", "killed memory", "emptied /dev/shm"])
 def test_a_fault_before_the_check_of_the_ports_does_not_stop_an_actor_that_is_in_use(world, monkeypatch, fault):
-    require_class = actor_ref.require_class
+    require_class = creation.require_class
 
     def use_and_then_fail(*args):
         assert rayrdma.get_actor("visits").add() == 1
@@ -54,7 +54,7 @@ def test_a_fault_before_the_check_of_the_ports_does_not_stop_an_actor_that_is_in
             world.host.wipe(world.kernel.nodes[0])
         return require_class(*args)
 
-    monkeypatch.setattr(actor_ref, "require_class", use_and_then_fail)
+    monkeypatch.setattr(creation, "require_class", use_and_then_fail)
     assert create() == 2
 
 

@@ -6,7 +6,7 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.hosting.gateway import gateways_of
+from rayrdma.actors.objects.refs.ray_actors import gateways_of
 from rayrdma.replication.pools.member_table import MAX_MEMBER_BYTES
 from tests.simulated import restart_cluster
 

@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.hosting import creation
 from rayrdma.actors.objects.persistence.pool_replay import DEFAULT_SETTINGS
-from rayrdma.actors.objects.refs import actor_ref
 from rayrdma.actors.objects.replica.checkpoints import COLLECTION_JOB, SNAPSHOT_JOB, Checkpoints
 from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.model.errors import EnvironmentProblem
@@ -44,7 +44,7 @@ def test_a_restore_that_finds_a_port_closed_keeps_what_is_stored(
 
     sell(begin(replace(spec_of(tmp_path), kind="tests.actors.shop.Shop"))[0], 3, 4)
     with monkeypatch.context() as patched:
-        patched.setattr(actor_ref, "check_ports_reachable", refuse)
+        patched.setattr(creation, "check_ports_reachable", refuse)
         with pytest.raises(EnvironmentProblem, match="the port is closed"):
             shop_in(tmp_path, replicas=1)
     wait_for(lambda: "shop" not in actor_names(), "the name to be free")

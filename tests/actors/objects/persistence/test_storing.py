@@ -28,7 +28,6 @@ from ray.exceptions import GetTimeoutError
 import rayrdma
 from rayrdma.actors.objects.code.bundle import bundle_class
 from rayrdma.actors.objects.directory.namespaces import running_actor_names
-from rayrdma.actors.objects.hosting.placement import stop_helper_actors
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShare
 from rayrdma.actors.objects.persistence.ownership import (
@@ -39,6 +38,7 @@ from rayrdma.actors.objects.persistence.ownership import (
 from rayrdma.actors.objects.persistence.records import read_last_heartbeat, read_snapshot
 from rayrdma.actors.objects.persistence.storage_config import warn_not_stored
 from rayrdma.actors.objects.refs.actor_ref import find_running_actor
+from rayrdma.actors.objects.refs.ray_actors import stop_helper_actors
 from rayrdma.actors.objects.replica.wal_writer import WalWriter
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for

@@ -17,7 +17,7 @@ import pytest
 import rayrdma
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.scheduler import NEVER
-from rayrdma.actors.objects.hosting.gateway import gateways_of
+from rayrdma.actors.objects.refs.ray_actors import gateways_of
 from rayrdma.actors.objects.replica import watchdog as notes
 from rayrdma.actors.objects.replica.status import Failure
 from rayrdma.actors.objects.services import pool_controller

@@ -10,7 +10,7 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.hosting.gateway import gateways_of
+from rayrdma.actors.objects.refs.ray_actors import gateways_of
 from rayrdma.actors.objects.services.destinations import PROBE_VALID_S
 from rayrdma.cli import main
 from tests.actors.leftovers import wait_for
