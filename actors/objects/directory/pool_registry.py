@@ -19,7 +19,7 @@ from hashlib import blake2b
 from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorError
 
 from rayrdma.actors.objects.directory.namespaces import running_actor_names
-from rayrdma.actors.objects.hosting.gateway import collect_failures
+from rayrdma.actors.objects.hosting.status_collection import collect_failures
 from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost
 from rayrdma.actors.objects.persistence.pool_replay import MAX_LISTED_NAMES, POOL_NAME_PREFIX, format_name_list
 from rayrdma.actors.objects.refs.actor_ref import find_global_actor, find_running_actor

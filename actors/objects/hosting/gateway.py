@@ -14,13 +14,12 @@ import runpy
 import secrets
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
 import msgspec
 import ray
-from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorError
 
 import rayrdma.version
 from rayrdma.actors.objects.client.blocking import LogClient
@@ -29,53 +28,39 @@ from rayrdma.actors.objects.code.importer import BundleImporter
 from rayrdma.actors.objects.code.upgrade_dry_run import dry_run_upgrade
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.ray_tasks import ray_method
+from rayrdma.actors.objects.hosting.status_collection import collect_status, query_replicas
 from rayrdma.actors.objects.node.errors import ActorStopped, DirectoryGone
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
-from rayrdma.actors.objects.node.port_check import probe_port
 from rayrdma.actors.objects.node.segments import MachineShares
-from rayrdma.actors.objects.node.transport import VERBS
 from rayrdma.actors.objects.persistence.ownership import check_storage_is_shared
-from rayrdma.actors.objects.refs.ray_actors import gateways_of
 from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.markers import has_uncommitted_death
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.replica.status import (
-    ALL_MEMBERS,
-    MAX_LISTED_LEADERS,
     NOT_PARTICIPATING,
     Failure,
     ReplicaStatus,
     Status,
-    local_failures,
-    tolerated_node_losses,
 )
+from rayrdma.actors.objects.replica.status_parts import local_failures
 from rayrdma.actors.objects.replica.supervisor import RESTART_JOB
-from rayrdma.actors.objects.replica.wal_writer import WAL_JOB
 from rayrdma.actors.objects.replica.watchdog import PoolWatchdog
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
-from rayrdma.actors.process.omega import is_process_dead
 from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.nodes import actors_of, addresses, draining, this_node_id
+from rayrdma.actors.ray_support.nodes import this_node_id
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import CodeUnavailable
 from rayrdma.transports.service import FrameHandler
 from rayrdma.transports.tcp import TcpServer
-from rayrdma.transports.verbs.here import RDMA_JOB
 from rayrdma.version import FORMAT, VERSION
 
 CALLS_GROUP, THREADS_PER_GROUP = "calls", 32
 """Ray's concurrency group for most queries, and its number of threads."""
 STATUS_GROUP = "overview"
 """Ray's concurrency group for `status`. It is separate because gateways query each other and could deadlock."""
-STATUS_RESPONSE_TIMEOUT_S = 1.0
-"""How long each of the other Ray actors, and each node's TCP port, has to respond while a status is collected."""
 CRASH_LOOP_WINDOW_S = 2.0
 """A process that restarts within this time of its previous start may have been killed by a call in the log."""
-LARGE_STATE_REPLICAS, LARGE_STATE_BYTES = 2, 1 << 26
-"""On a single node, only `LARGE_STATE_REPLICAS` replicas hold a state larger than `LARGE_STATE_BYTES`, to save RAM. Ray
-restarts a lost one.
-"""
 
 
 class Gateway:
@@ -251,96 +236,8 @@ class Gateway:
 
     @ray_method(concurrency_group=STATUS_GROUP)  # type: ignore[untyped-decorator]
     def status(self, members: str = "") -> Status:
-        """Return the actor's status, collected from those of its Ray actors that respond in time.
-
-        Args:
-            members: which of a pool's members to include: an actor id, `ALL_MEMBERS`, or empty for none.
-        """
-        log_directory, node_addresses = self._current_directory(), addresses()
-        responses = self._query_replicas(members)
-        replicas = [replica for reported in responses.values() for replica in reported or ()]
-        pids = {log_directory.membership.pid(process) or 0 for process in log_directory.membership.registered()}
-        pids -= {replica.pid for replica in replicas}
-        joined = tuple(sorted(pid for pid in pids if not is_process_dead(pid)))
-        reachable_memories = [
-            len(share.memories)
-            for share in log_directory.segments.shares
-            if not probe_port(share, STATUS_RESPONSE_TIMEOUT_S)
-        ]
-        usable_nodes = {share.machine for share in log_directory.segments.shares} & node_addresses.keys() - draining()
-        all_hosting = None not in responses.values() and all(
-            replica.process != NOT_PARTICIPATING for replica in replicas
-        )
-        has_leader = not self._spec.replicas or bool(joined) or any(replica.leads for replica in replicas)
-        failures = self._collect_failures({actor for actor, reported in responses.items() if reported is not None})
-        if log_directory.segments.transport != VERBS:  # after a fallback, a broken device no longer affects the actor
-            failures = tuple(failure for failure in failures if not failure.job.startswith(RDMA_JOB))
-        return Status(
-            name=self._name,
-            kind=self._spec.kind,
-            machines=tuple(
-                node_addresses.get(share.machine, "one that is lost") for share in log_directory.segments.shares
-            ),
-            memories=self._spec.memories,
-            silent=self._spec.memories - sum(reachable_memories),
-            applied=max((replica.applied for replica in replicas), default=0),
-            replicas={
-                actor: reported[0] if reported else None for actor, reported in responses.items() if reported != []
-            },
-            joined=joined,
-            leaders=max(
-                (replica.leaders[-MAX_LISTED_LEADERS:] for replica in replicas), key=lambda last: last[-1:], default=()
-            ),
-            storage="" if self._spec.storage is None else self._spec.storage.display_path,
-            moved=self._spec.moved or ("" if self._spec.storage is None else self._spec.storage.moved),
-            may_lose=tolerated_node_losses(reachable_memories, self._spec.memories),
-            lacks=self._describe_missing_nodes(len(usable_nodes)),
-            whole=all_hosting
-            and has_leader
-            and len(reachable_memories) == len(usable_nodes) == len(self._spec.machines)
-            and self._has_enough_replicas(replicas, log_directory)
-            and not any(replica.has_diverged for replica in replicas)
-            and not any(failure.job == WAL_JOB or failure.job.startswith(RDMA_JOB) for failure in failures),
-            failures=failures,
-            transport=log_directory.segments.transport,
-            transport_reason=log_directory.segments.shares[0].transport_reason or "the actor runs on one node",
-        )
-
-    def _collect_failures(self, responsive: Collection[str]) -> tuple[Failure, ...]:
-        """Return the background jobs that are failing in the named gateways and in the actor's memory actors."""
-        actors = [gateway for name, gateway in gateways_of(self._name).items() if name in responsive]
-        if self._spec.has_memory_actors:  # they run the TCP servers and a pool's watchdogs
-            actors += actors_of(self._name, r"/memory-\d+").values()
-        return collect_failures(actors)
-
-    def _describe_missing_nodes(self, usable_nodes: int) -> str:
-        """Describe the nodes that the actor still needs, given how many usable ones it has. Empty if it needs none."""
-        missing = len(self._spec.machines) - usable_nodes
-        if not missing:
-            return ""
-        if len(self._spec.machines) == 1 or not self._spec.replicas:
-            return "a node that is not lost or draining, but this actor cannot move to another node"
-        needs = self._spec.needs.words
-        return f"{missing} more node{'s' * (missing > 1)}{needs and f' with {needs}'} and enough free shared memory"
-
-    def _has_enough_replicas(self, replicas: list[ReplicaStatus], log_directory: LogDirectory) -> bool:
-        """Return whether the actor has enough replicas, on enough different nodes. A large state needs fewer."""
-        shares = log_directory.segments.shares
-        nodes_with_replica = sum(any(replica.process in range(*share.ids) for replica in replicas) for share in shares)
-        if nodes_with_replica < min(self._spec.replicas, len(shares)):
-            return False
-        large = not self._spec.has_memory_actors and any(replica.size > LARGE_STATE_BYTES // 2 for replica in replicas)
-        return len(replicas) >= (min(LARGE_STATE_REPLICAS, self._spec.replicas) if large else self._spec.replicas)
-
-    def _query_replicas(self, members: str = "") -> dict[str, list[ReplicaStatus] | None]:
-        """Return each gateway's result of `replicas`, by Ray actor name. None means that it did not respond in time."""
-        calls = {actor: gateway.replicas.remote(members) for actor, gateway in gateways_of(self._name).items()}
-        ray.wait(
-            list(calls.values()),
-            num_returns=len(calls),
-            timeout=STATUS_RESPONSE_TIMEOUT_S * (5 if members == ALL_MEMBERS and self._spec.is_pool else 1),
-        )
-        return {actor: _response_if_ready(call) for actor, call in calls.items()}
+        """Return the actor's status. `collect_status` describes the argument."""
+        return collect_status(self._name, self._spec, self._current_directory(), members)
 
     @ray_method(concurrency_group=STATUS_GROUP)  # type: ignore[untyped-decorator]
     def expect_replica(self) -> None:
@@ -357,7 +254,7 @@ class Gateway:
             return
         if all(
             reported and reported[0].process == NOT_PARTICIPATING and not reported[0].restarting
-            for reported in self._query_replicas().values()
+            for reported in query_replicas(self._name, self._spec).values()
         ):
             raise CodeUnavailable(self._exclusion_reason)
 
@@ -378,21 +275,6 @@ class Gateway:
 def reject_memory_access(part: int, process: int) -> FrameHandler:
     """Raise LookupError, because the TCP server of a single-node actor relays calls but serves no memories."""
     raise LookupError(part)
-
-
-def collect_failures(actors: Iterable[Any]) -> tuple[Failure, ...]:
-    """Return the background jobs that are failing in these Ray actors, skipping those that do not respond."""
-    calls = [actor.failures.options(max_task_retries=0).remote() for actor in actors]
-    ray.wait(calls, num_returns=len(calls), timeout=STATUS_RESPONSE_TIMEOUT_S)
-    return tuple(failure for call in calls for failure in _response_if_ready(call) or ())
-
-
-def _response_if_ready(call: ray.ObjectRef) -> list[Any] | None:
-    """Return a Ray actor's response, or None if there is none, as while the actor restarts."""
-    try:
-        return ray.get(call, timeout=0)  # type: ignore[no-any-return]
-    except (RayActorError, ActorUnschedulableError, GetTimeoutError):
-        return None
 
 
 GATEWAY_RAY_OPTIONS: dict[str, Any] = {

@@ -31,12 +31,14 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.scheduler import NEVER, Job
 from rayrdma.actors.objects.hosting.activity import ActivityMonitor
-from rayrdma.actors.objects.hosting.gateway import GATEWAY_RAY_OPTIONS, LARGE_STATE_BYTES, LARGE_STATE_REPLICAS, Gateway
+from rayrdma.actors.objects.hosting.gateway import GATEWAY_RAY_OPTIONS, Gateway
+from rayrdma.actors.objects.hosting.metrics import StatusMetrics
 from rayrdma.actors.objects.hosting.placement import MemoryPlacement
 from rayrdma.actors.objects.hosting.replica_actor import assign_replicas, release_free_heap, start_replica_actors
 from rayrdma.actors.objects.hosting.reservation import replica_resources
 from rayrdma.actors.objects.hosting.spec_store import SpecKey, delete_spec, load_spec
 from rayrdma.actors.objects.hosting.spreading import MIN_SPREAD_NODES, SPREAD_CHECK_INTERVAL_S, SpreadPlanner
+from rayrdma.actors.objects.hosting.status_collection import LARGE_STATE_BYTES, LARGE_STATE_REPLICAS
 from rayrdma.actors.objects.hosting.ttl import CREATION_GRACE_S, TTL_RETRY_DELAY_S, check_ttl
 from rayrdma.actors.objects.node.errors import (
     ActorStopped,
@@ -51,7 +53,7 @@ from rayrdma.actors.objects.persistence.ownership import begin_epoch, end_epoch,
 from rayrdma.actors.objects.persistence.storage_config import publish_takeover
 from rayrdma.actors.objects.refs.ray_actors import gateways_of, stop_helper_actors
 from rayrdma.actors.objects.replica.directory_protocol import Directory
-from rayrdma.actors.objects.replica.status import NOT_PARTICIPATING, Status, StatusMetrics
+from rayrdma.actors.objects.replica.status import NOT_PARTICIPATING, Status
 from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
 from rayrdma.actors.objects.spec.actor_spec import (
     ActorSpec,

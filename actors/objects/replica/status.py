@@ -1,53 +1,21 @@
-"""The status of a replicated actor: the data that `rayrdma status` prints, and the metrics for Ray's dashboard.
-
-The status classes are immutable snapshots. The functions that build them run without the replica's lock, which a slow
-method may hold, so they copy each collection before they iterate over it.
-"""
+"""The status of a replicated actor: the immutable data that ``status()`` returns and `rayrdma status` prints."""
 
 from __future__ import annotations
 
-import collections
-import inspect
-import os
-import sys
-import time
-from collections.abc import Callable, Sequence
-from inspect import unwrap
-from itertools import pairwise
-from pathlib import Path
-from threading import Thread
-from traceback import walk_stack
-from types import FrameType
+from collections.abc import Sequence
 
 import msgspec
 from msgspec.structs import replace
-from ray.util.metrics import Counter, Gauge
 
-from rayrdma.actors.objects.common import background_failures
 from rayrdma.model.quorums import majority
-from rayrdma.replication.consensus.state import ReplicaState
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.event_loop.tasks import STEP_CODE
-from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.outbox import MAX_RECENT_FAILURES, Outbox
-from rayrdma.replication.state_machine.outbox_records import Receiver
 from rayrdma.replication.state_machine.outcomes import call_name
 
-REPLICATION_SOURCE = Path(inspect.getfile(ActorMachine)).parents[1]
-"""The source directory of `rayrdma.replication`."""
 NOT_PARTICIPATING = -1
 """The process id that is reported for a replica that is not participating in the log."""
-MAX_LISTED_RECEIVERS = 10
-"""The maximum number of message receivers that a status lists."""
 MAX_LISTED_LEADERS = 5
 """The maximum number of leader changes that the status of an actor lists."""
-FAILOVER_WINDOW_S = 15 * 60
 ALL_MEMBERS = "all"
 """Passed instead of one member's actor id to request the status of every member of a pool."""
-DeliveryErrorLookup = Callable[[str, Receiver], str]
-"""A function that returns why a sender's messages to a receiver are delayed, or an empty string if nothing failed."""
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -65,11 +33,6 @@ class Failure(msgspec.Struct, frozen=True):
     cause: str
     pid: int
     member: str = ""
-
-
-def local_failures(actor_id: str, member: str = "") -> list[Failure]:
-    """Return the background jobs of an actor that are failing in this process."""
-    return [Failure(job, cause, os.getpid(), member) for job, cause in background_failures.failures(actor_id).items()]
 
 
 class MailStatus(msgspec.Struct, frozen=True):
@@ -106,16 +69,6 @@ class TaskStatus(msgspec.Struct, frozen=True):
     background: dict[str, int] = {}
     failed: int = 0
     failures: list[str] = []
-
-
-def task_status(machine: object) -> TaskStatus:
-    """Return the status of a state machine's event loop. The caller need not hold the replica's lock."""
-    if not isinstance(machine, CoroutineMachine) or (scheduler := machine.scheduler) is None:
-        return TaskStatus()
-    calls = [*scheduler.calls.values()]
-    background = {family[0] for family in scheduler.roots().values()}.difference(calls)
-    counts = (dict(sorted(collections.Counter(task.label for task in tasks).items())) for tasks in (calls, background))
-    return TaskStatus(next(counts), next(counts), scheduler.table.failed, scheduler.table.failures)
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
@@ -343,128 +296,3 @@ def tolerated_node_losses(responding: Sequence[int], memories: int) -> int:
     """
     ascending = sorted(responding)
     return sum(sum(ascending[:kept]) >= majority(memories) for kept in range(1, len(ascending) + 1)) - 1
-
-
-def outbox_status(outboxes: dict[str, Outbox], delivery_error: DeliveryErrorLookup) -> MailStatus:
-    """Return the combined status of some outboxes, which are keyed by the actor id of their sender."""
-    due: collections.Counter[str] = collections.Counter()
-    errors: dict[str, str] = {}
-    timers, failed, failures = 0, 0, list[str]()
-    for sender, outbox in outboxes.copy().items():
-        timers, failed = timers + len(outbox.timers), failed + outbox.failed
-        failures += outbox.failures
-        for receiver, messages in outbox.due.copy().items():
-            name = receiver.name or "self"
-            due[name] += len(messages)
-            errors[name] = errors.get(name) or delivery_error(sender, receiver)
-    waiting = [(name, count, errors[name]) for name, count in due.most_common(MAX_LISTED_RECEIVERS)]
-    return MailStatus(due.total(), timers, waiting, failed, [*dict.fromkeys(failures)][-MAX_RECENT_FAILURES:])
-
-
-def pool_status(pool: Pool, members: str, delivery_error: DeliveryErrorLookup) -> PoolStatus:
-    """Return the status of a pool's members.
-
-    Args:
-        members: which members to describe in detail: one actor id, `ALL_MEMBERS`, or an empty string for none.
-    """
-    records = pool.records.copy()
-    moved = {departure.name: departure.why for departure in pool.moved.copy().values()}
-    for record in records.values():
-        if record.leaves:
-            moved[record.name] = f"{record.leaves}; {record.trouble or 'it is being moved'}"
-    selected = records.values() if members == ALL_MEMBERS else [records[members]] if members in records else []
-    outboxes, no_messages = pool.outboxes.copy(), MailStatus()
-    statuses = [
-        MemberStatus(
-            member.name,
-            member.kind,
-            member.size,
-            member.state_bytes,
-            outbox_status({member.origin: outboxes[member.origin]}, delivery_error)
-            if member.origin in outboxes
-            else no_messages,
-        )
-        for member in selected
-    ]
-    return PoolStatus(dict(collections.Counter(record.kind for record in records.values())), moved, statuses)
-
-
-def describe_running_method(thread: Thread) -> str:
-    """Return a message that names the actor's running method and its current line, or an empty string if none runs.
-
-    The stack of ``thread`` is searched first, and then those of the other threads.
-    """
-    frames = sys._current_frames()
-    runners = unwrap(ActorMachine.execute).__code__, Scheduler.call_sync.__code__, STEP_CODE
-    for ident in sorted(frames, key=lambda ident: ident != thread.ident):
-        stack = list(walk_stack(frames[ident]))
-        # A thread that is installing a snapshot is only catching up, so do not report it as a slow method.
-        if any(frame.f_code is ReplicaState.install.__code__ for frame, _ in stack):
-            continue
-        for (frame, line), (caller, _) in pairwise(stack):
-            if caller.f_code in runners and not _is_replication_code(frame):
-                return f"all calls wait for {frame.f_code.co_qualname}, at {frame.f_code.co_filename}:{line}"
-    return ""
-
-
-def _is_replication_code(frame: FrameType) -> bool:
-    """Return whether a frame runs rayrdma's replication package, as opposed to a method of the actor."""
-    return Path(frame.f_code.co_filename).is_relative_to(REPLICATION_SOURCE)
-
-
-def recent_failovers(status: Status, now: float) -> int:
-    """Return the most leader changes that one replica has seen lately. Unlike a counter, this outlives the manager."""
-    histories = (replica.leaders for replica in status.replicas.values() if replica)
-    return max((sum(at > now - FAILOVER_WINDOW_S for at, _ in leaders) for leaders in histories), default=0)
-
-
-class StatusMetrics:
-    """The Ray metrics that export an actor's status to Ray's dashboard and to Prometheus."""
-
-    def __init__(self) -> None:
-        tags = ("object", "replica")
-        self._applied = Gauge("rayrdma_applied_slots", "The last log slot that a replica has applied.", tags)
-        self._lag = Gauge("rayrdma_lag_slots", "Log slots by which a replica trails the most advanced one.", tags)
-        self._ring = Gauge("rayrdma_ring_used", "Fraction of the log's ring buffer in use, from 0 to 1.", tags)
-        self._failovers = Counter("rayrdma_fail_overs", "Number of leader changes.", ("object",))
-        self._recent_failovers = Gauge("rayrdma_recent_fail_overs", "Leader changes in 15 minutes.", ("object",))
-        self._unstored = Gauge("rayrdma_unstored_calls", "Calls executed but not yet stored.", ("object",))
-        self._due = Gauge("rayrdma_due_messages", "Messages that are due but not yet delivered.", ("object",))
-        self._may_lose = Gauge("rayrdma_may_lose_machines", "Nodes that an actor can afford to lose.", ("object",))
-        self._pooled_actors = Gauge("rayrdma_objects", "Actors of one class in a pool.", ("object", "kind"))
-        self._moved = Gauge("rayrdma_moved_objects", "Actors that were moved out of a pool.", ("object",))
-        self._failing = Gauge("rayrdma_failing_jobs", "Background jobs of an actor that are failing.", ("object",))
-        self._nondeterministic = Gauge(
-            "rayrdma_nondeterministic_methods", "1 for each method that replicas cannot replay.", ("object", "method")
-        )
-        self._reported_methods: dict[str, int] = {}
-        self._counts_by_class: dict[str, int] = {}
-        self._last_leader_change_at = 0.0
-
-    def update(self, status: Status) -> None:
-        """Update the metrics from a status. Each leader change is counted only once."""
-        for name, replica in status.replicas.items():
-            if replica is not None:
-                tags = {"object": status.name, "replica": name}
-                self._applied.set(replica.applied, tags)
-                self._lag.set(status.applied - replica.applied, tags)
-                self._ring.set(replica.ring, tags)
-        self._may_lose.set(status.may_lose, {"object": status.name})
-        self._failing.set(len(status.failures), {"object": status.name})
-        self._due.set(status.messages.due, {"object": status.name})
-        if (objects := status.objects) is not None:
-            for kind, count in (dict.fromkeys(self._counts_by_class, 0) | objects.kinds).items():
-                self._pooled_actors.set(count, {"object": status.name, "kind": kind})
-            self._moved.set(len(objects.moved), {"object": status.name})
-            self._counts_by_class = objects.kinds
-        methods = dict.fromkeys(status.nondeterministic, 1) or {"none": 0}  # so that the metric always exists
-        for method, value in (dict.fromkeys(self._reported_methods, 0) | methods).items():
-            self._nondeterministic.set(value, {"object": status.name, "method": method})
-        self._reported_methods = methods
-        if status.storage:
-            self._unstored.set(status.unstored, {"object": status.name})
-        self._recent_failovers.set(recent_failovers(status, time.time()), {"object": status.name})
-        for changed_at, _ in status.leaders:
-            if changed_at > self._last_leader_change_at:
-                self._failovers.inc(1, {"object": status.name})
-                self._last_leader_change_at = changed_at

@@ -14,12 +14,9 @@ import weakref
 from typing import NamedTuple
 
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.replica.status import (
-    ALL_MEMBERS,
-    NOT_PARTICIPATING,
+from rayrdma.actors.objects.replica.status import ALL_MEMBERS, NOT_PARTICIPATING, Failure, ReplicaStatus
+from rayrdma.actors.objects.replica.status_parts import (
     DeliveryErrorLookup,
-    Failure,
-    ReplicaStatus,
     describe_running_method,
     local_failures,
     outbox_status,

@@ -3,7 +3,7 @@
 import pytest
 
 import rayrdma
-from rayrdma.actors.objects.hosting import gateway
+from rayrdma.actors.objects.hosting import status_collection
 from rayrdma.actors.objects.replica.status import Failure
 from rayrdma.actors.objects.spec.actor_spec import VerbsUnavailable
 from rayrdma.testing import SimulatedCluster
@@ -32,6 +32,8 @@ def test_a_running_actor_with_another_transport_gives_a_warning(caplog):
 def test_a_broken_device_does_not_degrade_an_actor_that_does_not_use_it(monkeypatch):
     with SimulatedCluster() as cluster:
         box = rayrdma.replicated()(Box).remote()
-        monkeypatch.setattr(gateway, "collect_failures", lambda actors: (Failure("RDMA device", "it is down", 1, ""),))
+        monkeypatch.setattr(
+            status_collection, "collect_failures", lambda actors: (Failure("RDMA device", "it is down", 1, ""),)
+        )
         cluster.advance(5)
         assert (box.status().whole, box.status().failures) == (True, ())

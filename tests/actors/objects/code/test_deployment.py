@@ -300,7 +300,8 @@ def test_callers_are_told_of_other_code_only_if_nobody_else_can_answer(monkeypat
     gateway = Gateway.__new__(Gateway)
     gateway._exclusion_reason = "another version"
     out = ReplicaStatus(NOT_PARTICIPATING, 1, False, 0, 0.0, (), gateway._exclusion_reason)
-    monkeypatch.setattr(gateway, "_query_replicas", lambda: {"payments": [out]})
+    gateway._name, gateway._spec = "payments", None
+    monkeypatch.setattr(f"{Gateway.__module__}.query_replicas", lambda name, spec: {"payments": [out]})
     # a process that has joined the object
     gateway._log_directory = SimpleNamespace(membership=SimpleNamespace(alive=lambda: iter([0])))
     gateway.expect_replica()

@@ -5,7 +5,8 @@ import signal
 import time
 
 import rayrdma
-from rayrdma.actors.objects.replica.status import FAILOVER_WINDOW_S, MAX_LISTED_LEADERS, recent_failovers
+from rayrdma.actors.objects.hosting.metrics import FAILOVER_WINDOW_S, recent_failovers
+from rayrdma.actors.objects.replica.status import MAX_LISTED_LEADERS
 
 
 class Tally:
