@@ -17,28 +17,32 @@ them from creating Ray actors during the shutdown.
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from itertools import islice
 
 import ray
-from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.scheduler import NEVER, Job
 from rayrdma.actors.objects.hosting.activity import ActivityMonitor
 from rayrdma.actors.objects.hosting.gateway import GATEWAY_RAY_OPTIONS, Gateway
-from rayrdma.actors.objects.hosting.metrics import StatusMetrics
+from rayrdma.actors.objects.hosting.health import (
+    HEALTH_CHECK_INTERVAL_S,
+    SIZE_CHECK_INTERVAL_S,
+    HealthChecks,
+    rebalance_replicas,
+    scale_replicas_to_state,
+)
+from rayrdma.actors.objects.hosting.manager_jobs import ManagerJobs, is_orphaned
 from rayrdma.actors.objects.hosting.placement import MemoryPlacement
 from rayrdma.actors.objects.hosting.replica_actor import assign_replicas, release_free_heap, start_replica_actors
 from rayrdma.actors.objects.hosting.reservation import replica_resources
+from rayrdma.actors.objects.hosting.spare_nodes import SpareNodes
 from rayrdma.actors.objects.hosting.spec_store import SpecKey, delete_spec, load_spec
 from rayrdma.actors.objects.hosting.spreading import MIN_SPREAD_NODES, SPREAD_CHECK_INTERVAL_S, SpreadPlanner
-from rayrdma.actors.objects.hosting.status_collection import LARGE_STATE_BYTES, LARGE_STATE_REPLICAS
 from rayrdma.actors.objects.hosting.ttl import CREATION_GRACE_S, TTL_RETRY_DELAY_S, check_ttl
 from rayrdma.actors.objects.node.errors import (
     ActorStopped,
@@ -51,9 +55,9 @@ from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShare
 from rayrdma.actors.objects.persistence.ownership import begin_epoch, end_epoch, write_first_heartbeat
 from rayrdma.actors.objects.persistence.storage_config import publish_takeover
-from rayrdma.actors.objects.refs.ray_actors import gateways_of, stop_helper_actors
+from rayrdma.actors.objects.refs.ray_actors import stop_helper_actors
 from rayrdma.actors.objects.replica.directory_protocol import Directory
-from rayrdma.actors.objects.replica.status import NOT_PARTICIPATING, Status
+from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
 from rayrdma.actors.objects.spec.actor_spec import (
     ActorSpec,
@@ -62,10 +66,8 @@ from rayrdma.actors.objects.spec.actor_spec import (
     OwnedElsewhere,
     VerbsUnavailable,
 )
-from rayrdma.actors.process.omega import is_process_dead
 from rayrdma.actors.ray_support.autoscaler import NodeRequest
 from rayrdma.actors.ray_support.nodes import (
-    NAMESPACE,
     actors_of,
     addresses,
     draining,
@@ -78,14 +80,9 @@ from rayrdma.actors.ray_support.spread_record import forget_spread, record_sprea
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.quorums import majority
 from rayrdma.replication.consensus.entries import MemorySet
-from rayrdma.steady_clock import monotonic
 from rayrdma.storage.journal import Moved
 from rayrdma.transports.shm import NoRoom
 
-HEALTH_CHECK_INTERVAL_S, IDLE_HEALTH_CHECK_INTERVAL_S = 5.0, 30.0
-"""The interval between health checks, and the longer one that applies while the actor is healthy and idle."""
-SIZE_CHECK_INTERVAL_S = 0.5
-"""The interval between checks of the state's size. It is short because a state may grow by 100 MB a second."""
 REFUSAL_LINGER_S = 5.0
 """How long a manager that could not create its actor keeps the name after it has reported the error."""
 MANAGER_RESTART_JOB, SHUTDOWN_JOB = "manager restart", "shutdown"
@@ -107,15 +104,15 @@ class ActorManager(Gateway):
         if spec.may_spread and was_restarted():
             spec = replace(spec, machines=spread_nodes(spec.birth) or spec.machines)
         super().__init__(name, spec, LogDirectory(spec.shared_memory_name(name, this_node_id())), directory)
-        self._restarted, self._has_epoch = was_restarted(), False
-        self._stopped, self._replica_lock, self._creation_lock = False, threading.Lock(), threading.Lock()
-        # The nodes on which installing the actor's runtime_env has been requested.
-        self._prepared_nodes: set[str] = set()
+        self._restarted = was_restarted()
+        self._has_epoch = False
+        self._jobs = ManagerJobs(lambda: self._spec.origin, lambda: self._log_directory.removed)
+        self._replica_lock = threading.Lock()
         if not self._restarted:
             self._create()
         # Retry in the background, because Ray never restarts a Ray actor whose constructor raised.
         elif self._try_restart() != NEVER:
-            self._start_job("retry of the manager's restart", self._try_restart, RESTART_DELAY_S, RESTART_DELAY_S)
+            self._jobs.start("retry of the manager's restart", self._try_restart, RESTART_DELAY_S, RESTART_DELAY_S)
 
     def _create(self) -> None:
         """Create the actor, or restore it from storage.
@@ -211,42 +208,36 @@ class ActorManager(Gateway):
         """Start the background jobs that monitor and repair the actor."""
         # The latest memory set whose nodes have been given replicas.
         self._staffed_memories = self._placement and self._placement.memories
-        self._activity = self._activity_monitor()
-        self._metrics: StatusMetrics | None = None
-        self._last_status: Status | None = None
-        self._status_due_at, self._node_request = 0.0, NodeRequest(self._spec.needs)
-        self._plan_health_check()
-        self._start_job("monitoring", self._monitor, SIZE_CHECK_INTERVAL_S, SIZE_CHECK_INTERVAL_S)
+        self._node_request = NodeRequest(self._spec.needs)
+        self._spare_nodes = SpareNodes()
+        self._health = HealthChecks(
+            self._jobs,
+            self._activity_monitor(),
+            fetch_status=self.status,
+            adjust_replicas=self._adjust_replicas,
+            state_bytes=lambda: 0 if (replica := self._replica) is None else replica.size,
+        )
+        self._jobs.start("monitoring", self._monitor, SIZE_CHECK_INTERVAL_S, SIZE_CHECK_INTERVAL_S)
         if self._placement is not None:
-            self._start_job(
+            self._jobs.start(
                 "node replacement", partial(self._repair_placement, self._placement), HEALTH_CHECK_INTERVAL_S
             )
         elif self._spec.may_spread:
             spread = partial(self._spread, SpreadPlanner(self._name, self._spec))
-            self._start_job("spreading to more nodes", spread, SPREAD_CHECK_INTERVAL_S, SPREAD_CHECK_INTERVAL_S)
+            self._jobs.start("spreading to more nodes", spread, SPREAD_CHECK_INTERVAL_S, SPREAD_CHECK_INTERVAL_S)
         if self._spec.ttl:
             step = partial(check_ttl, self._spec.ttl, self._client, self._stop_and_exit)
             delay_s = 0 if self._placement is None or self._restarted else CREATION_GRACE_S
-            self._start_job("ttl check", step, TTL_RETRY_DELAY_S, delay_s)
+            self._jobs.start("ttl check", step, TTL_RETRY_DELAY_S, delay_s)
         if self._spec.is_pool:
             directory_name = self._log_directory.path.name
             self._directory.start_pool_controller(
                 self._name, self._spec, directory_name, self._stop_and_exit, self._activity_monitor().is_active
             )
 
-    def _start_job(self, name: str, step: Callable[[], float | None], interval_s: float, delay_s: float = 0) -> None:
-        """Run a `Job` after a delay, and repeat it until the actor stops."""
-
-        def run() -> float | None:
-            with self._unless_ended():
-                return NEVER if self._stopped else step()
-            return None
-
-        Job(self._spec.origin, name, run, interval_s).run_in(delay_s)
-
     def _current_directory(self) -> LogDirectory:
         # The manager records each placement in its directory, even on a node that has no share.
-        if self._stopped:
+        if self._jobs.stopped:
             raise ActorStopped
         return self._log_directory.reload()
 
@@ -257,27 +248,11 @@ class ActorManager(Gateway):
             self._clean_up_and_exit(self._release_resources, REFUSAL_LINGER_S)
         return super()._check_lookup()
 
-    @contextlib.contextmanager
-    def _attempt(self, job: str) -> Iterator[None]:
-        """Run one attempt of a background job, and report its error unless the actor or Ray on this node has ended."""
-        with background_failures.attempt(self._spec.origin, job), self._unless_ended():
-            yield
-
-    @contextlib.contextmanager
-    def _unless_ended(self) -> Iterator[None]:
-        try:
-            yield
-        except Exception as error:
-            # A removed shared-memory directory is no failure of this job: `_monitor` and `_repair_placement` handle it.
-            is_removed = isinstance(error, FileNotFoundError | DirectoryGone) and self._log_directory.removed
-            if not (self._stopped or is_removed or _is_orphaned()):
-                raise
-
     def _create_memories(self) -> None:
         """Create the log's memories, on this node or on several. After a restart, find the existing ones."""
         name, spec, log_directory = self._name, self._spec, self._log_directory
         self._placement = (
-            MemoryPlacement(name, spec, not self._restarted, self._creating) if spec.has_memory_actors else None
+            MemoryPlacement(name, spec, not self._restarted, self._jobs.creating) if spec.has_memory_actors else None
         )
         if self._placement is None and self._restarted:
             # The manager has restarted, so the memories must exist. Raise if they are lost, because recreating them
@@ -319,101 +294,43 @@ class ActorManager(Gateway):
             share.host: share.machine for share in self._log_directory.segments.shares if share.machine in usable_nodes
         }
         self._replica_assignment = assign_replicas(self._name, self._spec, nodes, this_node_id())
-        with self._creating():
+        with self._jobs.creating():
             start_replica_actors(self._name, self._replica_assignment, self._directory, **replica_resources(self._spec))
-
-    @contextlib.contextmanager
-    def _creating(self) -> Iterator[None]:
-        """Allow creating Ray actors, or raise ActorStopped once the shutdown has begun, which would miss them."""
-        with self._creation_lock:
-            if self._stopped:
-                raise ActorStopped
-            yield
 
     def _monitor(self) -> None:
         """Release the actor if it is lost. Check its health if a check is due, or if the state has become large."""
-        with self._attempt("shared memory check"):
+        with self._jobs.attempt("shared memory check"):
             if self._is_lost():
                 return self._release_lost_actor()
-        if monotonic() >= self._check_due_at or (self._is_large() and not self._was_large):
-            self._check_health()
-            self._plan_health_check()
+        if self._health.is_due():
+            self._try_start_own_replica()
+            self._health.check()
 
-    def _plan_health_check(self) -> None:
-        self._check_due_at, self._was_large = monotonic() + HEALTH_CHECK_INTERVAL_S, self._is_large()
-
-    def _is_large(self) -> bool:
-        # The 25% margin gives the followers time to see a size above `LARGE_STATE_BYTES` too.
-        return (replica := self._replica) is not None and replica.size > 1.25 * LARGE_STATE_BYTES
-
-    def _check_health(self) -> None:
-        """Fetch the status unless the actor is healthy and idle, adjust the replicas, and export the metrics."""
-        self._try_start_own_replica()
-        with self._attempt("health check"):
-            is_healthy = (status := self._last_status) is not None and status.whole and not status.failures
-            if self._activity.is_active() or not is_healthy or monotonic() > self._status_due_at:
-                self._status_due_at = 0.0  # if this check fails, the next round repeats it
-                self._last_status = status = self.status()
-                if self._placement is None:
-                    self._scale_replicas_to_state(status)
-                else:
-                    self._rebalance_replicas(status)
-                self._status_due_at = monotonic() + IDLE_HEALTH_CHECK_INTERVAL_S
-        if self._last_status is not None:
-            with self._attempt("metrics export"):
-                self._metrics = self._metrics or StatusMetrics()
-                # Export even an unchanged status, because Ray may drop a gauge that is not set.
-                self._metrics.update(self._last_status)
+    def _adjust_replicas(self, status: Status) -> None:
+        if self._placement is None:
+            scale_replicas_to_state(self._name, status)
+        else:
+            planned = self._replica_assignment.keys()
+            rebalance_replicas(self._name, status, planned, has_own_replica=self._replica is not None)
 
     def _try_start_own_replica(self) -> None:
         # An existing replica restarts itself, and reports its failures under the same job name.
         if self._replica is None:
-            with self._attempt(RESTART_JOB), self._log_directory.explain_errors():
+            with self._jobs.attempt(RESTART_JOB), self._log_directory.explain_errors():
                 self._start_own_replica()
 
     def _activity_monitor(self) -> ActivityMonitor:
         return ActivityMonitor(lambda: None if (replica := self._replica) is None else replica.change_token)
 
-    def _scale_replicas_to_state(self, status: Status) -> None:
-        """Adjust the number of replicas of a single-node actor to the size of its state.
-
-        A large state keeps only the `LARGE_STATE_REPLICAS` replicas that an immediate failover needs. The others return
-        once the state has shrunk.
-        """
-        running = {
-            name: replica
-            for name, replica in status.replicas.items()
-            if replica and replica.process != NOT_PARTICIPATING
-        }
-        hosts = {name: host for name, host in gateways_of(self._name).items() if name != self._name}
-        if status.size > LARGE_STATE_BYTES and len(running) > LARGE_STATE_REPLICAS:
-            *_, last = (name for name in hosts if name in running and not running[name].leads)
-            hosts[last].hold.remote(False)
-        elif status.size < LARGE_STATE_BYTES // 2:
-            for name in sorted(hosts.keys() - status.replicas.keys()):
-                hosts[name].hold.remote(True)
-
-    def _rebalance_replicas(self, status: Status) -> None:
-        """Adjust the replicas of a multi-node actor after Ray has restarted the manager on another node.
-
-        The manager's replica makes one replica on its new node redundant, so that one is removed. Planned replicas that
-        are missing are started.
-        """
-        holding = {name for name, replica in status.replicas.items() if replica and name != self._name}
-        redundant = holding - self._replica_assignment.keys() if self._replica is not None and status.whole else set()
-        for name in sorted(redundant | self._replica_assignment.keys() - status.replicas.keys()):
-            with contextlib.suppress(ValueError):  # the Ray actor does not exist if its node is lost
-                ray.get_actor(name, namespace=NAMESPACE).hold.remote(name not in redundant)
-
     def _repair_placement(self, placement: MemoryPlacement) -> None:
         """Run one round of repairs after lost or draining nodes: move the log, or give the actor up as lost."""
-        # Ray's exit on this node also removes the directory. Reading this flag before `_is_orphaned` ensures that such
+        # Ray's exit on this node also removes the directory. Reading this flag before `is_orphaned` ensures that such
         # a removal is not mistaken for an emptied /dev/shm.
         removed = self._log_directory.removed
-        if _is_orphaned():
+        if is_orphaned():
             return
         placement.find_emptied()
-        if self._stopped:  # the memories may be missing only because the actor was stopped
+        if self._jobs.stopped:  # the memories may be missing only because the actor was stopped
             return
         if placement.live_memory_count() < majority(self._spec.memories):
             if not removed:
@@ -433,8 +350,8 @@ class ActorManager(Gateway):
                 self._exit(restart=True)  # Ray restarts the manager on a node that is not draining
         elif draining_nodes:
             self._start_replica_actors()  # a replica on a remaining node has to commit the move
-        self._prepare_spare_node(placement)
-        with self._attempt("request to the autoscaler"):
+        self._spare_nodes.prepare_one(placement)
+        with self._jobs.attempt("request to the autoscaler"):
             self._node_request.update(len(self._spec.machines), placement.usable_nodes())
         placement.repair(self._client())
         # Start replicas on the new nodes if the log has moved, or if the previous round failed to start them.
@@ -448,28 +365,20 @@ class ActorManager(Gateway):
         """Start to spread a single-node actor if there are enough nodes. Otherwise ask the autoscaler for them."""
         # Spreading restarts the leader, whose state may be the only correct one while the actor is not healthy.
         if (nodes := planner.plan()) and self.status().whole:
-            with self._creating():
+            with self._jobs.creating():
                 record_spread(self._spec.birth, nodes)
             self._exit(restart=True)
         else:
             self._node_request.update(MIN_SPREAD_NODES * planner.is_possible, nodes or [this_node_id()])
 
-    def _prepare_spare_node(self, placement: MemoryPlacement) -> None:
-        """Have Ray install the actor's runtime_env on a spare node now. During a move, that could take minutes."""
-        if ray.get_runtime_context().runtime_env.keys() & {"pip", "uv", "conda"}:
-            for node in set(islice(placement.spare_nodes(), 1)) - self._prepared_nodes:
-                self._prepared_nodes.add(node)
-                strategy = NodeAffinitySchedulingStrategy(node, soft=False)
-                ray.remote(num_cpus=0, scheduling_strategy=strategy)(lambda: None).remote()
-
     def _is_lost(self) -> bool:
         """Return whether another cluster has taken the actor over, or its memories were removed from /dev/shm."""
-        return (self._has_lost_memories() and not _is_orphaned()) or self._log_directory.taken_over
+        return (self._has_lost_memories() and not is_orphaned()) or self._log_directory.taken_over
 
     def _release_lost_actor(self) -> None:
         """Stop a lost actor's processes and free its name. Its storage stays, so the next caller can restore it."""
         # If Ray has restarted the manager elsewhere, the node itself was lost.
-        if not self._stopped and self._has_lost_memories() and this_node_id() == self._spec.machines[0]:
+        if not self._jobs.stopped and self._has_lost_memories() and this_node_id() == self._spec.machines[0]:
             outcome = "its state is lost" if self._spec.storage is None else "its next caller restores it from storage"
             logger.error(
                 "%s of %r was removed, so %s. If systemd removes it at logout, set RemoveIPC=no in logind.conf.",
@@ -482,10 +391,10 @@ class ActorManager(Gateway):
 
     def _release_resources(self) -> None:
         """Stop the actor's other Ray actors and remove its memories. `ActorRef.stop` calls this method by name."""
-        self._stopped = True
+        self._jobs.stopped = True
         if not self._log_directory.removed and self._log_directory.taken_over:
             publish_takeover(self._spec.birth)
-        with self._creation_lock:
+        with self._jobs.creation_lock:
             stop_helper_actors(self._name)
         self._log_directory.remove()
         delete_spec(self._spec)
@@ -507,7 +416,7 @@ class ActorManager(Gateway):
                 raise
             return NEVER
 
-        self._stopped = True
+        self._jobs.stopped = True
         Job(self._spec.origin, SHUTDOWN_JOB, clean_up, RESTART_DELAY_S).run_in(delay_s)
 
     def _report_shutdown(self, error: Exception) -> ManagerUnavailable:
@@ -538,18 +447,13 @@ class ActorManager(Gateway):
         """
         if self._lookup_error is not None and self._spec.storage is not None and not self._has_epoch:
             raise self._lookup_error
-        self._stopped = True
+        self._jobs.stopped = True
         try:
             self._delete()
         except Exception as error:
             refusal = self._report_shutdown(error)
             self._stop_and_exit()
             raise refusal from None
-
-
-def _is_orphaned() -> bool:
-    """Return whether Ray has ended on this node. A manager that outlives it must not interfere with its successor."""
-    return is_process_dead(raylet())
 
 
 ObjectManagerActor = actor_class_by_name(

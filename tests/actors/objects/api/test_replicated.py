@@ -26,7 +26,7 @@ import rayrdma
 from rayrdma.actors.objects.api.decorator import Handle
 from rayrdma.actors.objects.client.placement_dialers import RemoteDialer
 from rayrdma.actors.objects.direct import handle_queue
-from rayrdma.actors.objects.hosting import manager_actor
+from rayrdma.actors.objects.hosting import health
 from rayrdma.actors.objects.refs.ray_actors import gateways_of
 from rayrdma.actors.objects.replica.status import ReplicaStatus, tolerated_node_losses
 from rayrdma.cli import main
@@ -344,9 +344,9 @@ def test_two_replicas_hold_a_large_state(
         for name, size in zip(names, sizes, strict=True)
         if size
     }
-    monkeypatch.setattr(manager_actor, "gateways_of", lambda name: hosts)
+    monkeypatch.setattr(health, "gateways_of", lambda name: hosts)
     status: Any = SimpleNamespace(replicas=replicas, size=sizes[0])
-    manager_actor.ActorManager._scale_replicas_to_state(SimpleNamespace(_name="tally"), status)  # type: ignore[arg-type]
+    health.scale_replicas_to_state("tally", status)
     assert asked == told
 
 
