@@ -6,7 +6,7 @@ import pytest
 
 from rayrdma.actors.objects.code.bundle import bundle_class
 from rayrdma.actors.objects.code.importer import BundleImporter
-from rayrdma.actors.objects.replica import incarnation
+from rayrdma.actors.objects.replica import protocol
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = pytest.mark.world
@@ -27,6 +27,6 @@ def test_what_a_forked_child_imports_does_not_reach_its_parent():
     with SimulatedCluster(storage=False):
         code = bundle_class(Box, {}, Box())
         load()
-        assert incarnation.fork_call(load, 1).wait()
+        assert protocol.fork_call(load, 1).wait()
         parents, childs = modules
         assert importlib.import_module(__name__) is parents is not childs

@@ -20,7 +20,7 @@ from rayrdma.actors.objects.hosting import memory_actor
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShare
-from rayrdma.actors.objects.replica import incarnation, memory_connections
+from rayrdma.actors.objects.replica import failure_detector, memory_connections
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
@@ -69,7 +69,8 @@ class Replica:
     """A replica, and what tests need to see of its inside."""
 
     def __init__(self, directory):
-        incarnation.MULTI_NODE_HEARTBEAT_INTERVAL_S, memory_connections.HEARTBEAT_SPIN_S = HEARTBEAT_INTERVAL_S, 0.02
+        failure_detector.MULTI_NODE_HEARTBEAT_INTERVAL_S = HEARTBEAT_INTERVAL_S
+        memory_connections.HEARTBEAT_SPIN_S = 0.02
         log_directory = LogDirectory(directory)
         self._supervisor = LocalReplica(log_directory, SPEC, log_directory.membership.claim_id)._supervisor
 

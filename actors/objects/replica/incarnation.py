@@ -1,8 +1,7 @@
 """One incarnation of a replica: a process of the actor's replicated log, from its start until it fails or stops.
 
 An `Incarnation` attaches the memories (the copies of the log), opens a Unix socket for clients, and runs
-`ReplicaProtocol`. That protocol consists of a `Replica`, which follows or leads the log, and a `Server`, which handles
-client requests.
+`ReplicaProtocol`.
 
 Threads and locks: an incarnation starts a heartbeat thread (`IdleAwareOmega`) and, if the actor is stored, a storage
 thread (`WalWriter`). The protocol has no thread of its own. It runs on whichever thread holds the replica's lock,
@@ -12,53 +11,38 @@ thread (`WalWriter`). The protocol has no thread of its own. It runs on whicheve
 from __future__ import annotations
 
 import contextlib
-import logging
 import os
-import threading
 from collections.abc import Callable
 from functools import partial
-from typing import Any, ClassVar, cast
+from typing import Any, cast
 
-import msgspec
-
-from rayrdma.actors.objects.code.importer import USER_PROCESS_MODULES, Modules
-from rayrdma.actors.objects.common.forked_call import fork_call
-from rayrdma.actors.objects.determinism.written_bytes import start_measuring
+from rayrdma.actors.objects.code.importer import Modules
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
-from rayrdma.actors.objects.node.segments import VERBS_LOG, Segments
+from rayrdma.actors.objects.node.segments import VERBS_LOG
 from rayrdma.actors.objects.node.transport import VERBS
 from rayrdma.actors.objects.replica.clock import log_clock
-from rayrdma.actors.objects.replica.idle_heartbeats import IdleAwareOmega
-from rayrdma.actors.objects.replica.machine_factory import build_machine
-from rayrdma.actors.objects.replica.markers import is_executing
+from rayrdma.actors.objects.replica.failure_detector import create_omega, heartbeat_board
 from rayrdma.actors.objects.replica.memory_connections import MemoryConnections
-from rayrdma.actors.objects.replica.reachability import MultiNodeBoard, MultiNodeOmega, VerbsBoard
+from rayrdma.actors.objects.replica.protocol import ReplicaProcess, ReplicaProtocol, decode_request, on_main_thread
+from rayrdma.actors.objects.replica.reachability import MultiNodeBoard
 from rayrdma.actors.objects.replica.wal_writer import WalWriter
 from rayrdma.actors.objects.replica.watchdog import SharedMarkers
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.objects.spec.limits import state_capacity_bytes
-from rayrdma.actors.process.live_process import MAX_MESSAGES_PER_STEP, CrashCountdown, LiveProcess, kill_this_process
-from rayrdma.actors.process.omega import MemoryBoard, is_process_running
+from rayrdma.actors.process.live_process import MAX_MESSAGES_PER_STEP, CrashCountdown, kill_this_process
 from rayrdma.model.errors import EnvironmentProblem, ProtocolError, RayrdmaError
-from rayrdma.model.protocol import Protocol
-from rayrdma.model.regions import MALFORMED_DATA_ERRORS, Record, Region, Value
+from rayrdma.model.regions import MALFORMED_DATA_ERRORS
 from rayrdma.model.signatures import Identity, Signer, Verifier
-from rayrdma.model.waits import Change, Watch
 from rayrdma.replication.consensus.entries import LOG, Command, snapshot_region
-from rayrdma.replication.consensus.interface import NO_STATE, CodeUnavailable, StateMachine
 from rayrdma.replication.consensus.log import Replica
-from rayrdma.replication.consensus.log_clock import LogClock
-from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response, Server
-from rayrdma.replication.executor.auditor import Host
+from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.executor.executor import Executor
-from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.interruption import find_interruption
 from rayrdma.replication.state_machine.verifier import Difference
-from rayrdma.steady_clock import monotonic, monotonic_ns
-from rayrdma.transports.connection import Connection
+from rayrdma.steady_clock import monotonic
 from rayrdma.transports.local_socket import LocalSocket
 from rayrdma.transports.message_stream import decode_message
 from rayrdma.transports.shm import ShmConnection, ShmFan
@@ -75,33 +59,8 @@ MULTI_NODE_FOLLOWER_POLL_S = 0.08
 """The interval at which an active follower of a multi-node log polls the memories."""
 MAX_FOLLOWER_POLL_S = 1.0
 """The longest interval at which an active follower of a single-node log polls. It also caps the supervisor's sleep."""
-IDLE_FOLLOWER_POLL_S = 5.0
-"""The interval at which an idle follower polls the memories, local or remote. A write to a local memory wakes it
-sooner.
-"""
 LOG_CHANGE_POLL_S = 0.2
 """The interval at which a sleeping replica checks whether the log's local memories have been written to."""
-SINGLE_NODE_HEARTBEAT_INTERVAL_S = 0.2
-"""The heartbeat interval of a single-node actor. It can be long, because the kernel reports a local process's death, so
-heartbeats only have to detect a hang.
-"""
-MULTI_NODE_HEARTBEAT_INTERVAL_S = 0.02
-"""The heartbeat interval of a multi-node actor, where only missing heartbeats reveal a remote process's death."""
-SINGLE_NODE_MAX_MISSED_HEARTBEATS = 3
-"""The initial number of missed heartbeats after which a replica of a single-node actor is suspected. A higher number
-makes failovers slower, and a lower one causes needless failovers.
-"""
-MULTI_NODE_MAX_MISSED_HEARTBEATS = 5
-"""The initial number of missed heartbeats after which a replica of a multi-node actor is suspected."""
-LONG_POLL_TIMEOUT_MS = 1_500.0
-"""How long the server holds a request that waits for a change before it makes the client send the request again. This
-is shorter than the client's timeout, so that the client does not take the replica for dead.
-"""
-KEY_BYTES = 16
-"""The size of the secret from which the random numbers of the commands that this replica leads derive."""
-_decode_request = msgspec.msgpack.Decoder(ClientRequest).decode
-
-logger = logging.getLogger(__name__)
 
 
 class Diverged(RayrdmaError):
@@ -110,165 +69,6 @@ class Diverged(RayrdmaError):
 
 class Interrupted(RayrdmaError):
     """A caller's thread was interrupted, as by Ctrl-C, while it ran this replica."""
-
-
-class ReplicaProcess(LiveProcess):
-    """The runtime of a replica's protocol. It polls the memories only rarely while the actor is idle."""
-
-    wal_writer: WalWriter | None = None
-    memory_connections: MemoryConnections
-    _omega: IdleAwareOmega
-    _has_device_news = False
-
-    @property
-    def has_local_memories(self) -> bool:
-        return self.memory_connections.verbs is None
-
-    def step(self) -> bool:
-        happened = super().step()
-        if (verbs := self.memory_connections.verbs) is not None:
-            self._has_device_news = not verbs.prepare_to_sleep()
-        return happened
-
-    def _must_poll(self, connection: Connection) -> bool:
-        return self._has_device_news
-
-    def _take_message(self, sender: int, payload: msgspec.Raw, depth: int) -> None:
-        if self._omega.idle:
-            self.poll_now()
-        self._omega.wake()
-        super()._take_message(sender, payload, depth)
-
-    def _decode(self, payload: Any) -> Record | None:
-        try:
-            return decode_message(_decode_request, payload)
-        except MALFORMED_DATA_ERRORS:
-            return None
-
-    def _send(self, to: int, message: Record, depth: int) -> None:
-        if type(message) is Redirect:
-            self._omega.expect_fast_heartbeats(message.leader)
-        self._outgoing.send(to, 0, depth, message)  # a replica sends only to clients, and has no trace
-
-    def _await_change(self, watch: Watch, change: Change) -> None:
-        if self._omega.idle:
-            self._pollers.append((monotonic() + IDLE_FOLLOWER_POLL_S, change, self.current.depth))
-        else:
-            super()._await_change(watch, change)
-
-
-class ReplicaProtocol(Protocol):
-    """The protocol that each replica of an actor runs: the replicated log, and a server for client requests.
-
-    Each incarnation creates a subclass that sets the following class attributes.
-
-    Attributes:
-        modules: where this process imports the actor's class from.
-        segments: has the log's dimensions, and the memory set that it lives on.
-        life: the incarnation number.
-        clock: supplies the timestamps of log entries.
-        socket: the Unix socket on which clients send requests.
-        notes: where this process records which call it is running.
-        capacity: as in `Incarnation`.
-        loaded_machines: holds the state machine with the initial state until it is used, if one is already loaded.
-        on_diverged_leader: called before this replica, as the leader, fails a call because it has diverged.
-    """
-
-    name = "replicated object"
-    messages = (ClientRequest, Response, Redirect)
-    goes_on = True
-    spec: ClassVar[ActorSpec]
-    modules: ClassVar[Modules]
-    segments: ClassVar[Segments]
-    life: ClassVar[int]
-    clock: ClassVar[LogClock]
-    socket: ClassVar[LocalSocket]
-    notes: ClassVar[SharedMarkers]
-    capacity: ClassVar[Callable[[int], int]]
-    loaded_machines: ClassVar[list[ActorMachine]]
-    on_diverged_leader: ClassVar[Callable[[Difference], None]]
-
-    @classmethod
-    def regions(cls, n: int) -> list[Region]:
-        return cls.segments.shape.regions(n)
-
-    async def propose(self, value: Value) -> None:
-        process = self.process
-        loaded = self.loaded_machines
-        self.machine = loaded.pop() if loaded else build_machine(self.spec, self.modules, on_main_thread, self.notes)
-        host = Host(
-            os.urandom(KEY_BYTES),
-            monotonic_ns,
-            self.notes,
-            self.spec.verify,
-            self._diverged,
-            logger.warning,
-            None if self.modules is USER_PROCESS_MODULES else fork_call,  # a user's program may not survive a fork
-            self.spec.first,
-            start_measuring,
-        )
-        self.replica = Replica(
-            process,
-            cast(StateMachine, self.machine),
-            self.segments.shape,
-            self.segments.active_set,
-            self.clock,
-            self._fail_upgrade,
-            lambda memories: None,
-            life=self.life,
-            room=type(self).capacity,
-            from_snapshot=self.machine.version == NO_STATE,
-            new_sessions=partial(create_sessions, host=host),
-        )
-        storage = self.spec.storage
-        self.replica.state.sessions.time = self.spec.first_time_ns if storage is None else storage.began
-        stored = cast(ReplicaProcess, process).wal_writer
-        if stored is not None:
-            # Attach before the replica runs, because a first leader applies the existing log at once.
-            stored.attach(self.replica)
-        self.server = Server(process, self.replica, LONG_POLL_TIMEOUT_MS, self.is_client_alive)
-        await self.server.run()
-
-    def is_client_alive(self, client: int) -> bool:
-        """Return whether a client is still running and can receive a response.
-
-        An open connection does not prove that, because a killed process stays connected for a few more milliseconds.
-        """
-        pid = self.socket.pid(client)
-        return pid == 0 or (pid is not None and is_process_running(pid))
-
-    def _diverged(self, difference: Difference) -> None:
-        if self.replica.leader is not None:
-            type(self).on_diverged_leader(difference)
-
-    def _fail_upgrade(self, slot: int) -> None:
-        """Raise CodeUnavailable, which ends this incarnation, because an upgrade differs from the leader's.
-
-        If this replica runs the new version and only its state differs, the leader repairs it as after any other call.
-        The state may well have differed before the upgrade.
-        """
-        error = self.machine.upgrade_error if isinstance(self.machine, ActorMachine) else ""
-        if not error and self.replica.state.sessions.has_diverged:
-            return
-        reason = error or "the upgrade produced a different state here than on the leader"
-        raise CodeUnavailable(f"process {os.getpid()} cannot run a replica of the new version: {reason}")
-
-
-def _heartbeat_board(log_dir: LogDirectory, process: int, memories: MemoryConnections) -> MemoryBoard:
-    segments, connections = log_dir.segments, memories.open_heartbeats()
-    if segments.single_node:
-        return MemoryBoard(process, connections)
-    ids = [range(*log_dir.locate_memory(memory).ids) for memory in segments.active_set.memories]
-    if segments.transport == VERBS:
-        return VerbsBoard(
-            process, connections, ids, log_dir.membership.is_server_running, memories.open_verbs_heartbeats()
-        )
-    return MultiNodeBoard(process, connections, ids, log_dir.membership.is_server_running)
-
-
-def on_main_thread() -> bool:
-    """Return whether the caller is on the main thread, the only one that Python's signal handlers interrupt."""
-    return threading.current_thread() is threading.main_thread()
 
 
 class Incarnation:
@@ -337,9 +137,8 @@ class Incarnation:
             {region.name: ShmFan(direct_segments, region, id, 0) for region in regions} if direct_segments else {}
         )
         self._single_node_log: ShmFan | None = fans.get(LOG)
-        self._count_local_changes: Callable[[], int] = (
-            int  # a group's participant on a node without a memory only polls
-        )
+        # A group's participant on a node without a memory sees no changes, and only polls.
+        self._count_local_changes: Callable[[], int] = int
         if local and uses_verbs:
             self._count_local_changes = WriteWatch(
                 segments.verbs_prefix(f"{VERBS_LOG}{local[0]}"), regions, LOG
@@ -366,21 +165,13 @@ class Incarnation:
             on_close(connection.close)
         if uses_verbs:
             fans[LOG] = memories
-        board = _heartbeat_board(log_dir, id, memories)
-        self.omega = (IdleAwareOmega if segments.single_node else MultiNodeOmega)(
-            id,
-            n,
+        board = heartbeat_board(log_dir, id, memories)
+        self.omega = create_omega(
+            log_dir,
+            replica_id,
             board,
-            SINGLE_NODE_HEARTBEAT_INTERVAL_S if segments.single_node else MULTI_NODE_HEARTBEAT_INTERVAL_S,
-            log_dir.membership.pid,
-            steps=lambda: self.process.steps,
-            life=replica_id.life,
-            changed=self._handle_leader_change,
-            timeout_steps=SINGLE_NODE_MAX_MISSED_HEARTBEATS
-            if segments.single_node
-            else MULTI_NODE_MAX_MISSED_HEARTBEATS,
-            mutex=log_dir.membership.mutex,
-            is_executing=lambda process: is_executing(log_dir.path, log_dir.membership.pid(process)),
+            count_steps=lambda: self.process.steps,
+            on_leader_change=self._handle_leader_change,
             can_idle=bool(spec.replicas),
         )
         snapshot_regions = [snapshot_region(process) for process in range(n)]
@@ -389,12 +180,12 @@ class Incarnation:
             locked_copies=len(local) * uses_verbs,
             snapshot_bytes=partial(stored_bytes, log_dir.path, snapshot_regions) if local_segments else None,
         )
-        signer, notes = Signer(id), SharedMarkers(log_dir.path)
+        signer, markers = Signer(id), SharedMarkers(log_dir.path)
         self.clock = log_clock(log_dir.path, spec.origin)
         if isinstance(board, MultiNodeBoard):
             self.clock.is_reachable = partial(getattr, board, "was_reachable")
         attributes = {"spec": spec, "modules": modules, "segments": segments, "socket": socket}
-        attributes |= {"life": replica_id.life, "notes": notes, "clock": self.clock, "capacity": self.capacity}
+        attributes |= {"life": replica_id.life, "markers": markers, "clock": self.clock, "capacity": self.capacity}
         attributes |= {"on_diverged_leader": self._on_diverged_leader, "loaded_machines": self._loaded_machines}
         self.process: ReplicaProcess = ReplicaProcess(
             id,
@@ -488,7 +279,7 @@ class Incarnation:
             if (message := self.socket.take()) is None:
                 break
             try:
-                request = decode_message(_decode_request, message[1])
+                request = decode_message(decode_request, message[1])
             except MALFORMED_DATA_ERRORS:
                 continue
             if last is not None:

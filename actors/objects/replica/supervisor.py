@@ -41,9 +41,9 @@ from rayrdma.actors.objects.replica.incarnation import (
     Diverged,
     Incarnation,
     Interrupted,
-    on_main_thread,
 )
 from rayrdma.actors.objects.replica.machine_factory import build_machine
+from rayrdma.actors.objects.replica.protocol import on_main_thread
 from rayrdma.actors.objects.replica.wal_writer import WalWriter
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.model.errors import EnvironmentProblem

@@ -7,8 +7,11 @@ from collections.abc import Mapping
 import pytest
 
 from rayrdma.actors.objects.replica import idle_heartbeats
+from rayrdma.actors.objects.replica.failure_detector import (
+    MULTI_NODE_HEARTBEAT_INTERVAL_S,
+    MULTI_NODE_MAX_MISSED_HEARTBEATS,
+)
 from rayrdma.actors.objects.replica.idle_heartbeats import IDLE_HEARTBEAT_INTERVAL_S, WAKE_UP_TIMEOUT_S, IdleAwareOmega
-from rayrdma.actors.objects.replica.incarnation import MULTI_NODE_HEARTBEAT_INTERVAL_S, MULTI_NODE_MAX_MISSED_HEARTBEATS
 from tests.actors.leftovers import wait_for
 
 QUICK, SLOW = 2, 3

@@ -8,7 +8,7 @@ from itertools import product
 import pytest
 
 import rayrdma
-from rayrdma.actors.objects.replica import incarnation
+from rayrdma.actors.objects.replica import protocol
 from rayrdma.replication.consensus.snapshots import Snapshots
 from rayrdma.replication.consensus.state import ReplicaState
 from rayrdma.replication.executor.auditor import COMMANDS_PER_LARGE_AUDIT, Auditor
@@ -39,9 +39,9 @@ class Large:
 
 def break_forks(world, failure):
     """Make the replicas' forks fail in the named way, or leave them alone for None."""
-    fork = incarnation.fork_call
+    fork = protocol.fork_call
     forks = {None: fork, "no fork": lambda *_: None, "failed child": lambda _, timeout_s: fork(list, timeout_s)}
-    world.linker.patch(incarnation, "fork_call", forks[failure])
+    world.linker.patch(protocol, "fork_call", forks[failure])
 
 
 class Scene:
@@ -303,7 +303,7 @@ def test_a_late_measurement_keeps_the_growth_and_yields_to_a_newer_one(monkeypat
 @pytest.mark.slow
 def test_a_replica_that_cannot_fork_copies_the_state_itself(monkeypatch):
     with SimulatedCluster(storage=False) as cluster:
-        cluster._world.linker.patch(incarnation, "fork_call", lambda function, timeout_s: None)
+        cluster._world.linker.patch(protocol, "fork_call", lambda function, timeout_s: None)
         scene = Scene(cluster, monkeypatch)
         scene.add(3 * CALLS_PER_DRAFT, ARGUMENT)
         assert scene.events["take"] > 0 == scene.events["_adopt_draft"]

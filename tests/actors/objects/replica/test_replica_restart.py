@@ -150,7 +150,7 @@ def test_an_interrupt_while_a_follower_catches_up_leaves_no_half_applied_call(cl
         (Membership, "_try_lock"),
         (Segments, "attach"),
         (incarnation, "LocalSocket"),
-        (incarnation, "_heartbeat_board"),
+        (incarnation, "heartbeat_board"),
         (Membership, "register"),
     ],
 )
