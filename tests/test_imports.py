@@ -157,6 +157,7 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         "replication/serde/process_settings.py": {"os"},  # or the time zone
         "replication/serde/pickling.py": {"io"},  # BytesIO
         "replication/serde/script_classes.py": {"io", "secrets"},  # for the id of a class, which its pickle carries
+        "replication/serde/old_pickles.py": {"io"},
         "replication/serde/script_keys.py": {"io"},
         "replication/serde/array_arguments.py": {"io"},
         "replication/consensus/command_parts.py": {"io"},

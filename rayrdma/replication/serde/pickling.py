@@ -13,7 +13,7 @@ from collections.abc import Callable, Container, Mapping
 from enum import Enum
 from io import BytesIO
 from types import FunctionType
-from typing import Any, ClassVar, TypeAlias
+from typing import Any, TypeAlias
 
 import cloudpickle
 
@@ -117,23 +117,3 @@ class _KeepingUnpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
         found = super().find_class(module, name)
         return (lambda kind, _: kind) if found is cloudpickle.cloudpickle._class_setstate else found
-
-
-def load_repairing(data: bytes) -> Any:
-    """Load a pickle whose exceptions were written by a standard pickler and fail to load. This is a slow fallback."""
-    return _RepairingUnpickler(BytesIO(data)).load()
-
-
-class _RepairingUnpickler(pickle._Unpickler):
-    stack: list[Any]
-
-    def _load_reduce(self) -> None:
-        args, function = self.stack.pop(), self.stack[-1]
-        try:
-            self.stack[-1] = function(*args)
-        except TypeError:
-            if not (isinstance(function, type) and issubclass(function, BaseException)):
-                raise
-            self.stack[-1] = recreate_exception(function, args)
-
-    dispatch: ClassVar[dict[int, Any]] = {**pickle._Unpickler.dispatch, pickle.REDUCE[0]: _load_reduce}
