@@ -28,8 +28,9 @@ from rayrdma.actors.objects.api.upgrade import upgrade_actor
 from rayrdma.actors.objects.code.class_inspection import check_method_options
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.lookup import NamedActor, find_or_restore, receiver_of, stop_stand_alone_copy
+from rayrdma.actors.objects.directory.lost_actors import ACTOR_GONE_ERRORS, can_restore
 from rayrdma.actors.objects.directory.ray_proxy import hook_ray_kill, publish_proxy, withdraw_proxy
-from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, can_restore
+from rayrdma.actors.objects.directory.recovery import router_for
 from rayrdma.actors.objects.node.shared_credentials import share_credentials
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import MoveFailed, require_here
@@ -65,7 +66,7 @@ class Handle(Generic[T_co]):
 
     def __init__(self, info: ActorRef) -> None:
         hook_ray_kill()
-        self._router = CallRouter(info)
+        self._router = router_for(info)
         self._origin = info.method_suffix[1:] or info.spec.origin  # the actor id; a pooled actor's spec is lazy
 
     @property

@@ -15,7 +15,7 @@ from rayrdma.actors.objects.client.suspended_calls import wait_for_result
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.create import leave_pool
 from rayrdma.actors.objects.directory.lookup import DIRECTORY
-from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, outcome_unknown_error
+from rayrdma.actors.objects.directory.lost_actors import ACTOR_GONE_ERRORS, outcome_unknown_error
 from rayrdma.actors.objects.node.errors import DirectoryGone
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef

@@ -13,6 +13,7 @@ from rayrdma.actors.objects.determinism.current_actor import ATTRIBUTE, NEW_ACTO
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.lookup import find_or_restore
 from rayrdma.actors.objects.directory.ray_proxy import hook_ray_kill
+from rayrdma.actors.objects.directory.recovery import router_for
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import UsageError
@@ -53,7 +54,7 @@ class OwnHandle(Handle):
             )
         with suppress(ValueError):
             if (ref := find_or_restore(name, "", storage_path or None)).spec.origin == origin:
-                return CallRouter(ref)
+                return router_for(ref)
         raise ActorStopped(f"{name!r} was stopped")
 
 

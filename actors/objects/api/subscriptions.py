@@ -19,7 +19,8 @@ from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.loop_thread import LoopThread
 from rayrdma.actors.objects.common.threads import exit_as_error, prepare_for_shutdown
-from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, is_final, resolve
+from rayrdma.actors.objects.directory.lost_actors import ACTOR_GONE_ERRORS, is_final
+from rayrdma.actors.objects.directory.recovery import resolve
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import MOVE_POLL_INTERVAL_S, require_here
 from rayrdma.process_state import per_process

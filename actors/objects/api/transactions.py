@@ -7,7 +7,7 @@ from typing import Any, cast
 from rayrdma.actors.objects.api.call_targets import resolve_call_target
 from rayrdma.actors.objects.api.handle import Handle, Method
 from rayrdma.actors.objects.client.object_arguments import fetch_arguments
-from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, can_restore
+from rayrdma.actors.objects.directory.lost_actors import ACTOR_GONE_ERRORS, can_restore
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef, PoolRef
 from rayrdma.model.errors import UsageError

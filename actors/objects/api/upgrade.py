@@ -21,6 +21,7 @@ from rayrdma.actors.objects.code.class_inspection import check_supports_event_lo
 from rayrdma.actors.objects.common.background_failures import describe
 from rayrdma.actors.objects.common.ray_tasks import get_result
 from rayrdma.actors.objects.directory.call_router import CallRouter
+from rayrdma.actors.objects.directory.recovery import router_for
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef, pool_of
 from rayrdma.actors.objects.refs.ray_actors import gateways_of
@@ -67,7 +68,7 @@ def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
         raise UsageError(f"pool {ref.name!r} has no actor of class {label}. Its status().objects lists its classes.")
     for member in members:
         with contextlib.suppress(ActorStopped):
-            CallRouter(member).locate().with_recovery(attempt, repeatable=True)
+            router_for(member).locate().with_recovery(attempt, repeatable=True)
 
 
 def _upgrade_class(cls: type, methods: dict[str, bool], timeout: float, router: CallRouter) -> None:

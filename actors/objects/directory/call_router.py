@@ -35,7 +35,7 @@ from rayrdma.actors.objects.direct.ray_hooks import has_hooks
 from rayrdma.actors.objects.direct.sender import sender
 from rayrdma.actors.objects.direct.without_hooks import prepare_relaying, relayed_refs
 from rayrdma.actors.objects.directory.async_order import AsyncCallOrder
-from rayrdma.actors.objects.directory.recovery import (
+from rayrdma.actors.objects.directory.lost_actors import (
     ACTOR_GONE_ERRORS,
     NOT_IN_POOL_ERRORS,
     RECOVERABLE_ERRORS,
@@ -43,7 +43,6 @@ from rayrdma.actors.objects.directory.recovery import (
     outcome_unknown_error,
     probe,
     reraise_if_from_method,
-    resolve,
 )
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.suspended_results import collect_result
@@ -77,12 +76,15 @@ class CallRouter:
     it keeps `ref`, and a second router repeats the failed call at the new location. Methods that take or return a
     router therefore mean the one that reaches the actor now, which may not be ``self``.
 
+    Args:
+        resolve: returns the actor's current location, given the one that has failed, its error and a timeout.
     Attributes:
         ref: the actor's last known location.
     """
 
-    def __init__(self, ref: ActorRef) -> None:
+    def __init__(self, ref: ActorRef, resolve: Callable[[ActorRef, Exception, float | None], ActorRef]) -> None:
         self.ref = ref
+        self._resolve = resolve
         self._last_used = -math.inf  # the monotonic time of the last probe of, or command to, a stored actor
 
     @cached_property
@@ -156,7 +158,7 @@ class CallRouter:
             return result(callers.call(method + ref.method_suffix, spec.pack(args, kwargs), reads, timeout, stale))
         except CallSuspended as suspended:
             ticket = suspended.ticket
-        return wait_for_result(ticket, ref.wait, CallRouter(ref)._submit_tick, seconds_until(deadline))
+        return wait_for_result(ticket, ref.wait, CallRouter(ref, self._resolve)._submit_tick, seconds_until(deadline))
 
     def _submit_tick(self, tick: Tick, timeout: float) -> None:
         self.call_once(TICK, tick.args, {}, timeout, False)
@@ -316,10 +318,10 @@ class CallRouter:
         reraise_if_from_method(error)
         router = self
         if self.ref is ref:  # otherwise another thread has already switched the location
-            found = resolve(ref, error, timeout)
+            found = self._resolve(ref, error, timeout)
             if found is not ref and isinstance(error, NOT_IN_POOL_ERRORS) and self.ref.async_calls_in_flight:
                 # This router keeps the old location, because otherwise its next calls would overtake those in flight.
-                router = CallRouter(found)
+                router = CallRouter(found, self._resolve)
                 router._order = self._order
                 # `setdefault` is atomic, so all threads get the same second router.
                 router = vars(self).setdefault("_successor", router)

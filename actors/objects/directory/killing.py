@@ -7,7 +7,7 @@ import contextlib
 import ray
 
 from rayrdma.actors.objects.common.ray_tasks import get_result
-from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS
+from rayrdma.actors.objects.directory.lost_actors import ACTOR_GONE_ERRORS
 from rayrdma.actors.objects.refs.actor_ref import ActorRef, find_running_actor
 from rayrdma.actors.objects.refs.ray_actors import gateways_of
 from rayrdma.actors.objects.replica.checkpoints import SNAPSHOT_JOB

@@ -21,9 +21,9 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.common.ray_tasks import ray_method
 from rayrdma.actors.objects.common.scheduler import Job
-from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.killing import end_actor, restart_actor
-from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS
+from rayrdma.actors.objects.directory.lost_actors import ACTOR_GONE_ERRORS
+from rayrdma.actors.objects.directory.recovery import router_for
 from rayrdma.actors.objects.hosting.reservation import environment_options
 from rayrdma.actors.objects.persistence.pool_replay import is_stored
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
@@ -49,7 +49,7 @@ class Proxy:
     """The base of every proxy class. Its names have a prefix, so that they do not hide the actor's methods."""
 
     def __init__(self, ref: ActorRef) -> None:
-        self._rayrdma_router = CallRouter(ref)
+        self._rayrdma_router = router_for(ref)
         ray_private.replace(ray_private.HAS_WARNED_OF_BLOCKING, True)
         job = Job(ref.spec.origin, "stop check of a proxy", self._rayrdma_exit_if_stopped, STOP_CHECK_INTERVAL_S)
         job.run_in(STOP_CHECK_INTERVAL_S)

@@ -13,12 +13,17 @@ import time
 from collections.abc import Iterator
 
 import msgspec
-import ray
-from ray.exceptions import ActorDiedError, ActorUnschedulableError, GetTimeoutError, RayActorError
+from ray.exceptions import ActorDiedError, GetTimeoutError, RayActorError
 
-from rayrdma.actors.objects.common.fork_hooks import forks
+from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.create import leave_pool_for_modules
 from rayrdma.actors.objects.directory.lookup import find_or_restore, find_receiver, receiver_of
+from rayrdma.actors.objects.directory.lost_actors import (
+    ACTOR_GONE_ERRORS,
+    ActorLost,
+    can_restore,
+    probe,
+)
 from rayrdma.actors.objects.directory.pool_registry import refresh_cached_pool
 from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost
 from rayrdma.actors.objects.persistence.pool_replay import MAX_LISTED_NAMES, format_name_list
@@ -26,71 +31,24 @@ from rayrdma.actors.objects.persistence.records import read_description
 from rayrdma.actors.objects.persistence.storage_config import was_taken_over
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.endpoints import close_sessions_of_stopped_actors
-from rayrdma.actors.objects.refs.pooled_ref import MoveFailed, pool_of, require_here
+from rayrdma.actors.objects.refs.pooled_ref import pool_of
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR
 from rayrdma.actors.ray_support.head import head
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
-from rayrdma.replication.consensus.interface import CLASS_VERSION
 from rayrdma.replication.pools.member_table import MISSING_IN_POOL_MARKER, NotHere
-from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, NO_ARGUMENTS
 from rayrdma.steady_clock import monotonic
 from rayrdma.storage.journal import Moved
 from rayrdma.storage.paths import display_path, list_actor_paths
 
-ACTOR_GONE_ERRORS = ActorDiedError, ActorUnschedulableError, MajorityLost
-"""The errors that a call raises if its actor's processes are gone. The call may have been executed."""
-NOT_IN_POOL_ERRORS = NotHere, *MISSING_CODE_ERRORS
-"""The errors that a call raises if it may have to be repeated outside the actor's pool. The call was not executed."""
-RECOVERABLE_ERRORS = *ACTOR_GONE_ERRORS, *NOT_IN_POOL_ERRORS
 TEARDOWN_TIMEOUT_S = 30.0
 """How long a restore waits for the remaining processes of a lost actor to exit."""
 TEARDOWN_POLL_INTERVAL_S = 0.2
 PROBE_TIMEOUT_S = 2.0
 
 
-class ActorLost(ActorStopped):
-    """A stored actor has lost its processes. It is not known to have been stopped, so a later call may succeed."""
-
-    def __init__(self, message: str = "") -> None:
-        super().__init__()
-        self.error_msg = message
-
-
-def can_restore(ref: ActorRef) -> bool:
-    """Return whether the actor is stored and this process is connected to Ray. A restore never starts Ray itself."""
-    return ref.spec.storage is not None and ray.is_initialized() and not forks.parent_had_ray
-
-
-def is_final(ref: ActorRef, error: BaseException) -> bool:
-    """Return whether an error that remains after recovery means that the actor will never respond again.
-
-    A stored actor may come back once this process is connected to Ray again, or once its storage is reachable.
-    """
-    if ref.spec.storage is None:
-        return isinstance(error, (*ACTOR_GONE_ERRORS, Moved))
-    stopped = isinstance(error, ActorDiedError) and not isinstance(error, ActorLost) and can_restore(ref)
-    return stopped or isinstance(error, Moved)
-
-
-def probe(ref: ActorRef, timeout: float | None) -> None:
-    """Check with a read that the actor's processes exist. Raise one of `ACTOR_GONE_ERRORS` if they are lost.
-
-    Raises:
-        NotHere: the actor has left its pool, so its stand-alone processes have to be probed instead.
-    """
-    method = CLASS_VERSION + ref.method_suffix
-    try:
-        require_here(ref.callers.call(method, NO_ARGUMENTS, True, timeout))
-    except NotHere:
-        with contextlib.suppress(MoveFailed):  # the call that follows the probe will raise MoveFailed itself
-            if ref.follow(timeout) is not ref:
-                raise
-
-
-def reraise_if_from_method(error: Exception) -> None:
-    """Raise one of `RECOVERABLE_ERRORS` again if the actor's own method raised it, so there is nothing to recover."""
-    if isinstance(error, MISSING_CODE_ERRORS) and not hasattr(error, MISSING_IN_POOL_MARKER):
-        raise error
+def router_for(ref: ActorRef) -> CallRouter:
+    """Return a new router that follows an actor through moves and restores."""
+    return CallRouter(ref, resolve)
 
 
 def resolve(ref: ActorRef, error: Exception, timeout: float | None = None) -> ActorRef:
@@ -171,13 +129,6 @@ def _is_being_torn_down(ref: ActorRef) -> bool:
     except (*ACTOR_GONE_ERRORS, GetTimeoutError, NotHere):
         return True
     return False
-
-
-def outcome_unknown_error(name: str) -> ActorStopped:
-    """Return the error for a command that was in flight when its actor was lost."""
-    return ActorLost(
-        f"{name!r} was lost during this call and has been restored from storage; check whether the call was executed"
-    )
 
 
 def restore_all(storage_path: str, take_over: bool = False) -> Iterator[tuple[bool, str]]:

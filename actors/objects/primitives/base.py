@@ -32,7 +32,7 @@ from rayrdma.actors.objects.api.decorator import replicated
 from rayrdma.actors.objects.api.handle import Handle
 from rayrdma.actors.objects.api.options import STANDALONE_OPTIONS, check_same_pool, pool_conflict_error
 from rayrdma.actors.objects.directory.create import DEFAULT_POOL
-from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, is_final
+from rayrdma.actors.objects.directory.lost_actors import ACTOR_GONE_ERRORS, is_final
 from rayrdma.actors.objects.node.transport import Transport
 from rayrdma.actors.objects.primitives.lease_renewer import (
     RENEWALS_PER_LEASE,

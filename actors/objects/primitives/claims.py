@@ -35,7 +35,7 @@ from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.threads import exit_as_error, prepare_for_shutdown
 from rayrdma.actors.objects.directory.call_router import CallRouter
-from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS
+from rayrdma.actors.objects.directory.lost_actors import ACTOR_GONE_ERRORS
 from rayrdma.actors.objects.primitives.steps import Step
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.model.errors import UsageError
