@@ -42,8 +42,8 @@ from rayrdma.actors.objects.replica.status import (
     Failure,
     ReplicaStatus,
     Status,
+    local_failures,
 )
-from rayrdma.actors.objects.replica.status_parts import local_failures
 from rayrdma.actors.objects.replica.supervisor import RESTART_JOB
 from rayrdma.actors.objects.replica.watchdog import PoolWatchdog
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec

@@ -30,8 +30,7 @@ from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import VERBS_LOG, MachineShares
 from rayrdma.actors.objects.replica.markers import add_strike, is_executing
 from rayrdma.actors.objects.replica.reachability import EXECUTING
-from rayrdma.actors.objects.replica.status import Failure
-from rayrdma.actors.objects.replica.status_parts import local_failures
+from rayrdma.actors.objects.replica.status import Failure, local_failures
 from rayrdma.actors.objects.replica.watchdog import PoolWatchdog, StrikeForwarder
 from rayrdma.actors.process.omega import heartbeat_region, is_process_dead
 from rayrdma.actors.ray_support.nodes import actors_of, raylet, this_node_id, was_restarted

@@ -290,4 +290,5 @@ def find_running_actor(name: str) -> ActorRef:
 
 
 def ref_from_gateways(name: str, gateways: GatewaySelector) -> ActorRef:
+    """Return a reference to the actor whose gateways have just been found."""
     return ActorRef(name, gateways.spec, gateways.spec.shared_memory_name(name, this_node_id()), gateways)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 
 import msgspec
 from msgspec.structs import replace
 
+from rayrdma.actors.objects.common import background_failures
 from rayrdma.model.quorums import majority
 from rayrdma.replication.state_machine.outcomes import call_name
 
@@ -33,6 +35,11 @@ class Failure(msgspec.Struct, frozen=True):
     cause: str
     pid: int
     member: str = ""
+
+
+def local_failures(actor_id: str, member: str = "") -> list[Failure]:
+    """Return the background jobs of an actor that are failing in this process."""
+    return [Failure(job, cause, os.getpid(), member) for job, cause in background_failures.failures(actor_id).items()]
 
 
 class MailStatus(msgspec.Struct, frozen=True):

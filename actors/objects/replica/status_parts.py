@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import collections
 import inspect
-import os
 import sys
 from collections.abc import Callable
 from inspect import unwrap
@@ -18,8 +17,7 @@ from threading import Thread
 from traceback import walk_stack
 from types import FrameType
 
-from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.replica.status import ALL_MEMBERS, Failure, MailStatus, MemberStatus, PoolStatus, TaskStatus
+from rayrdma.actors.objects.replica.status import ALL_MEMBERS, MailStatus, MemberStatus, PoolStatus, TaskStatus
 from rayrdma.replication.consensus.state import ReplicaState
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.scheduler import Scheduler
@@ -35,11 +33,6 @@ MAX_LISTED_RECEIVERS = 10
 """The maximum number of message receivers that a status lists."""
 DeliveryErrorLookup = Callable[[str, Receiver], str]
 """A function that returns why a sender's messages to a receiver are delayed, or an empty string if nothing failed."""
-
-
-def local_failures(actor_id: str, member: str = "") -> list[Failure]:
-    """Return the background jobs of an actor that are failing in this process."""
-    return [Failure(job, cause, os.getpid(), member) for job, cause in background_failures.failures(actor_id).items()]
 
 
 def task_status(machine: object) -> TaskStatus:

@@ -14,11 +14,10 @@ import weakref
 from typing import NamedTuple
 
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.replica.status import ALL_MEMBERS, NOT_PARTICIPATING, Failure, ReplicaStatus
+from rayrdma.actors.objects.replica.status import ALL_MEMBERS, NOT_PARTICIPATING, Failure, ReplicaStatus, local_failures
 from rayrdma.actors.objects.replica.status_parts import (
     DeliveryErrorLookup,
     describe_running_method,
-    local_failures,
     outbox_status,
     pool_status,
     task_status,
