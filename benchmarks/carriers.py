@@ -11,7 +11,7 @@ from unittest.mock import patch
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.directory import call_router
+from rayrdma.actors.replicated.caller import call_router
 from tests.firewall import put_behind_firewall
 
 ROUNDS = 20

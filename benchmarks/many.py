@@ -17,13 +17,13 @@ import ray
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.objects.refs.actor_ref import find_running_actor
 from rayrdma.actors.ray_support.cluster import ray_session
+from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
 from rayrdma.results.quantities import percentile
 from tests.actors.bank import Account
 from tests.actors.leftovers import wait_for
 from tests.actors.object_kills import settled
-from tests.actors.objects.persistence.test_storing import lose
+from tests.actors.replicated.persistence.test_storing import lose
 
 ACTORS, ROUNDS, CALLS = 50, 80, 250
 

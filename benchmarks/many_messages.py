@@ -7,8 +7,8 @@ import time
 from pathlib import Path
 
 import rayrdma
-from rayrdma.actors.objects.refs.actor_ref import find_running_actor
 from rayrdma.actors.ray_support.cluster import ray_session
+from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
 
 SETUP_S_PER_ACTOR = 0.005
 """The time that a backlog's messages are delayed for each sender, so that all are sent before the first is due."""

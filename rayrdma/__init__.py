@@ -10,23 +10,23 @@ from typing import TYPE_CHECKING, Any
 from .legacy import LegacyFinder
 
 if TYPE_CHECKING:
-    from rayrdma.actors.objects.api.config import init
-    from rayrdma.actors.objects.api.context import now, random
-    from rayrdma.actors.objects.api.decorator import by_state, read, replicated
-    from rayrdma.actors.objects.api.divergence import accept_state
-    from rayrdma.actors.objects.api.errors import CallCancelled, HeadLost, StateDiverged, StateNotCopyable
-    from rayrdma.actors.objects.api.handle import Handle, get_actor
-    from rayrdma.actors.objects.api.joined import Joined
-    from rayrdma.actors.objects.api.messages import cancel, send
-    from rayrdma.actors.objects.api.replicated_class import ReplicatedClass
-    from rayrdma.actors.objects.api.status_types import MailStatus, PoolStatus, ReplicaStatus, Status, TaskStatus
-    from rayrdma.actors.objects.api.transactions import together, transaction
-    from rayrdma.actors.objects.primitives.barriers import Barrier
-    from rayrdma.actors.objects.primitives.collections import Agreement, Counter, Dict
-    from rayrdma.actors.objects.primitives.dead_letters import DeadLetter
-    from rayrdma.actors.objects.primitives.group import Group, Membership
-    from rayrdma.actors.objects.primitives.locks import Election, Lock, Semaphore
-    from rayrdma.actors.objects.primitives.queues import Queue
+    from rayrdma.actors.replicated.api.config import init
+    from rayrdma.actors.replicated.api.context import now, random
+    from rayrdma.actors.replicated.api.decorator import by_state, read, replicated
+    from rayrdma.actors.replicated.api.divergence import accept_state
+    from rayrdma.actors.replicated.api.errors import CallCancelled, HeadLost, StateDiverged, StateNotCopyable
+    from rayrdma.actors.replicated.api.handle import Handle, get_actor
+    from rayrdma.actors.replicated.api.joined import Joined
+    from rayrdma.actors.replicated.api.messages import cancel, send
+    from rayrdma.actors.replicated.api.replicated_class import ReplicatedClass
+    from rayrdma.actors.replicated.api.status_types import MailStatus, PoolStatus, ReplicaStatus, Status, TaskStatus
+    from rayrdma.actors.replicated.api.transactions import together, transaction
+    from rayrdma.actors.replicated.primitives.barriers import Barrier
+    from rayrdma.actors.replicated.primitives.collections import Agreement, Counter, Dict
+    from rayrdma.actors.replicated.primitives.dead_letters import DeadLetter
+    from rayrdma.actors.replicated.primitives.group import Group, Membership
+    from rayrdma.actors.replicated.primitives.locks import Election, Lock, Semaphore
+    from rayrdma.actors.replicated.primitives.queues import Queue
     from rayrdma.checks.observation import Check, Observation, Violation
     from rayrdma.clusters.topology import Topology, make_topology
     from rayrdma.experiment import Experiment, RunConfig, ScalingConfig, replay
@@ -53,22 +53,22 @@ if TYPE_CHECKING:
     from rayrdma.results.result import Result, Round
 
 _MODULES = {
-    "actors.objects.api.errors": "CallCancelled HeadLost StateDiverged StateNotCopyable",
-    "actors.objects.api.divergence": "accept_state",
-    "actors.objects.primitives.group": "Group Membership",
-    "actors.objects.api.joined": "Joined",
-    "actors.objects.primitives.barriers": "Barrier",
-    "actors.objects.primitives.locks": "Election Lock Semaphore",
-    "actors.objects.primitives.collections": "Agreement Counter Dict",
-    "actors.objects.primitives.dead_letters": "DeadLetter",
-    "actors.objects.primitives.queues": "Queue",
-    "actors.objects.api.decorator": "by_state read replicated",
-    "actors.objects.api.handle": "Handle get_actor",
-    "actors.objects.api.replicated_class": "ReplicatedClass",
-    "actors.objects.api.status_types": "MailStatus PoolStatus ReplicaStatus Status TaskStatus",
-    "actors.objects.api.transactions": "together transaction",
-    "actors.objects.api.messages": "cancel send",
-    "actors.objects.api.config": "init",
+    "actors.replicated.api.errors": "CallCancelled HeadLost StateDiverged StateNotCopyable",
+    "actors.replicated.api.divergence": "accept_state",
+    "actors.replicated.primitives.group": "Group Membership",
+    "actors.replicated.api.joined": "Joined",
+    "actors.replicated.primitives.barriers": "Barrier",
+    "actors.replicated.primitives.locks": "Election Lock Semaphore",
+    "actors.replicated.primitives.collections": "Agreement Counter Dict",
+    "actors.replicated.primitives.dead_letters": "DeadLetter",
+    "actors.replicated.primitives.queues": "Queue",
+    "actors.replicated.api.decorator": "by_state read replicated",
+    "actors.replicated.api.handle": "Handle get_actor",
+    "actors.replicated.api.replicated_class": "ReplicatedClass",
+    "actors.replicated.api.status_types": "MailStatus PoolStatus ReplicaStatus Status TaskStatus",
+    "actors.replicated.api.transactions": "together transaction",
+    "actors.replicated.api.messages": "cancel send",
+    "actors.replicated.api.config": "init",
     "checks.observation": "Check Observation Violation",
     "clusters.topology": "Topology make_topology",
     "experiment": "Experiment RunConfig ScalingConfig replay",
@@ -82,7 +82,7 @@ _MODULES = {
     "model.quorums": "majority",
     "model.regions": "Record Region Value",
     "model.signatures": "Signed",
-    "actors.objects.api.context": "now random",
+    "actors.replicated.api.context": "now random",
     "results.result": "Result Round",
 }
 _MODULE = {name: module for module, names in _MODULES.items() for name in names.split()}

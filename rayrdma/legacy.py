@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from functools import partial
 from importlib import import_module
 from importlib.machinery import ModuleSpec
+from importlib.util import find_spec
 from types import ModuleType
 from typing import Any
 
@@ -19,77 +20,81 @@ MOVED_MODULES = {
     "actors.head": "actors.ray_support.head",
     "actors.live_process": "actors.process.live_process",
     "actors.machines": "actors.ray_support.nodes",
-    "actors.objects.async_caller": "actors.objects.client.async_session",
-    "actors.objects.async_wait": "actors.objects.client.async_session",
-    "actors.objects.backups": "actors.objects.persistence.backups",
-    "actors.objects.barriers": "actors.objects.primitives.barriers",
-    "actors.objects.busy_wait": "actors.objects.common.spin",
-    "actors.objects.callers": "actors.objects.client.session_pool",
-    "actors.objects.calm_omega": "actors.objects.replica.idle_heartbeats",
-    "actors.objects.changes": "actors.objects.api.subscriptions",
-    "actors.objects.checkpoints": "actors.objects.replica.checkpoints",
-    "actors.objects.class_code": "actors.objects.code.bundle",
-    "actors.objects.collections": "actors.objects.primitives.collections",
-    "actors.objects.connecting": "actors.objects.replica.memory_connections",
-    "actors.objects.courier": "actors.objects.services.outbox_dispatcher",
-    "actors.objects.dead_letters": "actors.objects.primitives.dead_letters",
-    "actors.objects.effects": "actors.objects.code.ray_guard",
-    "actors.objects.elsewhere": "actors.objects.common.subprocess_call",
-    "actors.objects.far_answers": "actors.objects.client.session_pool",
-    "actors.objects.far_folder": "actors.objects.refs.endpoints",
-    "actors.objects.finding": "actors.objects.directory.lookup",
-    "actors.objects.forks": "actors.objects.common.fork_hooks",
-    "actors.objects.forwarding": "actors.objects.direct.handle_queue",
-    "actors.objects.gateway": "actors.objects.hosting.gateway",
-    "actors.objects.gateways": "actors.objects.refs.gateway_selector",
-    "actors.objects.group": "actors.objects.primitives.group",
-    "actors.objects.group_registers": "actors.objects.primitives.group_registers",
-    "actors.objects.handle": "actors.objects.api.handle",
-    "actors.objects.incarnation": "actors.objects.replica.incarnation",
-    "actors.objects.inside": "actors.objects.directory.ray_client",
-    "actors.objects.joined": "actors.objects.api.joined",
-    "actors.objects.large_specs": "actors.objects.hosting.spec_store",
-    "actors.objects.lasting": "actors.objects.code.reference_check",
-    "actors.objects.leases": "actors.objects.primitives.locks",
-    "actors.objects.limits": "actors.objects.spec.limits",
-    "actors.objects.local_replica": "actors.objects.replica.runner",
-    "actors.objects.log_client": "actors.objects.client.blocking",
-    "actors.objects.log_folder": "actors.objects.node.log_directory",
-    "actors.objects.member_info": "actors.objects.refs.pooled_ref",
-    "actors.objects.memory_host": "actors.objects.hosting.memory_actor",
-    "actors.objects.memory_placement": "actors.objects.hosting.placement",
-    "actors.objects.messages": "actors.objects.api.messages",
-    "actors.objects.names": "actors.objects.spec.names",
-    "actors.objects.news": "actors.objects.hosting.activity",
-    "actors.objects.notes": "actors.objects.replica.watchdog",
-    "actors.objects.object_info": "actors.objects.refs.actor_ref",
-    "actors.objects.object_manager": "actors.objects.hosting.manager_actor",
-    "actors.objects.object_modules": "actors.objects.code.importer",
-    "actors.objects.object_spec": "actors.objects.spec.actor_spec",
-    "actors.objects.other_python": "actors.objects.code.cross_version",
-    "actors.objects.overview": "actors.objects.api.cluster_status",
-    "actors.objects.pool_keeper": "actors.objects.services.pool_controller",
-    "actors.objects.pooling": "actors.objects.directory.create",
-    "actors.objects.pools": "actors.objects.directory.pool_registry",
-    "actors.objects.queues": "actors.objects.primitives.queues",
-    "actors.objects.ranks": "actors.objects.primitives.ranks",
-    "actors.objects.reachable": "actors.objects.node.port_check",
-    "actors.objects.ready_made": "actors.objects.primitives.base",
-    "actors.objects.remote_calls": "actors.objects.direct.sender",
-    "actors.objects.renewals": "actors.objects.primitives.lease_renewer",
-    "actors.objects.replica_host": "actors.objects.hosting.replica_actor",
-    "actors.objects.replicated": "actors.objects.api.decorator",
-    "actors.objects.restoring": "actors.objects.directory.recovery",
-    "actors.objects.status": "actors.objects.replica.status",
-    "actors.objects.storage_options": "actors.objects.persistence.storage_config",
-    "actors.objects.stored_log": "actors.objects.replica.wal_writer",
-    "actors.objects.stored_object": "actors.objects.persistence.records",
-    "actors.objects.stored_pool": "actors.objects.persistence.pool_replay",
-    "actors.objects.storing": "actors.objects.persistence.ownership",
-    "actors.objects.together": "actors.objects.api.transactions",
-    "actors.objects.turns": "actors.objects.direct.channel",
-    "actors.objects.upgrade_trial": "actors.objects.code.upgrade_dry_run",
-    "actors.objects.upgrading": "actors.objects.api.upgrade",
+    "actors.objects.async_caller": "actors.replicated.caller.sessions.async_session",
+    "actors.objects.async_wait": "actors.replicated.caller.sessions.async_session",
+    "actors.objects.backups": "actors.replicated.persistence.backups",
+    "actors.objects.barriers": "actors.replicated.primitives.barriers",
+    "actors.objects.busy_wait": "actors.replicated.common.spin",
+    "actors.objects.callers": "actors.replicated.caller.sessions.session_pool",
+    "actors.objects.calm_omega": "actors.replicated.replica.idle_heartbeats",
+    "actors.objects.changes": "actors.replicated.api.subscriptions",
+    "actors.objects.checkpoints": "actors.replicated.replica.checkpoints",
+    "actors.objects.class_code": "actors.replicated.code.bundle",
+    "actors.objects.collections": "actors.replicated.primitives.collections",
+    "actors.objects.connecting": "actors.replicated.replica.memory_connections",
+    "actors.objects.courier": "actors.replicated.services.outbox_dispatcher",
+    "actors.objects.dead_letters": "actors.replicated.primitives.dead_letters",
+    "actors.objects.effects": "actors.replicated.code.ray_guard",
+    "actors.objects.elsewhere": "actors.replicated.common.subprocess_call",
+    "actors.objects.far_answers": "actors.replicated.caller.sessions.session_pool",
+    "actors.objects.far_folder": "actors.replicated.caller.refs.endpoints",
+    "actors.objects.finding": "actors.replicated.directory.lookup",
+    "actors.objects.forks": "actors.replicated.common.fork_hooks",
+    "actors.objects.forwarding": "actors.replicated.caller.remote.handle_queue",
+    "actors.objects.gateway": "actors.replicated.hosting.gateway",
+    "actors.objects.gateways": "actors.replicated.caller.refs.gateway_selector",
+    "actors.objects.group": "actors.replicated.primitives.group",
+    "actors.objects.group_registers": "actors.replicated.primitives.group_registers",
+    "actors.objects.handle": "actors.replicated.api.handle",
+    "actors.objects.incarnation": "actors.replicated.replica.incarnation",
+    "actors.objects.inside": "actors.replicated.directory.ray_client",
+    "actors.objects.joined": "actors.replicated.api.joined",
+    "actors.objects.large_specs": "actors.replicated.spec.spec_store",
+    "actors.objects.lasting": "actors.replicated.code.reference_check",
+    "actors.objects.leases": "actors.replicated.primitives.locks",
+    "actors.objects.limits": "actors.replicated.spec.limits",
+    "actors.objects.local_replica": "actors.replicated.replica.runner",
+    "actors.objects.log_client": "actors.replicated.caller.sessions.blocking",
+    "actors.objects.log_folder": "actors.replicated.node.log_directory",
+    "actors.objects.member_info": "actors.replicated.caller.refs.pooled_ref",
+    "actors.objects.memory_host": "actors.replicated.hosting.memory_actor",
+    "actors.objects.memory_placement": "actors.replicated.hosting.placement",
+    "actors.objects.messages": "actors.replicated.api.messages",
+    "actors.objects.names": "actors.replicated.spec.names",
+    "actors.objects.news": "actors.replicated.hosting.activity",
+    "actors.objects.notes": "actors.replicated.replica.watchdog",
+    "actors.objects.object_info": "actors.replicated.caller.refs.actor_ref",
+    "actors.objects.object_manager": "actors.replicated.hosting.manager_actor",
+    "actors.objects.object_modules": "actors.replicated.code.importer",
+    "actors.objects.object_spec": "actors.replicated.spec.actor_spec",
+    "actors.objects.other_python": "actors.replicated.code.cross_version",
+    "actors.objects.overview": "actors.replicated.api.cluster_status",
+    "actors.objects.pool_keeper": "actors.replicated.services.pool_controller",
+    "actors.objects.pooling": "actors.replicated.directory.create",
+    "actors.objects.pools": "actors.replicated.directory.pool_registry",
+    "actors.objects.queues": "actors.replicated.primitives.queues",
+    "actors.objects.ranks": "actors.replicated.primitives.ranks",
+    "actors.objects.reachable": "actors.replicated.node.port_check",
+    "actors.objects.ready_made": "actors.replicated.primitives.base",
+    "actors.objects.remote_calls": "actors.replicated.caller.remote.sender",
+    "actors.objects.renewals": "actors.replicated.primitives.lease_renewer",
+    "actors.objects.replica_host": "actors.replicated.hosting.replica_actor",
+    "actors.objects.replicated": "actors.replicated.api.decorator",
+    "actors.objects.restoring": "actors.replicated.directory.recovery",
+    "actors.objects.status": "actors.replicated.spec.status",
+    "actors.objects.storage_options": "actors.replicated.persistence.storage_config",
+    "actors.objects.stored_log": "actors.replicated.replica.wal_writer",
+    "actors.objects.stored_object": "actors.replicated.persistence.records",
+    "actors.objects.stored_pool": "actors.replicated.persistence.pool_replay",
+    "actors.objects.storing": "actors.replicated.persistence.ownership",
+    "actors.objects.together": "actors.replicated.api.transactions",
+    "actors.objects.turns": "actors.replicated.caller.remote.channel",
+    "actors.objects.upgrade_trial": "actors.replicated.code.upgrade_dry_run",
+    "actors.objects.upgrading": "actors.replicated.api.upgrade",
+    "actors.objects.directory.call_router": "actors.replicated.caller.call_router",
+    "actors.objects.directory.async_order": "actors.replicated.caller.async_order",
+    "actors.objects.replica.status": "actors.replicated.spec.status",
+    "actors.objects.hosting.spec_store": "actors.replicated.spec.spec_store",
     "actors.omega": "actors.process.omega",
     "actors.ray_private": "actors.ray_support.ray_private",
     "actors.robust_mutex": "actors.process.robust_mutex",
@@ -165,23 +170,31 @@ MOVED_MODULES = {
 }
 """Maps the name that a module had in a release to its current name."""
 
+MOVED_PACKAGES = {
+    "actors.objects.client": "actors.replicated.caller.sessions",
+    "actors.objects.direct": "actors.replicated.caller.remote",
+    "actors.objects.refs": "actors.replicated.caller.refs",
+    "actors.objects": "actors.replicated",
+}
+"""Maps a package of a release to the one that has its modules now, unless `MOVED_MODULES` does. The first fit wins."""
+
 MOVED_NAMES = {
-    "actors.objects.backups:stored_objects": "actors.objects.persistence.backups:list_stored_actors",
-    "actors.objects.class_code:code_of": "actors.objects.code.bundle:bundle_class",
-    "actors.objects.finding:NamedObject": "actors.objects.directory.lookup:NamedActor",
-    "actors.objects.leases:Leases": "actors.objects.primitives.lock_state:Leases",
-    "actors.objects.log_folder:MajorityLost": "actors.objects.node.errors:MajorityLost",
-    "actors.objects.log_folder:ObjectStopped": "actors.objects.node.errors:ActorStopped",
-    "actors.objects.log_folder:SharedMemoryFull": "actors.objects.node.errors:SharedMemoryFull",
-    "actors.objects.member_info:MemberInfo": "actors.objects.refs.pooled_ref:PooledRef",
-    "actors.objects.object_info:ObjectInfo": "actors.objects.refs.actor_ref:ActorRef",
-    "actors.objects.object_spec:ObjectSpec": "actors.objects.spec.actor_spec:ActorSpec",
-    "actors.objects.queues:Items": "actors.objects.primitives.queue_state:Items",
-    "actors.objects.ready_made:ReadyMade": "actors.objects.primitives.base:Primitive",
-    "actors.objects.replicated:ReplicatedClass": "actors.objects.api.replicated_class:ReplicatedClass",
-    "actors.objects.replicated:get_actor": "actors.objects.api.handle:get_actor",
-    "actors.objects.storage_options:init": "actors.objects.api.config:init",
-    "actors.objects.stored_object:Settings": "actors.objects.spec.settings:Settings",
+    "actors.objects.backups:stored_objects": "actors.replicated.persistence.backups:list_stored_actors",
+    "actors.objects.class_code:code_of": "actors.replicated.code.bundle:bundle_class",
+    "actors.objects.finding:NamedObject": "actors.replicated.directory.lookup:NamedActor",
+    "actors.objects.leases:Leases": "actors.replicated.primitives.lock_state:Leases",
+    "actors.objects.log_folder:MajorityLost": "actors.replicated.node.errors:MajorityLost",
+    "actors.objects.log_folder:ObjectStopped": "actors.replicated.node.errors:ActorStopped",
+    "actors.objects.log_folder:SharedMemoryFull": "actors.replicated.node.errors:SharedMemoryFull",
+    "actors.objects.member_info:MemberInfo": "actors.replicated.caller.refs.pooled_ref:PooledRef",
+    "actors.objects.object_info:ObjectInfo": "actors.replicated.caller.refs.actor_ref:ActorRef",
+    "actors.objects.object_spec:ObjectSpec": "actors.replicated.spec.actor_spec:ActorSpec",
+    "actors.objects.queues:Items": "actors.replicated.primitives.queue_state:Items",
+    "actors.objects.ready_made:ReadyMade": "actors.replicated.primitives.base:Primitive",
+    "actors.objects.replicated:ReplicatedClass": "actors.replicated.api.replicated_class:ReplicatedClass",
+    "actors.objects.replicated:get_actor": "actors.replicated.api.handle:get_actor",
+    "actors.objects.storage_options:init": "actors.replicated.api.config:init",
+    "actors.objects.stored_object:Settings": "actors.replicated.spec.settings:Settings",
     "replication.machine:Call": "replication.consensus.interface:Call",
     "replication.machine:Moment": "replication.consensus.interface:Moment",
     "replication.machine:NoRead": "replication.state_machine.methods:NoLongerReadOnly",
@@ -204,16 +217,26 @@ MOVED_NAMES = {
 _PREFIX = f"{__package__}."
 
 
+def _successor(old_module: str) -> str | None:
+    """Return the current name of a module of an earlier release, or None if it has not moved."""
+    if old_module in MOVED_MODULES:
+        return MOVED_MODULES[old_module]
+    for old, new in MOVED_PACKAGES.items():
+        if f"{old_module}.".startswith(f"{old}."):
+            return new + old_module.removeprefix(old)
+    return None
+
+
 def _resolve(old_module: str, name: str) -> Any:
     """Return what a name in a module of an earlier release stands for now."""
-    module, _, name = MOVED_NAMES.get(f"{old_module}:{name}", f"{MOVED_MODULES[old_module]}:{name}").partition(":")
+    module, _, name = MOVED_NAMES.get(f"{old_module}:{name}", f"{_successor(old_module)}:{name}").partition(":")
     if name == "__path__":  # an alias is not a package, even if the successor is
         raise AttributeError(name)
     return getattr(import_module(_PREFIX + module), name)
 
 
 class LegacyFinder:
-    """Imports a module by a name in `MOVED_MODULES`. It is both the finder on ``sys.meta_path`` and the loader.
+    """Imports a module by its name in a release. It is both the finder on ``sys.meta_path`` and the loader.
 
     The result is the current module, or an alias that forwards attribute reads if `MOVED_NAMES` lists the module.
     """
@@ -222,17 +245,28 @@ class LegacyFinder:
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         """Return a spec if the name is that of a moved module."""
-        is_moved = name.startswith(_PREFIX) and name.removeprefix(_PREFIX) in MOVED_MODULES
-        return ModuleSpec(name, self) if is_moved else None  # type: ignore[arg-type]
+        old_module = name.removeprefix(_PREFIX)
+        successor = _successor(old_module) if name.startswith(_PREFIX) else None
+        if successor is None:
+            return None
+        if old_module in MOVED_MODULES:
+            return ModuleSpec(name, self)  # type: ignore[arg-type]
+        current = find_spec(_PREFIX + successor)
+        if current is None:  # the module was deleted, or has never existed
+            return None
+        return ModuleSpec(name, self, is_package=bool(current.submodule_search_locations))  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
         """Return the current module or its alias. The import system then overwrites its ``__spec__``."""
         old_module = spec.name.removeprefix(_PREFIX)
+        # A moved package is an empty stand-in. Otherwise its old modules would become attributes of its successor.
+        if spec.submodule_search_locations is not None:
+            return ModuleType(spec.name)
         if any(name.startswith(f"{old_module}:") for name in MOVED_NAMES):
             alias = ModuleType(spec.name)
             vars(alias)["__getattr__"] = partial(_resolve, old_module)
             return alias
-        module = import_module(_PREFIX + MOVED_MODULES[old_module])
+        module = import_module(f"{_PREFIX}{_successor(old_module)}")
         spec.loader_state = module.__spec__
         return module
 

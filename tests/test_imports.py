@@ -21,8 +21,8 @@ REPLICATION = (
     "harness",
 )
 FRAMEWORK = (
-    *("common", "determinism", "node", "code", "spec", "persistence", "client", "replica", "hosting", "refs"),
-    *("direct", "services", "directory", "api", "primitives"),
+    *("common", "determinism", "node", "code", "spec", "persistence", "caller/sessions", "caller/refs"),
+    *("caller/remote", "caller", "replica", "hosting", "services", "directory", "api", "primitives"),
 )
 LAYERS: tuple[tuple[str, ...], ...] = (
     ("model", "version", "legacy", "process_state", "steady_clock"),
@@ -32,7 +32,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("transports", "storage", "checks", "clusters", "simulator/batch", "mutants"),
     ("inputs",),
     ("actors/process", "actors/ray_support", "simulator"),
-    *((f"actors/objects/{package}",) for package in FRAMEWORK),
+    *((f"actors/replicated/{package}",) for package in FRAMEWORK),
     ("actors/laboratory", "testing", "integrations"),
     ("results",),
     ("experiment",),
@@ -48,7 +48,7 @@ LAYER = {package: layer for layer, packages in enumerate(LAYERS) for package in 
 
 ONLY_IN = {
     "ray": (
-        *("actors/ray_support/", "actors/objects/", "actors/laboratory/", "clusters/", "transports/ray_channel.py"),
+        *("actors/ray_support/", "actors/replicated/", "actors/laboratory/", "clusters/", "transports/ray_channel.py"),
         "testing/",
     ),
     "greenlet": ("testing/world/kernel.py",),
@@ -79,7 +79,7 @@ def modules() -> dict[str, ast.Module]:
 def package_of(module: str) -> str:
     """Return the entry of `LAYERS` that a module belongs to, given its name below ``rayrdma``."""
     parts = module.split(".")
-    return next((name for name in ("/".join(parts[:depth]) for depth in (3, 2, 1)) if name in LAYER), "__init__")
+    return next((name for name in ("/".join(parts[:depth]) for depth in (4, 3, 2, 1)) if name in LAYER), "__init__")
 
 
 def package_of_file(path: str) -> str:
@@ -113,7 +113,7 @@ def imported_packages(path: str) -> Iterator[tuple[str, int]]:
 
 def test_a_package_imports_only_the_layers_below() -> None:
     # A group can also run a protocol: `run` loads what that takes when it is called.
-    allowed = {("actors/objects/primitives/group.py", "actors/laboratory")}
+    allowed = {("actors/replicated/primitives/group.py", "actors/laboratory")}
     upwards = [
         f"{path}:{line}: {package} must not import {other}"
         for path in modules()
@@ -181,9 +181,9 @@ def test_what_the_simulator_runs_does_no_io() -> None:
     ("module", "unneeded"),
     [
         ("checks.observation", ("protocols",)),
-        ("actors.objects.api.decorator", ("protocols", "checks", "simulator", "actors.laboratory")),
-        ("actors.objects.primitives.locks", ("protocols", "checks", "simulator", "actors.laboratory")),
-        ("actors.objects.primitives.group", ("protocols", "checks", "simulator", "actors.laboratory")),
+        ("actors.replicated.api.decorator", ("protocols", "checks", "simulator", "actors.laboratory")),
+        ("actors.replicated.primitives.locks", ("protocols", "checks", "simulator", "actors.laboratory")),
+        ("actors.replicated.primitives.group", ("protocols", "checks", "simulator", "actors.laboratory")),
     ],
 )
 def test_who_uses_one_thing_does_not_load_the_others(module: str, unneeded: tuple[str, ...]) -> None:
@@ -197,7 +197,7 @@ def test_who_uses_one_thing_does_not_load_the_others(module: str, unneeded: tupl
 def test_public_names_of_the_framework_come_from_its_public_packages() -> None:
     """Everything else under actors/, replication/ and storage/ is private."""
     framework = "rayrdma.actors.", "rayrdma.replication.", "rayrdma.storage."
-    public = "rayrdma.actors.objects.api.", "rayrdma.actors.objects.primitives."
+    public = "rayrdma.actors.replicated.api.", "rayrdma.actors.replicated.primitives."
     sources = {name: f"rayrdma.{module}" for name, module in rayrdma._MODULE.items()}
     assert sources.keys() == set(rayrdma.__all__)
     assert {f"{module}.{name}" for name, module in sources.items()} <= {name for name, _ in imports("__init__.py")}
@@ -215,7 +215,7 @@ def test_names_that_work_without_ray_do_not_import_it() -> None:
 def test_every_package_has_a_layer() -> None:
     there = {package_of_file(path) for path in modules() if not path.endswith("__init__.py")}
     assert "__init__" not in there, "give it a layer in LAYERS"
-    assert {"model", "protocols", "checks", "faults", "simulator", "transports", "actors/objects/api"} <= there
+    assert {"model", "protocols", "checks", "faults", "simulator", "transports", "actors/replicated/api"} <= there
 
 
 def test_an_upward_import_is_seen() -> None:
@@ -241,5 +241,5 @@ def test_actors_and_clusters_are_seen_inside_the_package() -> None:
 
 
 def test_the_framework_reads_no_clock_that_a_test_can_freeze() -> None:
-    files = (file for file in (Path(__file__).parents[1] / "actors/objects").rglob("*.py"))
+    files = (file for file in (Path(__file__).parents[1] / "actors/replicated").rglob("*.py"))
     assert [file.name for file in files if re.search(r"(?<!`)\btime\.monotonic", file.read_text())] == []

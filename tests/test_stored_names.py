@@ -13,7 +13,7 @@ import cloudpickle
 import pytest
 
 from rayrdma import legacy
-from rayrdma.actors.objects.refs.pooled_ref import PooledRef
+from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef
 from rayrdma.replication.pools.members import has_pooled_handle
 
 PINS = [
@@ -61,7 +61,7 @@ def test_a_stored_name_resolves_with_its_layout(pin):
 
 def test_the_strings_in_stored_data_are_unchanged():
     values = set()
-    for package in map(import_module, ("rayrdma.replication", "rayrdma.actors.objects")):
+    for package in map(import_module, ("rayrdma.replication", "rayrdma.actors.replicated")):
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             constants = vars(import_module(module.name)).items()
             values |= {value for name, value in constants if name.isupper() and isinstance(value, str)}
@@ -75,6 +75,14 @@ def test_a_moved_module_is_importable_by_its_old_name(old):
     assert current.__spec__.name == current.__name__
 
 
+def test_a_moved_package_leads_to_its_modules_and_to_no_others():
+    assert import_module("rayrdma.actors.objects.refs.pooled_ref").PooledRef is PooledRef
+    import_module("rayrdma.actors.objects.names")
+    assert not hasattr(import_module("rayrdma.actors.replicated"), "names")
+    with pytest.raises(ModuleNotFoundError, match=r"objects\.refs\.nothing"):
+        import_module("rayrdma.actors.objects.refs.nothing")
+
+
 def test_every_moved_name_leads_to_its_successor():
     for old, new in legacy.MOVED_NAMES.items():
         assert load(*f"rayrdma.{old}".split(":")) is load(*f"rayrdma.{new}".split(":"))
@@ -83,6 +91,7 @@ def test_every_moved_name_leads_to_its_successor():
 def test_a_pool_recognizes_handles_under_the_current_and_the_released_name():
     released = (Path(__file__).parent / "released/files/5ff93e9/pool.backup").read_bytes()
     assert has_pooled_handle(released)
+    assert has_pooled_handle(b"crayrdma.actors.objects.refs.pooled_ref\nPooledRef\n.")
     assert has_pooled_handle(pickle.dumps(PooledRef))
     assert not has_pooled_handle(pickle.dumps(legacy.LegacyFinder))
 

@@ -16,7 +16,7 @@ from typing import Any
 import ray
 
 from rayrdma.actors.laboratory.call_benchmark import TimedCounter
-from rayrdma.actors.objects.api.decorator import Handle, replicated
+from rayrdma.actors.replicated.api.decorator import Handle, replicated
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.transports.message_stream import MessageStream
 

@@ -24,9 +24,9 @@ import ray
 from rayrdma.actors.laboratory.devices import shared_device
 from rayrdma.actors.laboratory.participant_actor import ParticipantHost
 from rayrdma.actors.laboratory.wiring import Wiring
-from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.process.live_process import CrashCountdown, kill_this_process
 from rayrdma.actors.process.omega import HEARTBEAT_PERIOD_S
+from rayrdma.actors.replicated.common import background_failures
 from rayrdma.faults.plan import After
 from rayrdma.model.operations import OPERATION_NAMES
 from rayrdma.model.regions import Region

@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 
 import ray
 
-from rayrdma.actors.objects.api.decorator import replicated
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.actors.ray_support.nodes import NAMESPACE
+from rayrdma.actors.replicated.api.decorator import replicated
 from rayrdma.model.errors import EnvironmentProblem
 
 BURSTS, CALLS_PER_BURST, FAILOVERS = 10, 100, 5

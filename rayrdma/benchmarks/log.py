@@ -13,12 +13,12 @@ from typing import Any
 import cloudpickle
 
 from rayrdma.actors.laboratory.call_benchmark import TimedCounter
-from rayrdma.actors.objects.code.bundle import bundle_class
-from rayrdma.actors.objects.code.importer import USER_PROCESS_MODULES
-from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.actors.objects.node.segments import MachineShare
-from rayrdma.actors.objects.replica.incarnation import MIN_FOLLOWER_POLL_S, Incarnation
-from rayrdma.actors.objects.spec.actor_spec import ActorSpec
+from rayrdma.actors.replicated.code.bundle import bundle_class
+from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES
+from rayrdma.actors.replicated.node.log_directory import LogDirectory
+from rayrdma.actors.replicated.node.segments import MachineShare
+from rayrdma.actors.replicated.replica.incarnation import MIN_FOLLOWER_POLL_S, Incarnation
+from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.replication.consensus.entries import Command, LogShape, MemorySet, Open
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.consensus.sessions import AskAgain

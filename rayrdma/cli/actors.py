@@ -22,7 +22,7 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.results.terminal import show_facts
 
 if TYPE_CHECKING:
-    from rayrdma.actors.objects.replica.status import ReplicaStatus, Status
+    from rayrdma.actors.replicated.spec.status import ReplicaStatus, Status
 
 POLL_INTERVAL_S = 0.5
 """Seconds between polls while ``status --wait`` or ``resume --machines`` is waiting."""
@@ -56,8 +56,8 @@ def status(
     timeout: Annotated[float, typer.Option(min=0, help="Seconds until --wait gives up and exits with code 2.")] = 300.0,
 ) -> int:
     """Show the replicated actors on a Ray cluster: their leaders, replica lag and fault tolerance."""
-    from rayrdma.actors.objects.api.cluster_status import collect_statuses
     from rayrdma.actors.ray_support.cluster import AUTO_ADDRESS, ray_session  # imported late: imports Ray
+    from rayrdma.actors.replicated.api.cluster_status import collect_statuses
 
     with ray_session(address or AUTO_ADDRESS):
         deadline, found = time.monotonic() + timeout, collect_statuses(name)
@@ -97,9 +97,9 @@ def resume(
     ] = False,
 ) -> int:
     """Start every stored actor, and its timers, on a Ray cluster without waiting for its first call."""
-    from rayrdma.actors.objects.directory import recovery
     from rayrdma.actors.ray_support.cluster import AUTO_ADDRESS, ray_session  # imported late: imports Ray
     from rayrdma.actors.ray_support.nodes import addresses
+    from rayrdma.actors.replicated.directory import recovery
     from rayrdma.storage.paths import display_path, list_actor_paths, normalize_storage_path
 
     if not list_actor_paths(path := normalize_storage_path(path)):
@@ -134,7 +134,7 @@ def _print_statuses(named: bool, console: Console, found: list[Status]) -> None:
 
 def _pooled_actor_rows(members: list[Status]) -> Iterator[tuple[str, str]]:
     """Yield one (label, text) row of ``status`` for each class of actors in a pool."""
-    from rayrdma.actors.objects.persistence.pool_replay import format_name_list
+    from rayrdma.actors.replicated.persistence.pool_replay import format_name_list
 
     by_class: dict[str, list[str]] = {}
     for member in members:

@@ -17,7 +17,7 @@ from rayrdma.results.terminal import grid
 from .options import AsJson
 
 if TYPE_CHECKING:
-    from rayrdma.actors.objects.persistence.backups import StoredActor
+    from rayrdma.actors.replicated.persistence.backups import StoredActor
 
 STORAGE_PATH_ENV = "RAYRDMA_STORAGE_PATH"
 MAX_LISTED_ACTORS = 200
@@ -39,7 +39,7 @@ def ls(
 
     This replays the stored calls, so it runs the actors' code. Like backup, restore and accept-replay, it needs no Ray.
     """
-    from rayrdma.actors.objects.persistence.backups import list_stored_actors  # imported late: slow to import
+    from rayrdma.actors.replicated.persistence.backups import list_stored_actors  # imported late: slow to import
     from rayrdma.storage.paths import display_path
 
     def show(console: Console, found: list[StoredActor]) -> None:
@@ -74,7 +74,7 @@ def backup(
     force: Annotated[bool, typer.Option("--force", help="Overwrite the file if it exists.")] = False,
 ) -> int:
     """Copy a stored actor to a backup file. The actor may be running."""
-    from rayrdma.actors.objects.persistence.backups import back_up
+    from rayrdma.actors.replicated.persistence.backups import back_up
 
     try:
         timestamp = None if at is None else datetime.fromisoformat(at).timestamp()
@@ -93,7 +93,7 @@ def restore(
     ] = False,
 ) -> int:
     """Write a backup to a storage path. The next cluster that opens the actor starts from that state."""
-    from rayrdma.actors.objects.persistence import backups
+    from rayrdma.actors.replicated.persistence import backups
 
     backups.restore(storage_path, name, file, replace)
     return 0
@@ -106,7 +106,7 @@ def accept_replay(name: Name, storage_path: StoragePath) -> int:
 
     The actor, or its pool, must not be running. Back up that actor or pool first, to keep the original calls.
     """
-    from rayrdma.actors.objects.persistence import backups
+    from rayrdma.actors.replicated.persistence import backups
 
     backups.accept_replay(storage_path, name)
     typer.echo(f"{name!r} is now stored with the state that its replay produces here")

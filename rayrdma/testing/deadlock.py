@@ -16,8 +16,8 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, NamedTuple
 
-from rayrdma.actors.objects.direct import waiting as ray_functions
-from rayrdma.actors.objects.primitives import locks
+from rayrdma.actors.replicated.caller.remote import waiting as ray_functions
+from rayrdma.actors.replicated.primitives import locks
 from rayrdma.testing import user_locks
 from rayrdma.testing.replicas import Replicas
 from rayrdma.testing.world.kernel import Fiber, Kernel
@@ -74,7 +74,7 @@ class Wait(NamedTuple):
         if self.call.f_globals is vars(ray_functions):
             return f"{who} waits in ray.{self.call.f_code.co_name}"
         target = self.call.f_locals.get("self")
-        if type(target).__module__.startswith("rayrdma.actors.objects."):
+        if type(target).__module__.startswith("rayrdma.actors.replicated."):
             return f"{who} waits in {type(target).__name__}.{self.call.f_code.co_name} of {target!r}"
         if isinstance(target, user_locks.Lock):
             variables = *self.caller.f_globals.items(), *self.caller.f_locals.items()

@@ -12,16 +12,16 @@ from typing import Any
 
 import ray
 
-from rayrdma.actors.objects.api import handle
-from rayrdma.actors.objects.api.joined import Joined
-from rayrdma.actors.objects.api.subscriptions import watch
-from rayrdma.actors.objects.direct.call import DirectCall
-from rayrdma.actors.objects.direct.object_ref import DirectObjectRef
-from rayrdma.actors.objects.directory.call_router import CallRouter
-from rayrdma.actors.objects.primitives.group import Membership
-from rayrdma.actors.objects.refs.actor_ref import ActorRef
-from rayrdma.actors.objects.refs.pooled_ref import PooledRef
-from rayrdma.actors.objects.replica.local_calls import LocalCalls
+from rayrdma.actors.replicated.api import handle
+from rayrdma.actors.replicated.api.joined import Joined
+from rayrdma.actors.replicated.api.subscriptions import watch
+from rayrdma.actors.replicated.caller.call_router import CallRouter
+from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
+from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef
+from rayrdma.actors.replicated.caller.remote.call import DirectCall
+from rayrdma.actors.replicated.caller.remote.object_ref import DirectObjectRef
+from rayrdma.actors.replicated.primitives.group import Membership
+from rayrdma.actors.replicated.replica.local_calls import LocalCalls
 from rayrdma.model.errors import UsageError
 from rayrdma.testing.world.kernel import ENDED
 from rayrdma.testing.world.linker import Linker

@@ -14,10 +14,10 @@ import math
 from collections.abc import Iterator
 from typing import Any
 
-from rayrdma.actors.objects.direct import waiting
-from rayrdma.actors.objects.direct.sender import Sender
-from rayrdma.actors.objects.primitives.lease_renewer import RENEWALS_PER_LEASE, LeaseRenewer
-from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
+from rayrdma.actors.replicated.caller.remote import waiting
+from rayrdma.actors.replicated.caller.remote.sender import Sender
+from rayrdma.actors.replicated.primitives.lease_renewer import RENEWALS_PER_LEASE, LeaseRenewer
+from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.replication.consensus.log_clock import MAX_DELAY_NS
 from rayrdma.replication.consensus.outages import downtime_ns
 from rayrdma.replication.coroutines.machine import CoroutineMachine

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from rayrdma.actors.objects.replica.incarnation import MAX_FOLLOWER_POLL_S
-from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
+from rayrdma.actors.replicated.replica.incarnation import MAX_FOLLOWER_POLL_S
+from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.executor.commands import MAX_AUTOMATIC_STATE_BYTES

@@ -18,7 +18,7 @@ from rayrdma.actors.ray_support.cluster import _minimal_ray
 from rayrdma.actors.ray_support.fork_server import ForkServer
 from rayrdma.actors.ray_support.nodes import NAMESPACE, actor_names, addresses, this_node_id
 from tests.actors.leftovers import SHARED_MEMORY, wait_for
-from tests.actors.objects.hosting.test_manager_recovery import shop_in
+from tests.actors.replicated.hosting.test_manager_recovery import shop_in
 
 
 def empty(shop: Any, nodes: Iterable[str]) -> None:

@@ -12,12 +12,12 @@ from unittest.mock import Mock
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.replica.status import Failure
 from rayrdma.actors.ray_support.nodes import actors_of
+from rayrdma.actors.replicated.spec.status import Failure
 from rayrdma.transports.tcp import ACCEPT_JOB
 from tests.actors.emptied_node import run_on_three_nodes
 from tests.actors.leftovers import wait_for
-from tests.actors.objects.hosting.test_manager_recovery import shop_in
+from tests.actors.replicated.hosting.test_manager_recovery import shop_in
 from tests.actors.shop import Shop
 
 

@@ -17,11 +17,11 @@ from typing import Any
 import pytest
 
 import rayrdma
-from rayrdma.actors.objects.replica.status import NOT_PARTICIPATING
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.actors.ray_support.nodes import actor_names
+from rayrdma.actors.replicated.spec.status import NOT_PARTICIPATING
 from tests.actors.leftovers import SHARED_MEMORY, wait_for
-from tests.actors.objects.hosting.test_manager_recovery import failures, remove_shared_memory, shop_in
+from tests.actors.replicated.hosting.test_manager_recovery import failures, remove_shared_memory, shop_in
 
 MAX_FILE_SYSTEM_BYTES = 128 << 20
 

@@ -20,10 +20,10 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.common.background_failures import failures
-from rayrdma.actors.objects.directory import call_router
-from rayrdma.actors.objects.directory.create import leave_pool
 from rayrdma.actors.ray_support.cluster import ray_session
+from rayrdma.actors.replicated.caller import call_router
+from rayrdma.actors.replicated.common.background_failures import failures
+from rayrdma.actors.replicated.directory.create import leave_pool
 from rayrdma.model.errors import UsageError
 from tests.actors.leftovers import PATIENCE, wait_for
 from tests.firewall import put_behind_firewall

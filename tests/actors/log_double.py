@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from rayrdma.actors.objects.client.blocking import result
+from rayrdma.actors.replicated.caller.sessions.blocking import result
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, Sessions

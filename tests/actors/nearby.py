@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.objects.api.decorator import ReplicatedClass, replicated
-from rayrdma.actors.objects.primitives import base
-from rayrdma.actors.objects.spec.arguments import pack_checked_arguments
+from rayrdma.actors.replicated.api.decorator import ReplicatedClass, replicated
+from rayrdma.actors.replicated.primitives import base
+from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
 from rayrdma.replication.consensus.waits import WaitCall, digest_of

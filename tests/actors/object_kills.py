@@ -20,8 +20,8 @@ from typing import NamedTuple
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.api.decorator import Handle
-from rayrdma.actors.objects.replica.status import ReplicaStatus
+from rayrdma.actors.replicated.api.decorator import Handle
+from rayrdma.actors.replicated.spec.status import ReplicaStatus
 from rayrdma.results.quantities import percentile
 from rayrdma.version import FORMAT
 from tests.actors.leftovers import wait_for

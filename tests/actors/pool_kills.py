@@ -16,7 +16,7 @@ from contextlib import suppress
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.refs.actor_ref import find_running_actor
+from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
 from rayrdma.results.quantities import percentile
 from tests.actors.bank import Account
 from tests.actors.leftovers import wait_for

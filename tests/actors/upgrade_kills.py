@@ -11,7 +11,7 @@ import time
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.code.bundle import bundle_class
+from rayrdma.actors.replicated.code.bundle import bundle_class
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import UPGRADE
 from tests.actors.leftovers import wait_for

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.actors.objects.persistence.test_storing import begin, sell, spec_of
+from tests.actors.replicated.persistence.test_storing import begin, sell, spec_of
 from tests.cli.command import Command
 
 

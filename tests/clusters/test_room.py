@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.actors.objects.spec.limits import free_memory_bytes
+from rayrdma.actors.replicated.spec.limits import free_memory_bytes
 from rayrdma.clusters import cgroups
 from rayrdma.clusters.capacity import bytes_available, processors
 

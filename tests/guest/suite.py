@@ -42,7 +42,7 @@ ESSENTIAL = [
 ]
 RAY, RACES = _files("verbs", "ray"), [*_files("verbs", "races"), *_files("parity", "races")]
 REST = ["tests/verbs", "tests/parity", *(f"--ignore={file}" for file in (*RAY, *RACES, "tests/verbs/on_ray"))]
-_ACTORS = "tests/actors/objects"
+_ACTORS = "tests/actors/replicated"
 ACTOR_PARTS = {
     "subset": [
         *("-p", "tests.verbs.on_ray.everywhere", "tests/verbs/on_ray/test_features.py"),
@@ -53,7 +53,7 @@ ACTOR_PARTS = {
         *(f"{_ACTORS}/primitives/test_primitives.py::test_{name}" for name in ("dict", "a_lock_is_handed_to_a_task")),
         f"{_ACTORS}/primitives/test_group.py::test_they_agree_whoever_is_killed",
         f"{_ACTORS}/primitives/test_group.py::test_they_run_any_protocol[protected-memory-paxos]",
-        f"{_ACTORS}/client/test_waits.py::test_who_gave_up_waiting_gets_nothing_and_holds_up_nobody",
+        f"{_ACTORS}/caller/sessions/test_waits.py::test_who_gave_up_waiting_gets_nothing_and_holds_up_nobody",
         f"{_ACTORS}/services/test_message_delivery.py::test_messages_outlive_their_courier_and_their_receivers_leader",
     ],
     "kills": _files("verbs", "replicas", "replica_limits"),

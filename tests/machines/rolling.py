@@ -26,7 +26,7 @@ from tests.machines.storm import judge
 CHECKOUT = Path(__file__).parents[2]
 REDIS = "10.77.0.254"
 BEGINS = "import ray; from tests.machines.callers import *; ray.init(log_to_driver=False, logging_level='error'); "
-VERSIONS = """from rayrdma.actors.objects.refs.ray_actors import gateways_of
+VERSIONS = """from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
 print(json.dumps([ray.get(actor.versions.remote())[1] for actor in gateways_of("texts").values()]))"""
 
 

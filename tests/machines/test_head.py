@@ -51,7 +51,7 @@ os._exit(0)  # Ray would wait for its head
 AGAIN = """
 import ray
 import rayrdma
-from rayrdma.actors.objects.api.cluster_status import collect_statuses
+from rayrdma.actors.replicated.api.cluster_status import collect_statuses
 from tests.machines.hosts import tell
 
 ray.init(log_to_driver=False, logging_level="error")

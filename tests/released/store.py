@@ -14,16 +14,16 @@ from rayrdma.actors.objects.class_code import code_of
 from rayrdma.actors.objects.limits import NO_LIMIT, shape_for
 from rayrdma.actors.objects.local_replica import LocalReplica
 from rayrdma.actors.objects.log_client import LogClient, result
-from rayrdma.actors.objects.node.dialing import LocalDialer
+from rayrdma.actors.replicated.node.dialing import LocalDialer
 from rayrdma.actors.objects.object_spec import ObjectSpec, Storage
-from rayrdma.actors.objects.replica import checkpoints
+from rayrdma.actors.replicated.replica import checkpoints
 from rayrdma.actors.objects.stored_object import Settings
 from rayrdma.actors.objects.storing import begin_epoch
 from rayrdma.replication.entries import Command, Open
 from rayrdma.replication.packing import pack
 from rayrdma.transports.storage_places import place_of
 from tests.actors.leftovers import wait_for
-from tests.actors.objects.persistence.test_storing import log_of, lose
+from tests.actors.replicated.persistence.test_storing import log_of, lose
 from tests.actors.relay import Relay
 from tests.released.shop import Shop
 

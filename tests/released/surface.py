@@ -73,8 +73,8 @@ def names() -> Iterator[Item]:
 def unexported() -> Iterator[Item]:
     """What the reference documents of classes that programs use without importing or constructing them."""
     with suppress(ImportError):
-        from rayrdma.actors.objects.api.decorator import Method
-        from rayrdma.actors.objects.primitives.base import Options
+        from rayrdma.actors.replicated.api.decorator import Method
+        from rayrdma.actors.replicated.primitives.base import Options
 
         yield from ((name, item) for name, item in describe("methods of a handle", Method) if item.startswith("."))
         yield from (("options of primitives", name) for name in Options.__annotations__)

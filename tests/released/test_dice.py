@@ -5,7 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.actors.objects.persistence.pool_replay import call_on_stored_pool, read_stored_state, replay_in_subprocess
+from rayrdma.actors.replicated.persistence.pool_replay import (
+    call_on_stored_pool,
+    read_stored_state,
+    replay_in_subprocess,
+)
 from rayrdma.replication.lifecycle.replay import read_stored_batch
 from rayrdma.replication.serde.values import load
 from rayrdma.storage.paths import actor_path_of

@@ -10,7 +10,7 @@ import time
 from contextlib import closing
 from pathlib import Path
 
-from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.benchmarks.followers import REPLICAS
 from rayrdma.benchmarks.log import SteppedReplica, temporary_log_directory
 from rayrdma.simulator.explore.workers import local_process_pool

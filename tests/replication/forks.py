@@ -1,6 +1,6 @@
 """Real forks whose results a test can delay or lose, and a large value that counts how often it is pickled."""
 
-from rayrdma.actors.objects.common.forked_call import fork_call
+from rayrdma.actors.replicated.common.forked_call import fork_call
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 
 

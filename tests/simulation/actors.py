@@ -18,7 +18,7 @@ from functools import partial
 from zlib import crc32
 
 import rayrdma
-from rayrdma.actors.objects.replica import clock as simulated  # its `os` and `time` belong to the simulation
+from rayrdma.actors.replicated.replica import clock as simulated  # its `os` and `time` belong to the simulation
 
 BUSY_S = 0.005
 """How long the source "timed" computes between two readings of the clock."""

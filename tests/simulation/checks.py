@@ -12,7 +12,7 @@ from collections import Counter, defaultdict
 from ray.exceptions import ActorDiedError
 
 import rayrdma
-from rayrdma.actors.objects.spec.actor_spec import NotRestored, OwnedElsewhere
+from rayrdma.actors.replicated.spec.actor_spec import NotRestored, OwnedElsewhere
 from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.replication.coroutines.protocol import StateNotCopyable
 from rayrdma.storage.journal import Moved

@@ -10,9 +10,9 @@ from functools import partial
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.objects.persistence.backups import accept_replay
-from rayrdma.actors.objects.primitives import claims
-from rayrdma.actors.objects.spec.actor_spec import NotRestored
+from rayrdma.actors.replicated.persistence.backups import accept_replay
+from rayrdma.actors.replicated.primitives import claims
+from rayrdma.actors.replicated.spec.actor_spec import NotRestored
 from rayrdma.replication.executor.coroutines import MAX_TRIAL_TAIL_COMMANDS
 from tests.simulation.actors import LOGGED_SOURCES, Refused, ledger_class, variant
 from tests.simulation.configuration import POOL

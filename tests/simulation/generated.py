@@ -52,7 +52,7 @@ from pathlib import Path
 from time import monotonic_ns
 
 import rayrdma
-from rayrdma.actors.objects.replica import clock as simulated
+from rayrdma.actors.replicated.replica import clock as simulated
 
 COUNTER = itertools.count(1)
 

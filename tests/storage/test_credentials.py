@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from pyarrow.fs import FileInfo, FileType
 
-from rayrdma.actors.objects.node.shared_credentials import hide_credentials, share_credentials
+from rayrdma.actors.replicated.node.shared_credentials import hide_credentials, share_credentials
 from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.storage import bucket
 from rayrdma.storage.credentials import Credentials, keyring, split_credentials

@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import pytest
 
 import rayrdma
-from rayrdma.actors.objects.api import subscriptions
+from rayrdma.actors.replicated.api import subscriptions
 from rayrdma.storage.folder import Folder
 from rayrdma.storage.operations import Append
 from rayrdma.testing import Deadlock, SimulatedCluster

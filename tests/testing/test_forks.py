@@ -4,9 +4,9 @@ import importlib
 
 import pytest
 
-from rayrdma.actors.objects.code.bundle import bundle_class
-from rayrdma.actors.objects.code.importer import BundleImporter
-from rayrdma.actors.objects.replica import protocol
+from rayrdma.actors.replicated.code.bundle import bundle_class
+from rayrdma.actors.replicated.code.importer import BundleImporter
+from rayrdma.actors.replicated.replica import protocol
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = pytest.mark.world

@@ -15,12 +15,12 @@ from types import SimpleNamespace
 import cloudpickle
 import pytest
 
-from rayrdma.actors.objects.code.bundle import bundle_class
-from rayrdma.actors.objects.code.importer import BundleImporter, make_class_loader
-from rayrdma.actors.objects.node import dialing, log_directory, membership
-from rayrdma.actors.objects.persistence import pool_replay, storage_config
-from rayrdma.actors.objects.replica import markers, watchdog
-from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
+from rayrdma.actors.replicated.code.bundle import bundle_class
+from rayrdma.actors.replicated.code.importer import BundleImporter, make_class_loader
+from rayrdma.actors.replicated.node import dialing, log_directory, membership
+from rayrdma.actors.replicated.persistence import pool_replay, storage_config
+from rayrdma.actors.replicated.replica import markers, watchdog
+from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
 from rayrdma.model.errors import UsageError
 from rayrdma.storage import paths
 from rayrdma.storage.files import Folder, StorageProblem

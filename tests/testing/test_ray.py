@@ -20,9 +20,9 @@ from ray.exceptions import (
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 import rayrdma
-from rayrdma.actors.objects.code import ray_guard
-from rayrdma.actors.objects.directory import name_lock
 from rayrdma.actors.ray_support import head, nodes
+from rayrdma.actors.replicated.code import ray_guard
+from rayrdma.actors.replicated.directory import name_lock
 from rayrdma.model.errors import UsageError
 from rayrdma.testing.world.ray_cluster import NODE_TIMEOUT_S, SimulatedRay
 from rayrdma.testing.world.ray_control_store import HEAD_TIMEOUT_S

@@ -2,8 +2,8 @@
 
 import time
 
-from rayrdma.actors.objects.common import scheduler
-from rayrdma.actors.objects.common.scheduler import Job
+from rayrdma.actors.replicated.common import scheduler
+from rayrdma.actors.replicated.common.scheduler import Job
 from rayrdma.testing.world.world import World
 from tests.actors.leftovers import wait_for
 

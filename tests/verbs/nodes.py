@@ -14,16 +14,16 @@ from typing import NamedTuple
 import cloudpickle
 import ray
 
-from rayrdma.actors.objects.client.blocking import LogClient, result
-from rayrdma.actors.objects.code.bundle import bundle_class
-from rayrdma.actors.objects.hosting import memory_actor
-from rayrdma.actors.objects.node.dialing import LocalDialer
-from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.actors.objects.node.segments import MachineShare
-from rayrdma.actors.objects.replica import failure_detector, memory_connections
-from rayrdma.actors.objects.replica.runner import LocalReplica
-from rayrdma.actors.objects.spec.actor_spec import ActorSpec
-from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
+from rayrdma.actors.replicated.caller.sessions.blocking import LogClient, result
+from rayrdma.actors.replicated.code.bundle import bundle_class
+from rayrdma.actors.replicated.hosting import memory_actor
+from rayrdma.actors.replicated.node.dialing import LocalDialer
+from rayrdma.actors.replicated.node.log_directory import LogDirectory
+from rayrdma.actors.replicated.node.segments import MachineShare
+from rayrdma.actors.replicated.replica import failure_detector, memory_connections
+from rayrdma.actors.replicated.replica.runner import LocalReplica
+from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
 from rayrdma.replication.consensus.entries import LOG, Command, MemorySet
 from rayrdma.replication.consensus.requests import discard_result
 from rayrdma.replication.serde.calls import pack

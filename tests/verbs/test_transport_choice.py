@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 import ray
 
-from rayrdma.actors.objects.hosting import transport_choice
-from rayrdma.actors.objects.hosting.verbs_host import VerbsHost
-from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.replicated.hosting import transport_choice
+from rayrdma.actors.replicated.hosting.verbs_host import VerbsHost
+from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.transports.verbs.server import VerbsMemory
 from tests.verbs.test_durable import REGIONS, N
 from tests.verbs.together import HERE

@@ -31,11 +31,15 @@ from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import Outgoing
 from rayrdma.replication.state_machine.unit import MIN_HISTORY_BYTES, ExecutionUnit, PastCall
 
-POOLED_REF_MODULE = b"rayrdma.actors.objects.refs.pooled_ref"
+POOLED_REF_MODULE = b"rayrdma.actors.replicated.caller.refs.pooled_ref"
 """The module name that appears in the pickle of a pooled actor's handle."""
-_OLD_POOLED_REF_MODULE = b"rayrdma.actors.objects.member_info"
-"""The name of that module in pickles that release 5ff93e9 stored."""
-_MIN_HANDLE_BYTES = min(len(POOLED_REF_MODULE), len(_OLD_POOLED_REF_MODULE))
+_POOLED_REF_MODULES = (
+    POOLED_REF_MODULE,
+    b"rayrdma.actors.objects.refs.pooled_ref",
+    b"rayrdma.actors.objects.member_info",
+)
+"""That name, and those in the pickles that releases have stored."""
+_MIN_HANDLE_BYTES = min(map(len, _POOLED_REF_MODULES))
 
 ClassLoader: TypeAlias = Callable[[bytes, bool], type]
 """A function that makes this process import a code bundle's modules from now on, and returns the bundle's class.
@@ -46,7 +50,7 @@ If its second argument is True, the modules of other classes are hidden, as an u
 
 def has_pooled_handle(pickled: bytes) -> bool:
     """Return whether a pickle may contain the handle of a pooled actor."""
-    return pickled.find(b"rayrdma.actors.") >= 0 and (POOLED_REF_MODULE in pickled or _OLD_POOLED_REF_MODULE in pickled)
+    return pickled.find(b"rayrdma.actors.") >= 0 and any(module in pickled for module in _POOLED_REF_MODULES)
 
 
 def not_in_pool_error(name: str) -> UsageError:

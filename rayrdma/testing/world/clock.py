@@ -14,9 +14,9 @@ from types import BuiltinFunctionType
 from typing import Any
 
 from rayrdma import steady_clock
-from rayrdma.actors.objects.common import core_sharing
-from rayrdma.actors.objects.determinism import clock as method_clock
-from rayrdma.actors.objects.replica import clock as replica_clock
+from rayrdma.actors.replicated.common import core_sharing
+from rayrdma.actors.replicated.determinism import clock as method_clock
+from rayrdma.actors.replicated.replica import clock as replica_clock
 from rayrdma.testing.world import real_time
 from rayrdma.testing.world.kernel import Kernel
 from rayrdma.testing.world.linker import Linker

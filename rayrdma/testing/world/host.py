@@ -13,12 +13,12 @@ from collections.abc import Callable, Iterator, MutableMapping, Sequence
 from pathlib import Path
 from typing import NoReturn
 
-from rayrdma.actors.objects.common.forked_call import fork_call
-from rayrdma.actors.objects.hosting.replica_actor import release_free_heap
-from rayrdma.actors.objects.node.ray_user import trust_ray_user
-from rayrdma.actors.objects.replica import watchdog
 from rayrdma.actors.process import omega
 from rayrdma.actors.process.robust_mutex import RobustMutex
+from rayrdma.actors.replicated.common.forked_call import fork_call
+from rayrdma.actors.replicated.hosting.replica_actor import release_free_heap
+from rayrdma.actors.replicated.node.ray_user import trust_ray_user
+from rayrdma.actors.replicated.replica import watchdog
 from rayrdma.clusters.capacity import bytes_available
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Piece

@@ -20,7 +20,7 @@ from rayrdma.process_state import DECLARED
 from rayrdma.testing.world.kernel import Kernel, Process
 
 LINKED_PACKAGES = (
-    *("rayrdma.actors.objects", "rayrdma.actors.process", "rayrdma.actors.ray_support"),
+    *("rayrdma.actors.replicated", "rayrdma.actors.process", "rayrdma.actors.ray_support"),
     *("rayrdma.replication", "rayrdma.storage", "rayrdma.transports.shm"),
 )
 LINKED_MODULES = (

@@ -19,9 +19,9 @@ from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 import cloudpickle
 import ray.cloudpickle
 
-from rayrdma.actors.objects.code import bundle
-from rayrdma.actors.objects.code.bundle import ClassCode, ModuleSource
-from rayrdma.actors.objects.code.importer import BundleImporter, SourceLoader
+from rayrdma.actors.replicated.code import bundle
+from rayrdma.actors.replicated.code.bundle import ClassCode, ModuleSource
+from rayrdma.actors.replicated.code.importer import BundleImporter, SourceLoader
 from rayrdma.testing.world.kernel import Kernel, Process
 from rayrdma.testing.world.linker import Linker
 

@@ -18,19 +18,19 @@ from ray.experimental import internal_kv
 from ray.util import metrics
 from ray.util.client import ray as ray_client
 
-from rayrdma.actors.objects.code.ray_guard import install_ray_guard
-from rayrdma.actors.objects.common.threads import prepare_for_shutdown
-from rayrdma.actors.objects.direct import ray_hooks, waiting, without_hooks
-from rayrdma.actors.objects.directory.ray_proxy import (
+from rayrdma.actors.ray_support import ray_private
+from rayrdma.actors.ray_support.hash_seed import read_worker_seed
+from rayrdma.actors.ray_support.nodes import run_on_nodes
+from rayrdma.actors.replicated.caller.remote import ray_hooks, waiting, without_hooks
+from rayrdma.actors.replicated.code.ray_guard import install_ray_guard
+from rayrdma.actors.replicated.common.threads import prepare_for_shutdown
+from rayrdma.actors.replicated.directory.ray_proxy import (
     check_ray_name_is_free,
     hook_ray_kill,
     kill_replicated,
     publish_proxy,
     withdraw_proxy,
 )
-from rayrdma.actors.ray_support import ray_private
-from rayrdma.actors.ray_support.hash_seed import read_worker_seed
-from rayrdma.actors.ray_support.nodes import run_on_nodes
 from rayrdma.clusters.needs import NODE_ID_LABEL
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.state_machine.context import forbid_call_in_method

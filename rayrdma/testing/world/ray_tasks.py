@@ -15,7 +15,7 @@ from typing import Any
 import cloudpickle
 from ray.exceptions import RaySystemError, RayTaskError, TaskCancelledError
 
-from rayrdma.actors.objects.direct.object_ref import real_ref
+from rayrdma.actors.replicated.caller.remote.object_ref import real_ref
 from rayrdma.testing.world.kernel import Kernel, Process, WaitQueue
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef, check_simulated
 

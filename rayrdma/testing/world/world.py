@@ -12,10 +12,10 @@ from typing import ClassVar, Self
 
 import ray
 
-from rayrdma.actors.objects.common import scheduler
-from rayrdma.actors.objects.determinism.install import install, installed
-from rayrdma.actors.objects.determinism.torch_generator import dedicate_process, shares_generator
-from rayrdma.actors.objects.determinism.written_bytes import start_measuring
+from rayrdma.actors.replicated.common import scheduler
+from rayrdma.actors.replicated.determinism.install import install, installed
+from rayrdma.actors.replicated.determinism.torch_generator import dedicate_process, shares_generator
+from rayrdma.actors.replicated.determinism.written_bytes import start_measuring
 from rayrdma.model.errors import UsageError
 from rayrdma.testing.world import clock, signals, threads
 from rayrdma.testing.world.disk import Disk

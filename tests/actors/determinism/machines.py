@@ -1,7 +1,7 @@
 """State machines with the patches installed, and moments made by hand."""
 
-from rayrdma.actors.objects.code.constructor import construct
-from rayrdma.actors.objects.determinism.install import install
+from rayrdma.actors.replicated.code.constructor import construct
+from rayrdma.actors.replicated.determinism.install import install
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine.actor_machine import ActorMachine

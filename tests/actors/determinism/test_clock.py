@@ -20,8 +20,8 @@ import pydantic
 import pytest
 
 import rayrdma
-from rayrdma.actors.objects.determinism.clock import TICK_NS
-from rayrdma.actors.objects.determinism.install import install
+from rayrdma.actors.replicated.determinism.clock import TICK_NS
+from rayrdma.actors.replicated.determinism.install import install
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from tests.actors.determinism.machines import START_NS, call, machine_of, moment, run
 
@@ -175,8 +175,8 @@ def test_only_install_patches_for_good_and_it_changes_no_digest():
     code = """
 import inspect, os, random, sys, time, uuid, numpy.random
 from datetime import date, datetime
-from rayrdma.actors.objects.code.constructor import construct
-from rayrdma.actors.objects.determinism.install import install
+from rayrdma.actors.replicated.code.constructor import construct
+from rayrdma.actors.replicated.determinism.install import install
 from rayrdma.replication.serde.digest import digest
 
 functions = [time.time, time.monotonic, os.urandom, datetime.now, date.today, uuid.uuid1, random.random, random.seed]

@@ -5,8 +5,8 @@ from itertools import count
 
 import pytest
 
-from rayrdma.actors.objects.determinism import clock
-from rayrdma.actors.objects.determinism.install import install
+from rayrdma.actors.replicated.determinism import clock
+from rayrdma.actors.replicated.determinism.install import install
 from rayrdma.model.regions import ENCODE, UNLIMITED_BYTES
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open, read_batch
 from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT

@@ -20,8 +20,8 @@ import pytest
 from numpy.random import rand, seed
 
 import rayrdma
-from rayrdma.actors.objects.determinism import torch_generator
-from rayrdma.actors.objects.determinism.patches import PatchGroup
+from rayrdma.actors.replicated.determinism import torch_generator
+from rayrdma.actors.replicated.determinism.patches import PatchGroup
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.serde.values import dump, load
 from tests.actors.determinism.machines import START_NS, call, machine_of, moment, restored, run
@@ -193,7 +193,7 @@ from random import choice, random
 from time import time
 from uuid import uuid4
 from numpy.random import rand
-from rayrdma.actors.objects.code.captured_values import captured_digest, dumps_current
+from rayrdma.actors.replicated.code.captured_values import captured_digest, dumps_current
 
 class Script:
     def __init__(self):

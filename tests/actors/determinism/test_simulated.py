@@ -15,7 +15,7 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.replica import clock as replica_clock
+from rayrdma.actors.replicated.replica import clock as replica_clock
 from rayrdma.replication.coroutines.protocol import StateNotCopyable
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.state_machine import context

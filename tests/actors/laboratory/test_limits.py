@@ -66,14 +66,14 @@ from functools import partial
 
 import cloudpickle
 
-from rayrdma.actors.objects.code.bundle import bundle_class
-from rayrdma.actors.objects.primitives.collections import Entries
-from rayrdma.actors.objects.api.joined import Joined
-from rayrdma.actors.objects.replica.runner import LocalReplica
-from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.actors.objects.node.segments import MachineShare
-from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
-from rayrdma.actors.objects.spec.actor_spec import ActorSpec
+from rayrdma.actors.replicated.code.bundle import bundle_class
+from rayrdma.actors.replicated.primitives.collections import Entries
+from rayrdma.actors.replicated.api.joined import Joined
+from rayrdma.actors.replicated.replica.runner import LocalReplica
+from rayrdma.actors.replicated.node.log_directory import LogDirectory
+from rayrdma.actors.replicated.node.segments import MachineShare
+from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
+from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import MemorySet
 

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 import rayrdma
-from rayrdma.actors.objects.directory.create import leave_pool
-from rayrdma.actors.objects.hosting import creation
-from rayrdma.actors.objects.persistence import backups, pool_replay, replay
-from rayrdma.actors.objects.persistence.records import read_description
 from rayrdma.actors.ray_support.hash_seed import VARIABLE
+from rayrdma.actors.replicated.directory.create import leave_pool
+from rayrdma.actors.replicated.hosting import creation
+from rayrdma.actors.replicated.persistence import backups, pool_replay, replay
+from rayrdma.actors.replicated.persistence.records import read_description
 from rayrdma.storage.paths import actor_path_of
 from tests.simulated import restart_cluster
 from tests.tally import Tally

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.objects.client.connections import decode_reply
+from rayrdma.actors.replicated.caller.sessions.connections import decode_reply
 from rayrdma.benchmarks.log import ADD, GET, SteppedReplica, temporary_log_directory
 from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.serving import ClientRequest

@@ -1,7 +1,7 @@
 """Drives a `CoroutineMachine` without a log."""
 
-from rayrdma.actors.objects.code.constructor import construct
-from rayrdma.actors.objects.determinism.install import install
+from rayrdma.actors.replicated.code.constructor import construct
+from rayrdma.actors.replicated.determinism.install import install
 from rayrdma.replication.consensus.interface import NO_STATE, TICK, Moment
 from rayrdma.replication.coroutines.construction import ConstructionLoop
 from rayrdma.replication.coroutines.machine import CoroutineMachine

@@ -9,9 +9,9 @@ import pytest
 from msgspec.msgpack import decode
 
 import rayrdma
-from rayrdma.actors.objects.persistence.pool_replay import read_export
-from rayrdma.actors.objects.primitives.collections import Count, Entries
-from rayrdma.actors.objects.primitives.lock_state import Leases
+from rayrdma.actors.replicated.persistence.pool_replay import read_export
+from rayrdma.actors.replicated.primitives.collections import Count, Entries
+from rayrdma.actors.replicated.primitives.lock_state import Leases
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Batch
 from rayrdma.replication.consensus.interface import TRANSACTION, UPGRADE, CodeUnavailable, StateTooLarge

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from rayrdma.actors.objects.hosting import creation
+from rayrdma.actors.replicated.hosting import creation
 
 
 @pytest.fixture(autouse=True)

@@ -1,5 +1,0 @@
-"""The types that `Handle.status` and `Joined.status` return."""
-
-from rayrdma.actors.objects.replica.status import MailStatus, PoolStatus, ReplicaStatus, Status, TaskStatus
-
-__all__ = ["MailStatus", "PoolStatus", "ReplicaStatus", "Status", "TaskStatus"]

@@ -1,1 +1,0 @@
-"""Plain data that describes an actor: its specification, size limits and name."""

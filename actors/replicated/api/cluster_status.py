@@ -1,0 +1,52 @@
+"""Collects the status of the replicated actors in a Ray cluster, for ``rayrdma status``."""
+
+from __future__ import annotations
+
+import contextlib
+
+import ray
+
+from rayrdma.actors.ray_support.nodes import actor_names
+from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
+from rayrdma.actors.replicated.directory.namespaces import running_actor_names
+from rayrdma.actors.replicated.directory.pool_registry import describe_running_actors, find_member
+from rayrdma.actors.replicated.node.errors import ActorStopped
+from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX
+from rayrdma.actors.replicated.spec.status import ALL_MEMBERS, Status
+from rayrdma.model.errors import UsageError
+
+
+def collect_statuses(name: str | None) -> list[Status]:
+    """Return the status of one actor, or of all actors in the cluster.
+
+    A pool's status is followed by that of each actor in it. One request to the pool fetches them all.
+
+    Args:
+        name: the full name of an actor or a pool, or None for all.
+    Raises:
+        UsageError: no actor has this name.
+    """
+    running = running_actor_names()
+    # A pool's name in storage lacks the suffix that its name in the cluster has. Accept both.
+    if name is not None and name.startswith(POOL_NAME_PREFIX) and name not in running:
+        name = next((each for each in running if each.startswith(f"{name}.")), name)
+    if name is not None and name not in running:
+        try:
+            member = find_member(name, name, actor_names(), wait=False)
+        # A pool that is blocked on its storage cannot serve the lookup, but its status still lists its actors.
+        except ray.exceptions.GetTimeoutError:
+            if reported := [each for each in collect_statuses(None) if each.name == name]:
+                return reported
+            member = find_member(name, name, actor_names())
+        if member is not None:
+            return [member.status()]
+        raise UsageError(
+            f"no actor is named {name!r}. Existing actors: {describe_running_actors() if running else 'none'}"
+        )
+    statuses = []
+    for each in running if name is None else [name]:
+        # Skip an actor that has stopped since the names were listed.
+        with contextlib.suppress(ValueError, ActorStopped, ray.exceptions.ActorDiedError):
+            status: Status = find_running_actor(each).gateways.query("status", ALL_MEMBERS)
+            statuses += [status.without_members(), *status.members()]
+    return statuses

@@ -1,0 +1,28 @@
+"""Resolves a divergence that no replica can repair."""
+
+from __future__ import annotations
+
+from rayrdma.actors.replicated.api.handle import Handle
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.interface import ACCEPT_STATE
+from rayrdma.replication.state_machine.context import forbid_in_method
+
+
+def accept_state(actor: Handle, timeout: float | None = None) -> None:
+    """Let an actor that raises `StateDiverged` continue from its current state.
+
+    That state does not reflect the acknowledged call that the error names, so callers may have seen a result that is no
+    longer true. Suspended calls are cancelled. For any other actor, this function only copies the leader's state to the
+    followers; from 16 MB, one that is not known to differ may keep its own.
+
+    Args:
+        actor: the actor's handle.
+        timeout: the seconds to wait. None waits indefinitely.
+    Raises:
+        UsageError: ``actor`` is not the handle of a replicated actor, or the caller is a replicated method.
+    """
+    forbid_in_method("accept a state")
+    if not isinstance(actor, Handle) or actor._info.spec.is_pool:
+        raise UsageError(f"accept_state takes the handle of one actor, not {actor!r:.80}; see rayrdma.get_actor")
+    # A repeatable call needs no probe first, which would fail if the difference has stalled a move out of a pool.
+    actor._router.call(ACCEPT_STATE, (), {}, timeout, False, repeatable=True)

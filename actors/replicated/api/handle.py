@@ -1,0 +1,380 @@
+"""`Handle`, a reference to a replicated actor; `Method`, one of its methods; and `get_actor`, which finds one by name.
+
+Each handle has a `CallRouter`, which sends its calls and finds the actor again after a move or a restore.
+
+A *pool* is one log and one set of processes that many small actors share. A *stand-alone* actor has its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import copy
+import math
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, cast
+from zlib import crc32
+
+import ray
+from ray.exceptions import GetTimeoutError
+
+from rayrdma.actors.replicated.api.generics import Generic, T_co
+from rayrdma.actors.replicated.api.joined import Joined, join_actor
+from rayrdma.actors.replicated.api.precedence import unless_the_actor_has_it
+from rayrdma.actors.replicated.api.subscriptions import watch
+from rayrdma.actors.replicated.api.upgrade import upgrade_actor
+from rayrdma.actors.replicated.caller.call_router import CallRouter
+from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS, can_restore
+from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
+from rayrdma.actors.replicated.caller.refs.pooled_ref import MoveFailed, require_here
+from rayrdma.actors.replicated.code.class_inspection import check_method_options
+from rayrdma.actors.replicated.directory.lookup import NamedActor, find_or_restore, receiver_of, stop_stand_alone_copy
+from rayrdma.actors.replicated.directory.ray_proxy import hook_ray_kill, publish_proxy, withdraw_proxy
+from rayrdma.actors.replicated.directory.recovery import router_for
+from rayrdma.actors.replicated.node.shared_credentials import share_credentials
+from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
+from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, check_actor_name
+from rayrdma.actors.replicated.spec.ray_options import check_call_options
+from rayrdma.actors.replicated.spec.status import Status
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.waits import WaitCall
+from rayrdma.replication.state_machine.context import forbid_in_method, in_released_command, in_replicated_method
+from rayrdma.replication.state_machine.outbox_records import Receiver
+from rayrdma.steady_clock import monotonic
+from rayrdma.storage.journal import Moved
+
+LOCATE_BEFORE_STOP_TIMEOUT_S = 2.0
+"""How long `Handle.stop` waits to find a stored actor that is leaving its pool or being restored."""
+LEADER_TIMEOUT_S, LEADER_POLL_S = 10.0, 0.05
+
+
+class Handle(Generic[T_co]):
+    """A reference to a replicated actor, returned by ``Class.remote()`` and `get_actor`.
+
+    The actor's methods are attributes of the handle: ``inventory.add("apple", 3)``. Accessing one of its properties
+    calls the actor and returns the value. A handle can be pickled and sent to other tasks, actors and processes. Two
+    handles are equal if they refer to the same actor.
+
+    If the actor's class has its own ``join``, ``status``, ``stop`` or ``upgrade``, the handle calls that one. Reach the
+    method below through the class then, as in ``rayrdma.Handle.stop(inventory)``.
+
+    In an annotation, ``Handle[Inventory]`` names the actor's class. A bare ``Handle`` accepts any handle.
+    """
+
+    def __init__(self, info: ActorRef) -> None:
+        hook_ray_kill()
+        self._router = router_for(info)
+        self._origin = info.method_suffix[1:] or info.spec.origin  # the actor id; a pooled actor's spec is lazy
+
+    @property
+    def _info(self) -> ActorRef:
+        """The actor's last known location."""
+        return self._router.ref
+
+    @property
+    def _spec(self) -> ActorSpec:
+        return self._router.ref.spec
+
+    @property
+    def _receiver(self) -> Receiver:
+        """What identifies the actor in a message."""
+        return receiver_of(self._info)
+
+    @property
+    def __ray_terminate__(self) -> Termination:
+        return Termination(self)
+
+    def __getattr__(self, method: str) -> Any:
+        if method not in self._spec.reads and not method.startswith("_"):
+            # An upgrade may have added the method. A replicated method cannot check that, so accept the name.
+            if in_replicated_method():
+                return Method(self, method)
+            self._router.refresh_version()
+        # Called for its side effect: an unknown method raises an AttributeError that lists the known ones.
+        self._spec.is_read_only(method)
+        if self._spec.is_property(method):
+            return Method(self, method)()
+        found = vars(self)[method] = Method(self, method)  # cached, so the next lookup skips __getattr__
+        return found
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Handle):
+            return NotImplemented
+        # Released versions compared handles by identity, and their stored calls must replay as before.
+        return self is other or (self._origin == other._origin and not in_released_command())
+
+    def __hash__(self) -> int:
+        return crc32(self._origin.encode())
+
+    def __dir__(self) -> list[str]:
+        return sorted({*super().__dir__(), *self._info.spec.reads})
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if not name.startswith("_"):
+            raise AttributeError(f"cannot set {name} through a handle. Call a method of the actor that sets it.")
+        super().__setattr__(name, value)
+
+    def __reduce__(self) -> Any:
+        return Handle, (self._info,)
+
+    def __repr__(self) -> str:
+        return f"<replicated {self._info.spec.kind} {self._info.name!r}>"
+
+    @unless_the_actor_has_it
+    def join(self, leads: bool = False) -> Joined:
+        """Run an additional replica of the actor in this process, for low-latency calls.
+
+        Reads through the result take microseconds. So do all other calls while this process is the leader. A pooled
+        actor is first moved out of its pool and becomes stand-alone. If a stored actor is lost, the next call restores
+        it and joins it again.
+
+        Args:
+            leads: if True, this process becomes the leader. All of the actor's callers then wait whenever this process
+                is busy.
+        Returns:
+            A `Joined`, which has the actor's methods. Use it in a ``with`` block to stop the replica afterwards.
+        Raises:
+            CodeUnavailable: this process has a different version of the actor's class.
+            EnvironmentProblem: the actor does not run on this node, or it already has the maximum of 16 replicas.
+        """
+        return join_actor(self._router, leads)
+
+    @unless_the_actor_has_it
+    def upgrade(self, kind: Any = None, timeout: float = 60.0) -> None:
+        """Switch all replicas to a new version of the actor's class, and keep the state.
+
+        If the new class has a class method ``migrate``, it receives the old attributes as a dict and returns the new
+        instance. Otherwise the state is loaded as pickle does: through ``__setstate__`` if the class defines it, or
+        else with its attributes unchanged. The upgrade is first tried on a copy of the state. If that dry run raises an
+        exception, this method raises it and the actor is unchanged.
+
+        On the handle of a pool, each actor whose class has the same module and name is upgraded, one at a time.
+
+        Args:
+            kind: the new version of the class, with or without the decorator. None upgrades rayrdma itself instead: the
+                actor's processes restart one at a time with the version that this process uses, which must be installed
+                on their nodes.
+            timeout: the maximum seconds for the dry run, or for each restart if ``kind`` is None.
+        Raises:
+            EnvironmentProblem: a node cannot run the new version, or does not finish within ``timeout``.
+            UsageError: ``kind`` is not a class with public methods; a pending message, timer or callback does not fit
+                the new version; or the replicas convert the state differently.
+        """
+        upgrade_actor(self._router, kind, timeout)
+
+    @unless_the_actor_has_it
+    def status(self) -> Status:
+        """Return the actor's `Status`: its leader, each replica's progress, and the nodes that it runs on.
+
+        If no replica reports that it leads, this waits up to 10 seconds for one.
+        """
+        deadline = monotonic() + LEADER_TIMEOUT_S
+        while True:
+            status = self._router.with_recovery(lambda router: router.ref.status(), repeatable=True)
+            # A leader on a busy node may respond too late to be listed. One that has joined never is.
+            may_have_joined = bool(status.joined) and None not in status.replicas.values()
+            if status.leader is not None or may_have_joined or monotonic() > deadline:
+                return status.with_local_failures(self._info.spec.origin)
+            time.sleep(LEADER_POLL_S)
+
+    @unless_the_actor_has_it
+    def stop(self) -> None:
+        """Stop the actor and delete its state, also from storage.
+
+        Later calls through any handle raise ``ray.exceptions.ActorDiedError``. Stopping an actor again has no effect.
+
+        Raises:
+            UsageError: called from a replicated method.
+            EnvironmentProblem: the actor's stored state cannot be deleted now.
+        """
+        forbid_in_method("stop an actor")
+        router, is_moving = self._router, False
+        # Only an actor's own processes delete its stored data, so a stored actor that is not running is restored first.
+        if can_restore(self._info):
+            # Ignore a failed lookup. ACTOR_GONE_ERRORS mean that the actor was already stopped, and Moved that another
+            # cluster owns it. After MoveFailed or a timeout, fall back to stopping it at its last known location.
+            try:
+                with contextlib.suppress(*ACTOR_GONE_ERRORS, Moved):
+                    router = router.locate(LOCATE_BEFORE_STOP_TIMEOUT_S)
+            except (MoveFailed, GetTimeoutError):
+                is_moving = bool(router.ref.method_suffix)
+        router.ref.stop()
+        if is_moving:
+            stop_stand_alone_copy(router.ref)
+        withdraw_proxy(router.ref)
+
+
+class Termination:
+    """Ray's ``actor.__ray_terminate__``."""
+
+    def __init__(self, handle: Handle) -> None:
+        self._handle = handle
+
+    def remote(self) -> ray.ObjectRef:
+        """Wait for the handle's calls in flight, stop the actor, and return an ObjectRef of None."""
+        forbid_in_method("stop an actor")
+        with contextlib.suppress(*ACTOR_GONE_ERRORS):
+            self._handle.__ray_ready__()
+        Handle.stop(self._handle)
+        return ray.put(None)
+
+
+class Method(Generic[T_co]):
+    """A method of a replicated actor, such as ``inventory.add``.
+
+    Calling it blocks until the actor has executed the call, and then returns the method's result or raises its
+    exception. `call_async` and `remote` do not block.
+    """
+
+    # The type argument is the signature of the actor's method. Only `rayrdma.mypy_plugin` sets and reads it.
+
+    _num_returns: int | None = None
+
+    def __init__(self, handle: Handle, name: str) -> None:
+        self._handle, self._name = handle, name
+        self._timeout: float | None = None
+        self._stale = False
+
+    def __repr__(self) -> str:
+        return f"<method {self._name} of {self._handle!r}>"
+
+    def options(
+        self, *, timeout: float | None = None, stale: bool = False, num_returns: int | None = None, **ray_options: Any
+    ) -> Method[T_co]:
+        """Return a copy of this method with call options, as in ``inventory.count.options(stale=True)("apple")``.
+
+        Args:
+            timeout: the seconds after which a direct call or `call_async` raises ``ray.exceptions.GetTimeoutError``.
+                None waits indefinitely. A call that timed out may still be executed, but never after the next call from
+                the same thread or task to this actor. `remote` ignores this option, so pass a timeout to `ray.get`
+                instead.
+            stale: if True, the nearest replica serves the read from its own state, without contacting the leader. That
+                state is normally milliseconds old, but can be older if the other replicas are lost. `remote` ignores
+                this option.
+            num_returns: how many ObjectRefs `remote` returns, as with Ray. None takes that from ``@ray.method``.
+            **ray_options: the other options of a Ray actor's method. They have no effect.
+        Raises:
+            UsageError: ``stale`` is True and the method is not marked with ``@rayrdma.read``, or an option of Ray
+                cannot be honoured.
+        """
+        if ray_options or num_returns is not None:
+            check_call_options(ray_options)
+            check_method_options(self._name, num_returns, ray_options.get("retry_exceptions"))
+        if stale and not self._handle._info.spec.is_read_only(self._name):
+            raise UsageError(f"stale=True needs a read-only method. Mark {self._name} with @rayrdma.read.")
+        method = copy.copy(self)
+        method._timeout, method._stale, method._num_returns = timeout, stale, num_returns
+        return method
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        """Call the method and return its result."""
+        return self._handle._router.call(self._name, args, kwargs, self._timeout, self._stale)
+
+    async def call_async(self, *args: Any, **kwargs: Any) -> Any:
+        """Call the method without blocking the event loop, as in ``await inventory.add.call_async("apple", 3)``.
+
+        Args:
+            *args: positional arguments for the method.
+            **kwargs: keyword arguments for the method.
+        Returns:
+            The method's result. If the method raises an exception, so does this call.
+        Raises:
+            GetTimeoutError: the ``timeout`` given to `options` has expired.
+        """
+        try:
+            async with asyncio.timeout(self._timeout) as limit:
+                return await self._handle._router.call_async(self._name, args, kwargs, self._stale)
+        except TimeoutError:
+            if limit.expired():  # otherwise the TimeoutError came from the actor's method
+                raise GetTimeoutError(f"the actor did not respond within {self._timeout} seconds") from None
+            raise
+
+    def on_change(self, callback: Callable[[Any], None], *args: Any, **kwargs: Any) -> Callable[[], None]:
+        """Watch a read-only method, and call ``callback`` whenever its result changes.
+
+        Rapid changes may be coalesced: the callback always receives the latest result, but may skip earlier ones. The
+        watch continues when the actor is restored or leaves its pool. If the actor is stopped, for example to restore a
+        backup, the watch ends with a warning on the ``rayrdma`` logger.
+
+        Args:
+            callback: receives each new result, but not the current one. All callbacks of a process share one thread, so
+                keep it short.
+            *args: positional arguments for the watched method.
+            **kwargs: keyword arguments for the watched method.
+        Returns:
+            A function without arguments that ends the watch.
+        Raises:
+            UsageError: the method is not marked with ``@rayrdma.read``.
+        """
+        info = self._handle._info
+        if not info.spec.is_read_only(self._name):
+            raise UsageError(f"on_change needs a read-only method. Mark {self._name} with @rayrdma.read.")
+        call = WaitCall(self._name, pack_checked_arguments(args, kwargs), seen=b"")
+        tried: set[ActorRef] = set()
+
+        def read(router: CallRouter) -> tuple[ActorRef, bytes]:
+            # A second attempt at the same location means that the pool's leader could not load the actor. A call
+            # through the log either loads it or raises the reason.
+            if (info := router.ref) in tried:
+                router.call_once(self._name, args, kwargs, None, False, logged=True)
+            tried.add(info)
+            return info, require_here(info.wait(call, math.inf))  # `seen` is empty, so the leader responds at once
+
+        info, current = self._handle._router.with_recovery(read, repeatable=True)
+        return watch(info, call, current, callback)
+
+    def remote(self, *args: Any, **kwargs: Any) -> Any:
+        """Submit the call without waiting for it, as with a Ray actor's method.
+
+        Args:
+            *args: positional arguments for the method. An ObjectRef is replaced by its value.
+            **kwargs: keyword arguments for the method.
+        Returns:
+            An ObjectRef of the method's result. If ``num_returns`` is above 1, a list with one for each item of the
+            result; if it is 0, None.
+        """
+        router, count = self._handle._router, self._num_returns
+        if count is None:
+            count = dict(returns).get(self._name, 1) if (returns := router.ref.spec.returns) else 1
+        if count == 1 or count < 0:  # negative if an upgrade has turned the method into a property or a generator
+            return router.submit(self._name, args, kwargs)[0]
+        refs = router.submit(self._name, args, kwargs, count)
+        return refs if count else None
+
+
+def get_actor(
+    name: str, namespace: str | None = None, storage_path: str | Path | None = None, take_over: bool = False
+) -> Handle:
+    """Return a handle to the replicated actor with this name, whichever job created it.
+
+    If the actor is not running but exists in storage, for example from an earlier cluster, it is restored first.
+
+    Inside a replicated method, the result can only be used as the receiver of `send`. The name is then resolved when
+    the message is delivered, so the actor need not exist yet.
+
+    Args:
+        name: the actor's name, or its full name such as ``vision::inventory``.
+        namespace: the namespace to look in. None means this job's Ray namespace. An empty string means the one that all
+            jobs without a namespace share.
+        storage_path: the directory or bucket to restore the actor from if it is not running. None uses the path from
+            `rayrdma.init`, or else the environment variable RAYRDMA_STORAGE_PATH.
+        take_over: if True, restore the actor even if another cluster is still running it, for example a cluster that
+            has become unreachable. That cluster then stops serving the actor.
+    Raises:
+        ValueError: no actor has this name, as with `ray.get_actor`.
+        UsageError: ``name`` or ``namespace`` is invalid.
+        EnvironmentProblem: the actor exists in storage but cannot be restored.
+    """
+    if in_replicated_method():
+        check_actor_name(name, namespace)
+        return cast(Handle, NamedActor(name if namespace is None else f"{namespace}{NAMESPACE_SEPARATOR}{name}"))
+    # An actor that is already running may need new storage credentials after a key rotation.
+    share_credentials(storage_path)
+    ref = find_or_restore(name, namespace, storage_path, take_over)
+    # Without a namespace, every job would start a proxy in its own anonymous one.
+    if ref.spec.namespace and ref.spec.ray.is_detached:
+        publish_proxy(ref)
+    return Handle(ref)

@@ -1,0 +1,217 @@
+"""`send` and `cancel`, with which a replicated method schedules calls to other actors, to Ray, or to itself.
+
+What happens after `rayrdma.send(account.charge, 10)`:
+1. When the method ends, every replica adds the message to the sender's `Outbox`, which is part of its state.
+2. The leader's dispatcher (`OutboxDispatcher`) collects the message with one command, and delivers it with another.
+3. The dispatcher returns a receipt to the sender, which then deletes the message.
+
+Until the receipt arrives, the dispatcher repeats step 2, and so does its successor after a failover.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+from zlib import crc32
+
+import cloudpickle
+from ray.actor import ActorMethod
+from ray.remote_function import RemoteFunction
+
+from rayrdma.actors.replicated.api.call_targets import resolve_call_target
+from rayrdma.actors.replicated.api.handle import Method
+from rayrdma.actors.replicated.code.reference_check import check_no_transient_refs
+from rayrdma.actors.replicated.directory.lookup import NamedMethod
+from rayrdma.model.errors import UsageError
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.values import PICKLE_PREFIX, load
+from rayrdma.replication.state_machine.context import MethodContext, command_context
+from rayrdma.replication.state_machine.outbox import MAX_PENDING_MESSAGES
+from rayrdma.replication.state_machine.outbox_records import ITSELF, Message, Receiver, Timer
+
+MIN_PERIOD_S, MAX_SEND_DELAY_S = 0.001, 1e9
+"""The shortest allowed ``every``, and the longest allowed ``after`` or ``every``, in seconds."""
+
+
+def send(
+    method: Any,
+    /,
+    *args: Any,
+    after: float | None = None,
+    every: float | None = None,
+    then: Callable[..., Any] | None = None,
+    **kwargs: Any,
+) -> str:
+    """Schedule a call from inside a replicated method, as in ``send(self.account.charge, 10)``.
+
+    The message becomes part of the actor's state, and is delivered after the calling method has ended. A replicated
+    actor executes it exactly once. A Ray task or a plain Ray actor executes it at least once, and must accept a keyword
+    argument ``number``, which is the same for each delivery of one message. A task whose worker dies is retried until
+    the message is cancelled, unless its function sets ``max_retries``.
+
+    Args:
+        method: the receiver. It is a public method of this actor, a method of another replicated actor, of a primitive
+            or of a detached Ray actor, or a function with ``@ray.remote``.
+        *args: positional arguments for the receiver.
+        after: the seconds until the message is due. None means immediately, or after one period if ``every`` is given.
+        every: repeats the message with this period, in seconds (at least 0.001), until it is cancelled. None sends it
+            once.
+        then: a public method of this actor, which is called with the receiver's result or exception as its last
+            positional argument. Use `functools.partial` to pass other arguments. None discards the result.
+        **kwargs: keyword arguments for the receiver.
+    Returns:
+        The message's name, which can be passed to `cancel`.
+    Raises:
+        UsageError: the caller is not a replicated method, or is read-only or ``__init__``; ``method`` or ``then`` is
+            not a valid receiver, or does not accept the arguments; ``after`` or ``every`` is out of range; or the actor
+            already has 100,000 pending messages.
+    """
+    context = _sender_context("send()")
+    period = 0 if every is None else _nanoseconds("every", every, MIN_PERIOD_S)
+    delay = period if after is None else _nanoseconds("after", after, 0)
+    receiver, message = _build_message(
+        context, *resolve_call_target(method, args, kwargs), _pack_callback(context, then)
+    )
+    if context.pending_at_start + len(context.outgoing) >= MAX_PENDING_MESSAGES:
+        raise UsageError(
+            f"this actor already has {MAX_PENDING_MESSAGES:,} pending messages. "
+            "Run `rayrdma status` to see which receiver is behind."
+        )
+    time, seed = context.moment.time_ns, context.moment.seed
+    name = f"{time:016x}-{seed:020x}-{len(context.outgoing):05x}"
+    context.outgoing.append(Timer(name, time + delay, period, receiver, message, _digest(receiver, message)))
+    return name
+
+
+def cancel(name: str) -> bool:
+    """Cancel a message or timer of this actor from inside a replicated method.
+
+    If the calling method is rolled back, so is the cancellation.
+
+    It is too late to cancel once the message has been delivered, or while a delivery to another actor or a task has
+    started and its outcome is unknown. The message's ``then`` is called as usual in that case. A replicated actor
+    executes such a message exactly once. A Ray task or actor is not retried: unless the running call ends within 5
+    seconds, it is cancelled and the result is ``ray.exceptions.TaskCancelledError``. A repeating timer stops after that
+    last delivery.
+
+    Args:
+        name: the string that `send` returned.
+    Returns:
+        True if the message was cancelled. No receiver has then completed it or ever will, its ``then`` is not called,
+        and a repeating timer does not fire again. False if the name is unknown, the message was already cancelled, or
+        it is too late.
+    Raises:
+        UsageError: the caller is not a replicated method, or is read-only or ``__init__``; or ``name`` is not a string.
+    """
+    context = _sender_context("cancel()")
+    if not isinstance(name, str):
+        raise UsageError(f"cancel() takes the name that send() returned, not {name!r}")
+    # ``legacy`` means that this call is being replayed from a journal of storage format 3. There `cancel` removed only
+    # timers and returned None, and a replay must behave as the original did.
+    if context.moment.legacy:
+        context.outgoing.append(name)
+        return None  # type: ignore[return-value]
+    return context.outbox.cancel(name, context.outgoing)
+
+
+def _sender_context(what: str) -> MethodContext:
+    if (context := command_context(what)) is None:
+        raise UsageError(f"{what} must be called from a method of a replicated actor, other than __init__")
+    return context
+
+
+def _nanoseconds(option: str, seconds: float, min_seconds: float) -> int:
+    if not (isinstance(seconds, int | float) and min_seconds <= seconds <= MAX_SEND_DELAY_S):
+        raise UsageError(
+            f"{option} must be a number of seconds from {min_seconds:g} to {MAX_SEND_DELAY_S:,.0f}, not {seconds!r}"
+        )
+    return int(seconds * 1e9)
+
+
+def _own_method_name(context: MethodContext, method: Any) -> str:
+    """Return the public name of ``method`` if it is a method of the sending actor, or "" if it is anything else.
+
+    Raises:
+        UsageError: it is a private method of the sending actor.
+    """
+    if not inspect.ismethod(method) or method.__self__ is not context.value:
+        return ""
+    cls = type(context.value)
+    for name in method.__name__, *dir(cls):  # a decorator may have made `__name__` differ from the attribute's name
+        if not name.startswith("_") and getattr(cls, name, None) is method.__func__:
+            return name
+    raise UsageError(f"only public methods can receive messages. Rename {method.__name__} without the leading _.")
+
+
+def _pack_callback(context: MethodContext, then: Any) -> tuple[str, bytes] | None:
+    if then is None:
+        return None
+    method, args, kwargs = (then.func, then.args, then.keywords) if isinstance(then, partial) else (then, (), {})
+    if not (name := _own_method_name(context, method)):
+        raise UsageError(
+            "then= must be a method of this actor, such as self.paid or functools.partial(self.paid, order)"
+        )
+    _check_signature(method, (*args, None), kwargs, " followed by the message's result")
+    return name, pack(args, kwargs)
+
+
+def _check_signature(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], hint: str = "") -> None:
+    try:
+        inspect.signature(method, follow_wrapped=False).bind(*args, **kwargs)
+    except TypeError as error:
+        raise UsageError(f"{method.__qualname__} does not take these arguments{hint}: {error}") from None
+
+
+def _build_message(
+    context: MethodContext, method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], then: tuple[str, bytes] | None
+) -> tuple[Receiver, Message]:
+    callee = b""
+    if name := _own_method_name(context, method):
+        receiver = ITSELF
+        _check_signature(method, args, kwargs)
+    elif isinstance(method, Method):
+        receiver, name = method._handle._receiver, method._name
+    elif isinstance(method, NamedMethod):
+        receiver, name = Receiver(method.object), method.name
+    elif isinstance(method, RemoteFunction):
+        receiver, callee = Receiver(method._function_name, plain=True), cloudpickle.dumps(method)
+        _check_number_parameter(receiver.name, inspect.signature(method._function).parameters.values(), kwargs)
+    elif isinstance(method, ActorMethod):
+        receiver, name = Receiver(repr(method._actor), plain=True), method._method_name
+        callee = cloudpickle.dumps(method._actor)
+        _check_number_parameter(name, method._signature, kwargs)
+    else:
+        raise UsageError(
+            f"cannot send a message to this {type(method).__name__}. Pass an actor's method, such as self.remind or "
+            "account.charge, or a function with @ray.remote, without .remote or .options."
+        )
+    arguments = pack(args, kwargs)
+    # Another replicated actor may write the arguments to storage, so they must stay valid in a later cluster.
+    if receiver != ITSELF and not receiver.plain:
+        check_no_transient_refs((args, kwargs), arguments, "a message", stored=True)
+    return receiver, Message(name, arguments, then, callee)
+
+
+def _digest(receiver: Receiver, message: Message) -> int:
+    """Return a checksum of a message.
+
+    Replicas compare these checksums to detect nondeterministic sends, such as a loop over a set.
+    """
+    data = message.arguments
+    # Equal values can have different pickles in different processes, so hash the value instead. Arguments with a Ray
+    # actor handle are left out, because everything about a handle differs between processes.
+    if data[:1] == PICKLE_PREFIX:
+        data = b"" if b"ActorHandle" in data else digest(load(data)).to_bytes(8)
+    return crc32(ENCODE((receiver, message.method, data)))
+
+
+def _check_number_parameter(name: str, parameters: Any, kwargs: dict[str, Any]) -> None:
+    if "number" in kwargs or not any(each.name == "number" or each.kind is each.VAR_KEYWORD for each in parameters):
+        raise UsageError(
+            f"{name} may receive a message twice, so rayrdma passes the message's number to it. Give it a last "
+            "parameter 'number', and do not pass that to send()."
+        )

@@ -1,0 +1,94 @@
+"""The handle that an actor has of itself, from Ray's ``current_actor``. It exists before the actor does."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from inspect import unwrap
+from types import CodeType, FunctionType
+from typing import Any
+
+from rayrdma.actors.replicated.api.handle import Handle, Method
+from rayrdma.actors.replicated.caller.call_router import CallRouter
+from rayrdma.actors.replicated.determinism.current_actor import ATTRIBUTE, NEW_ACTOR
+from rayrdma.actors.replicated.directory.lookup import find_or_restore
+from rayrdma.actors.replicated.directory.ray_proxy import hook_ray_kill
+from rayrdma.actors.replicated.directory.recovery import router_for
+from rayrdma.actors.replicated.node.errors import ActorStopped
+from rayrdma.model.cached import cached_property
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.state_machine.context import forbid_call_in_method, in_replicated_method
+from rayrdma.replication.state_machine.outbox_records import Receiver
+
+
+class OwnHandle(Handle):
+    """A handle that knows only its actor's name and id, and finds the actor on first use. Stored pickles name it."""
+
+    def __init__(self, name: str, origin: str, storage_path: str) -> None:
+        hook_ray_kill()
+        self._origin, self._address = origin, (name, origin, storage_path)
+
+    def __reduce__(self) -> Any:
+        return OwnHandle, self._address
+
+    def __repr__(self) -> str:
+        return f"<replicated {self._address[0]!r}>"
+
+    def __getattr__(self, method: str) -> Any:
+        if method.startswith("__") and not method.startswith("__ray"):  # pickle and copy probe for these
+            raise AttributeError(method)
+        return Method(self, method) if in_replicated_method() else super().__getattr__(method)
+
+    @property
+    def _receiver(self) -> Receiver:
+        return Receiver(*self._address)
+
+    @cached_property
+    def _router(self) -> CallRouter:
+        forbid_call_in_method()
+        name, origin, storage_path = self._address
+        if (new_handle := NEW_ACTOR.get(None)) is not None and new_handle() is self:
+            raise UsageError(
+                "__init__ cannot call its own actor, which does not exist yet; call the method on self, or start it "
+                "with asyncio.create_task"
+            )
+        with suppress(ValueError):
+            if (ref := find_or_restore(name, "", storage_path or None)).spec.origin == origin:
+                return router_for(ref)
+        raise ActorStopped(f"{name!r} was stopped")
+
+
+class NewActor:
+    """The identity of an actor that is being created: its full name, its actor id and its storage path."""
+
+    def __init__(self, name: str, origin: str, storage_path: str) -> None:
+        self._address = name, origin, storage_path
+        self._handle: OwnHandle | None = None
+
+    def _own_handle(self) -> OwnHandle:
+        if self._handle is None:
+            self._handle = OwnHandle(*self._address)
+        return self._handle
+
+    @contextmanager
+    def constructing(self) -> Iterator[None]:
+        """Give the constructor in the ``with`` block this actor as its ``current_actor``."""
+        token = NEW_ACTOR.set(self._own_handle)
+        try:
+            yield
+        finally:
+            NEW_ACTOR.reset(token)
+
+    def give_handle_to(self, value: Any) -> None:
+        """Store the handle in a new instance, if its constructor has used it or its methods may."""
+        members = (member for base in type(value).__mro__[:-1] for member in vars(base).values())
+        functions = (each.fget if type(each) is property else each for each in members)
+        codes = (getattr(unwrap(each), "__code__", None) for each in functions if type(each) is FunctionType)
+        if self._handle is not None or any(_names_current_actor(code) for code in codes if type(code) is CodeType):
+            with suppress(AttributeError):  # the class has slots, so its methods get an error with the remedy
+                object.__setattr__(value, ATTRIBUTE, self._own_handle())
+
+
+def _names_current_actor(code: CodeType) -> bool:
+    nested = (each for each in code.co_consts if type(each) is CodeType)
+    return "current_actor" in code.co_names or any(map(_names_current_actor, nested))

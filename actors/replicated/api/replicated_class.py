@@ -1,0 +1,432 @@
+"""`ReplicatedClass`, which `replicated` returns: it holds an actor class's options and creates its actors."""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import inspect
+import logging
+import secrets
+import uuid
+from collections.abc import Mapping
+from dataclasses import replace
+from functools import lru_cache
+from pathlib import Path
+from typing import Any, NoReturn, overload
+
+import msgspec
+import ray
+from ray.actor import ActorClass
+from ray.exceptions import RayActorError
+
+from rayrdma.actors.ray_support.nodes import first_nodes
+from rayrdma.actors.replicated.api.generics import T_co
+from rayrdma.actors.replicated.api.handle import Handle
+from rayrdma.actors.replicated.api.options import (
+    check_pool,
+    check_ray_keywords,
+    pool_argument,
+    pool_conflict_error,
+    validated_call_deadline,
+    validated_ttl,
+    validated_verify,
+)
+from rayrdma.actors.replicated.api.own_handle import NewActor
+from rayrdma.actors.replicated.api.stand_in import ClassStandIn, ray_remote_error
+from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
+from rayrdma.actors.replicated.caller.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS
+from rayrdma.actors.replicated.code.bundle import ClassCode, bundle_class, user_modules_in
+from rayrdma.actors.replicated.code.class_inspection import (
+    check_supports_event_loop,
+    concurrency_limits,
+    methods_of,
+    returns_of,
+)
+from rayrdma.actors.replicated.code.constructor import construct, construction_loop
+from rayrdma.actors.replicated.code.reference_check import check_no_transient_refs
+from rayrdma.actors.replicated.common.ray_tasks import get_result
+from rayrdma.actors.replicated.directory.create import (
+    NewMember,
+    accept_existing,
+    check_name_not_reserved,
+    create_pooled,
+    create_stand_alone,
+    find_in_known_pool,
+)
+from rayrdma.actors.replicated.directory.lookup import build_actor_spec
+from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
+from rayrdma.actors.replicated.directory.ray_client import run_in_cluster
+from rayrdma.actors.replicated.directory.ray_proxy import check_ray_name_is_free, publish_proxy
+from rayrdma.actors.replicated.node.shared_credentials import hide_credentials
+from rayrdma.actors.replicated.node.transport import AUTO, Transport, validated_transport
+from rayrdma.actors.replicated.persistence.storage_config import (
+    check_seconds_options,
+    check_storage_path,
+    resolve_storage,
+)
+from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
+from rayrdma.actors.replicated.spec.limits import shape_for, state_capacity_bytes
+from rayrdma.actors.replicated.spec.names import check_actor_name, full_name
+from rayrdma.actors.replicated.spec.ray_options import NodeAffinity, apply_ray_options, node_affinity
+from rayrdma.actors.replicated.spec.settings import Settings
+from rayrdma.clusters.needs import NODE_ID_LABEL
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.regions import ENCODE
+from rayrdma.process_state import per_process
+from rayrdma.replication.consensus.interface import StateTooLarge
+from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
+from rayrdma.replication.pools.member_table import MAX_MEMBER_BYTES
+from rayrdma.replication.serde.instance import pack_initial_state
+from rayrdma.replication.serde.state import dump_with_code
+from rayrdma.replication.serde.values import check_copyable, check_globals
+from rayrdma.replication.state_machine.context import forbid_call_in_method
+from rayrdma.storage.paths import storage_path_of
+
+logger = logging.getLogger(__name__)
+
+SMALL_STATE_BYTES = 1 << 16
+"""An initial state below this size is accepted without checking how much memory the node has free."""
+_warned_classes: set[type] = per_process(set)
+"""The classes for which this process has already warned that an actor runs a different version."""
+
+
+class ReplicatedClass(ClassStandIn[T_co]):
+    """A class decorated with `replicated`. Call `remote` to create an actor, as with a Ray actor class.
+
+    Otherwise it stands for the undecorated class: it has that class's attributes, and can be a base class or the second
+    argument of ``isinstance``.
+
+    Attributes:
+        label: identifies the class, by default as ``module.QualifiedName``. With ``get_if_exists=True``, an existing
+            actor is returned only if it has the same label.
+        ready_made: True if the class is the state of a built-in primitive, such as `Dict` or `Lock`.
+        __wrapped__: the undecorated class, for unit tests that need no cluster.
+    """
+
+    # The type argument is ``type[C]``, which pyright takes as the base of a subclass. If C is decorated, pyright reads
+    # ``Handle[C]`` as ``Handle[ReplicatedClass[type[C]]]``, so `remote` returns that. The mypy plugin unwraps it.
+
+    _affinity: NodeAffinity | None = None
+    # The decorator's values, for an `options` call that gives only a name.
+    _default_get_if_exists = False
+    _default_namespace: str | None = None
+
+    @overload
+    def __init__(self, kind: type, settings: Settings, storage_path: str | Path | None) -> None: ...
+    @overload
+    def __init__(self, *args: Any, **kwargs: Any) -> None: ...  # also covers ``Base.__init__(self)`` in a subclass
+    def __init__(
+        self,
+        kind: type,
+        settings: Settings,
+        storage_path: str | Path | None,
+        shares: str | None = None,
+        *,
+        pool: str | None = None,
+    ) -> None:
+        if isinstance(kind, ActorClass):
+            raise ray_remote_error(type(kind).__name__.removeprefix("ActorClass(").removesuffix(")"))
+        check_not_function(kind)
+        self._kind, self._settings = kind, settings
+        self._shares = pool_argument(pool, shares)  # the pool name; stored pickles fix the attribute's name
+        self._storage_path = hide_credentials(storage_path)
+        self.ready_made = False
+        self._name, self._get_if_exists = "", False
+        self._namespace: str | None = None
+        self._reads = methods_of(kind)
+        self.label = f"{kind.__module__}.{kind.__qualname__}"
+
+    def __repr__(self) -> str:
+        return f"ReplicatedClass({self._kind.__qualname__})"
+
+    def __call__(self, *args: Any, **kwargs: Any) -> NoReturn:
+        name = self._kind.__name__
+        raise TypeError(f"{name} is a replicated actor class and cannot be instantiated directly. Use {name}.remote().")
+
+    def options(
+        self,
+        *,
+        name: str | None = None,
+        get_if_exists: bool = False,
+        namespace: str | None = None,
+        storage_path: str | Path | None = None,
+        flush_seconds: float | None = None,
+        keep: float | None = None,
+        pool: str | None = None,
+        ttl: float | None = None,
+        shares: str | None = None,
+        verify: bool | None = None,
+        call_deadline: float | None = None,
+        resources: Mapping[str, float] | None = None,
+        transport: Transport | None = None,
+        **ray_options: Any,
+    ) -> ReplicatedClass[T_co]:
+        """Return a copy of this class with different options, as in ``Class.options(name="x").remote()``.
+
+        Args:
+            name: the name under which any job in the namespace can find the actor. None keeps a name from an earlier
+                ``options`` call. An actor without a name gets a generated one and is not stored.
+            get_if_exists: if True and the name is taken, `remote` returns the existing actor instead of raising
+                ValueError.
+            namespace: the namespace of ``name``. None means the one given to `replicated`, or this job's Ray namespace.
+            storage_path: the directory or bucket in which to store the actor. An empty string turns storage off. None
+                keeps the value given to `replicated`.
+            flush_seconds: how many seconds of acknowledged calls may be lost if the whole cluster is lost. None keeps
+                the value given to `replicated`.
+            keep: how many seconds of history to retain for ``rayrdma backup --at``. None keeps the value given to
+                `replicated`.
+            pool: the name of the pool to create the actor in. None keeps the value given to `replicated`.
+            ttl: the seconds without a call after which the actor is stopped. None keeps the value given to
+                `replicated`.
+            shares: the former name of ``pool``.
+            verify: whether a call is acknowledged only after a follower has reproduced it. None keeps the value given
+                to `replicated`.
+            call_deadline: the seconds for which a call may run in a pool. None keeps the value given to `replicated`.
+            resources: Ray resources that a node must have. None keeps the value given to `replicated`.
+            transport: "auto", "verbs" or "tcp". None keeps the value given to `replicated`.
+            **ray_options: the options of a Ray actor, such as ``num_cpus``, ``runtime_env`` or ``lifetime``.
+        Raises:
+            UsageError: an option is invalid, the name is reserved for rayrdma, or ``pool`` conflicts with an option of
+                `replicated` that needs a stand-alone actor.
+        """
+        check_ray_keywords(ReplicatedClass.options, ray_options)
+        check_seconds_options(flush_seconds=flush_seconds, keep=keep)
+        configured = copy.copy(self)
+        if name is not None:
+            configured._name = name
+            configured._get_if_exists, configured._namespace = self._default_get_if_exists, self._default_namespace
+        configured._get_if_exists = get_if_exists or configured._get_if_exists
+        configured._namespace = configured._namespace if namespace is None else namespace
+        if name is not None or configured._name:
+            check_actor_name(configured._name, configured._namespace)
+            check_name_not_reserved(configured._name)
+        if (pool := pool_argument(pool, shares)) is not None:
+            configured._shares = pool
+        if ray_options.get("scheduling_strategy") is not None:
+            configured._affinity = node_affinity(ray_options["scheduling_strategy"])
+        if storage_path is not None:
+            configured._storage_path = hide_credentials(storage_path)
+        given = {
+            "flush_seconds": flush_seconds,
+            "keep": keep,
+            "resources": None if resources is None else dict(resources),
+            "transport": None if transport is None else validated_transport(transport),
+            "ttl": validated_ttl(ttl) or None,
+            "verify": None if verify is None else validated_verify(verify),
+            "call_deadline": validated_call_deadline(call_deadline) or None,
+        }
+        given = {option: value for option, value in given.items() if value is not None}
+        configured._settings = apply_ray_options(msgspec.structs.replace(self._settings, **given), ray_options)
+        check_pool(configured._shares, configured._settings)
+        check_supports_event_loop(self._kind, configured._shares is not None, configured._settings.atomic)
+        if configured._shares is not None and configured._affinity is not None:
+            raise pool_conflict_error("scheduling_strategy")
+        return configured
+
+    def _with_defaults(self, options: Mapping[str, Any]) -> ReplicatedClass[T_co]:
+        """Return a copy of this class with the options of Ray that were passed to the decorator."""
+        configured = self.options(**options)
+        configured._default_get_if_exists, configured._default_namespace = (
+            configured._get_if_exists,
+            configured._namespace,
+        )
+        return configured
+
+    def remote(self, *args: Any, **kwargs: Any) -> Handle[ReplicatedClass[T_co]]:
+        """Create an actor, or get the existing one if ``get_if_exists`` is set, and return a handle to it.
+
+        The actor outlives its handles and this job. It runs until it is stopped, its ``ttl`` expires, or the Ray
+        cluster ends.
+
+        Args:
+            *args: positional arguments for the class's constructor, which runs in the calling process. An ObjectRef
+                is replaced by its value.
+            **kwargs: keyword arguments for the constructor.
+        Raises:
+            UsageError: the initial state cannot be pickled, holds a reference that may not last (such as an ObjectRef),
+                or is too large; the constructor has started a thread that uses the instance;
+                ``storage_path`` is set but the actor has no name; ``call_deadline`` is set but ``pool`` is not; the
+                name belongs to an actor of another class; or the cluster has too few nodes.
+            ValueError: the name is taken and ``get_if_exists`` is False, as with Ray actors.
+        """
+        forbid_call_in_method()
+        check_storage_path(self._storage_path)
+        if self._settings.call_deadline and not self._shares:
+            raise UsageError(
+                "call_deadline= applies only in a pool; a stand-alone actor's calls have no time limit. "
+                "Add pool=, or remove call_deadline=."
+            )
+        space, name = resolve_namespace(self._name, self._namespace) if self._name else (None, "")
+        if self._storage_path and not name:
+            raise UsageError("a stored actor needs a name, by which it is restored. Add .options(name=...).")
+        storage = resolve_storage(full_name(space or "", name), self._storage_path, self._settings)
+        if self._shares and name and (known := find_in_known_pool(self._shares, full_name(space or "", name), storage)):
+            ref = accept_existing(known, self.label, storage, self._get_if_exists)
+            return self._make_handle(ref, _describe_for_pool(self._kind, b"", self.ready_made)[2])
+        if self._settings.ray.is_detached and name and not self._shares:
+            check_ray_name_is_free(full_name(space or "", name), space)
+        args, kwargs = tuple(map(_resolved, args)), {key: _resolved(each) for key, each in kwargs.items()}
+        origin = secrets.token_hex(POOLED_ACTOR_ID_DIGITS // 2) if self._shares else uuid.uuid4().hex
+        name = name or f"{self._kind.__name__}-{origin if self._shares else origin[:8]}"
+        new = NewActor(full_name(space or "", name), origin, "" if storage is None else storage_path_of(storage.place))
+        with construction_loop(self._kind, self._settings.atomic) as loop:
+            with new.constructing():
+                value = construct(self._kind, args, kwargs, self._settings.ray.env_vars, loop)
+            new.give_handle_to(value)
+            handle = self._create_in_pool(self._shares, value, space, name, origin, storage) if self._shares else None
+            if handle is not None:
+                return handle
+            check_copyable(value, is_strict=True)
+            limits = {} if loop is None else concurrency_limits(self._kind, dict(self._settings.ray.concurrency))
+            first = dump_with_code(value) if loop is None else loop.first_snapshot(value, limits)
+        first = self._validated_state(value, first, storage)
+        code = bundle_class(self._kind, self._reads, value)
+        ref = self._create_stand_alone(name, replace(self._build_spec(first, code, storage, space), origin=origin))
+        return self._make_handle(ref, code.version)
+
+    def _create_stand_alone(self, name: str, spec: ActorSpec) -> ActorRef:
+        """Create or find a stand-alone actor, and make ``ray.get_actor`` find it."""
+        try:
+            ref: ActorRef = run_in_cluster(
+                create_stand_alone, name, spec, self._get_if_exists, self._storage_path == ""
+            )
+        except ValueError:
+            # The caller has lost a race for the name, and may call ray.get_actor before the winner has its proxy.
+            with contextlib.suppress(ValueError, RayActorError, EnvironmentProblem):
+                self._publish(run_in_cluster(find_running_actor, full_name(spec.namespace or "", name)))
+            raise
+        self._publish(ref)
+        return ref
+
+    def _publish(self, ref: ActorRef) -> None:
+        if not self.ready_made:  # a primitive has no interface that a proxy could offer
+            publish_proxy(ref)
+
+    def _build_spec(self, first: bytes, code: ClassCode, storage: Storage | None, space: str | None) -> ActorSpec:
+        """Return the spec of a stand-alone actor, with the node of its ``scheduling_strategy`` first."""
+        settings, affinity = self._settings, self._affinity
+        if affinity is not None and not affinity.is_soft:
+            if (settings.machines or 1) > 1:
+                raise UsageError("an actor that is pinned to one node cannot have machines= above 1. Pass soft=True.")
+            if affinity.node_id not in run_in_cluster(first_nodes):
+                raise UsageError(f"scheduling_strategy names the node {affinity.node_id}, which is not available.")
+            labels = settings.labels | {NODE_ID_LABEL: affinity.node_id}
+            settings = msgspec.structs.replace(settings, labels=labels)
+        spec = build_actor_spec(self.label, first, code, settings, storage, space)
+        if affinity is None or affinity.node_id not in run_in_cluster(first_nodes, None, spec.needs):
+            return spec
+        return replace(spec, machines=(*dict.fromkeys((affinity.node_id, *spec.machines)),)[: len(spec.machines)])
+
+    def _validated_state(self, value: Any, first: bytes, storage: Storage | None) -> bytes:
+        """Return ``first``, the pickle of the initial state ``value``, after validating it.
+
+        Raises:
+            UsageError: the state holds a reference that may not last, such as an ObjectRef.
+            StateTooLarge: the state exceeds ``state_bytes``, or what the node's free memory allows.
+        """
+        check_no_transient_refs(value, first, "the first state", storage is not None)
+        max_bytes = shape_for(self._settings.state_bytes).limit
+        if len(first) > (
+            max_bytes := max_bytes if len(first) < SMALL_STATE_BYTES else min(max_bytes, state_capacity_bytes())
+        ):
+            raise StateTooLarge(len(first), max_bytes)
+        return first
+
+    def _create_in_pool(
+        self, pool: str, value: Any, space: str | None, name: str, origin: str, storage: Storage | None
+    ) -> Handle | None:
+        """Create an actor with the initial state ``value`` in a pool, and return its handle.
+
+        Return None if the actor must be stand-alone instead, for example because its state is too large for a pool.
+        """
+        state = self._validated_state(value, pack_initial_state(value), storage)
+        if len(state) > MAX_MEMBER_BYTES:
+            return None
+        settings = self._settings
+        key, pooled, version = _describe_for_pool(self._kind, state, self.ready_made)
+        record = MemberRecord(
+            name=full_name(space or "", name),
+            origin=origin,
+            kind=self.label,
+            namespace=space,
+            atomic=settings.atomic,
+            state_bytes=shape_for(settings.state_bytes).limit,
+            ttl=settings.ttl,
+            key=key,
+            watched=not self.ready_made,
+            state=state,
+            verify=settings.verify,
+            call_deadline=settings.call_deadline,
+        )
+        new = NewMember(pool, record, pooled, storage, settings.transport)
+        ref = run_in_cluster(create_pooled, name, new, self._get_if_exists, self._storage_path == "")
+        return None if ref is None else self._make_handle(ref, version)
+
+    def _make_handle(self, info: ActorRef, version: str) -> Handle:
+        """Return a handle to an actor that was just created or found.
+
+        Warn, once per class, if the actor does not run ``version``, which is this process's version of the class.
+        Also warn if it was created with another ``transport``.
+        """
+        if (wanted := self._settings.transport) not in (AUTO, actual := info.spec.transport):
+            logger.warning(
+                '%r already runs with transport="%s", so transport="%s" has no effect; recreate it to change that',
+                *(info.name, actual, wanted),
+            )
+        # Even with the same class version, a primitive that an earlier release stored may have an outdated table of
+        # methods. Use this process's table.
+        if info.spec.present.version == version:
+            if info.spec.reads != self._reads:
+                info.spec = replace(info.spec, reads=self._reads, returns=returns_of(self._kind))
+        elif info.spec.present.version and self._kind not in _warned_classes:
+            _warned_classes.add(self._kind)
+            logger.warning(
+                "%r runs a different version of %s, or of its module, than this program. To deploy this version, "
+                "call upgrade(%s) on its handle.",
+                info.name, self._kind.__name__, self._kind.__name__,
+            )  # fmt: skip
+        return Handle(info)
+
+
+def _resolved(argument: Any) -> Any:
+    return get_result(argument) if isinstance(argument, ray.ObjectRef) else argument
+
+
+def _describe_for_pool(kind: type, state: bytes, ready_made: bool) -> tuple[str, bytes, str]:
+    """Return what a pool needs to load a class: its key, its encoded `PooledClass`, and its version.
+
+    Args:
+        state: a pickled instance. The user modules that it refers to are shipped with the class.
+        ready_made: True for the state class of a built-in primitive, which needs no user modules.
+    """
+    if ready_made:
+        return _pooled_class(kind, b"", (), True)
+    try:
+        pickled = dump_with_code(kind)
+    except Exception:
+        check_globals(kind)
+        raise
+    return _pooled_class(kind, pickled, user_modules_in(state, kind), False)
+
+
+@lru_cache(maxsize=256)
+def _pooled_class(kind: type, packed: bytes, others: tuple[str, ...], ready_made: bool) -> tuple[str, bytes, str]:
+    """Build and cache the result of `_describe_for_pool`.
+
+    Args:
+        packed: the pickled class, used only as part of the cache key. For a class defined in a script, it changes when
+            the globals that the class uses change.
+        others: the names of additional modules to ship.
+    """
+    code = bundle_class(kind, methods_of(kind), others=others)
+    encoded = ENCODE(PooledClass(ENCODE(code), code.version, code.methods, ready_made, code.returns))
+    return pooled_class_key(encoded), encoded, code.version
+
+
+def check_not_function(decorated: object) -> None:
+    """Raise UsageError if `replicated` was applied to a function instead of a class."""
+    if inspect.isfunction(decorated):
+        raise UsageError(
+            f"@rayrdma.replicated applies to a class, but {decorated.__name__} is a function. "
+            "Make it a method of a class, and decorate the class."
+        )

@@ -1,0 +1,165 @@
+"""Implements `Handle.upgrade`: upgrades of an actor's class, and rolling restarts onto a new rayrdma version.
+
+Before a class upgrade enters the log, it gets a dry run on a copy of the state, in a subprocess. There the new code can
+safely hang, crash, or fail to import a package that its node lacks. Every gateway (a Ray actor that hosts a replica)
+does the dry run, and all of them must produce the same new state.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+
+import ray
+from ray.exceptions import GetTimeoutError, RayError
+
+from rayrdma.actors.replicated.caller.call_router import CallRouter
+from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef, pool_of
+from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
+from rayrdma.actors.replicated.code.bundle import bundle_upgrade, read_code
+from rayrdma.actors.replicated.code.class_inspection import check_supports_event_loop, methods_of
+from rayrdma.actors.replicated.common.background_failures import describe
+from rayrdma.actors.replicated.common.ray_tasks import get_result
+from rayrdma.actors.replicated.directory.recovery import router_for
+from rayrdma.actors.replicated.node.errors import ActorStopped
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.interface import UPGRADE
+from rayrdma.replication.pools.member_record import PooledClass
+from rayrdma.replication.pools.pool_machine import MAX_POOL_MEMBERS
+from rayrdma.replication.serde.calls import unpack
+from rayrdma.replication.serde.values import load
+from rayrdma.steady_clock import monotonic
+from rayrdma.version import VERSION
+
+LIVENESS_INTERVAL_S = 1.0
+"""How often a dry run checks that the gateway for which it waits still responds."""
+
+
+def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
+    """Upgrade an actor, or the matching actors of a pool, to a new version of their class. Implements `Handle.upgrade`.
+
+    Args:
+        cls: the new version, decorated or not. None restarts the actor's processes with this version of rayrdma.
+        timeout: the maximum seconds for the dry run, or for each restart.
+    """
+    ref = (current := router.locate()).ref
+    ref.require_gateways()
+    if cls is None:
+        return rolling_restart(gateways_of(ref.log.name), timeout)
+    cls = cls if isinstance(cls, type) else getattr(cls, "_kind", cls)
+    if not isinstance(cls, type):
+        raise UsageError(f"upgrade() takes the new version of the class, not {cls!r}")
+    methods = methods_of(cls)
+    if all(name.startswith("_") and name != "__call__" for name in methods):
+        raise UsageError(f"{cls.__name__} has no public method, so {ref.name!r} could no longer be called. Add one.")
+    check_supports_event_loop(cls, ref.spec.is_pool or isinstance(ref, PooledRef), ref.spec.atomic)
+    attempt = partial(_upgrade_class, cls, methods, timeout)
+    if not ref.spec.is_pool:
+        current.with_recovery(attempt, repeatable=True)
+        router.refresh_version()
+        return None
+    label = f"{cls.__module__}.{cls.__qualname__}"
+    members = [member for member in pool_of(ref).members(MAX_POOL_MEMBERS) if member.facts.kind == label]
+    if not members:
+        raise UsageError(f"pool {ref.name!r} has no actor of class {label}. Its status().objects lists its classes.")
+    for member in members:
+        with contextlib.suppress(ActorStopped):
+            router_for(member).locate().with_recovery(attempt, repeatable=True)
+
+
+def _upgrade_class(cls: type, methods: dict[str, bool], timeout: float, router: CallRouter) -> None:
+    """Make one attempt to upgrade an actor. It is safe to repeat, because it first compares the versions."""
+    running = router.read_version()
+    # Fix the location, now that the read has followed any move. The command's argument differs in a pool, and another
+    # thread may switch the original router.
+    ref = (router := copy.copy(router)).ref
+    old_code = read_code(running) if running else ref.gateways.spec.code
+    if (code := bundle_upgrade(cls, methods, old_code)) is None:
+        return
+    version = ENCODE(code)
+    # For a pooled actor, the pool's leader does the dry run itself, on a separate copy of the actor's state.
+    if isinstance(ref, PooledRef):
+        version = ENCODE(PooledClass(version, code.version, methods, returns=code.returns))
+    else:
+        gateways = gateways_of(ref.name)
+        snapshots = (_dry_run_step(name, each, each.snapshot.remote(), timeout) for name, each in gateways.items())
+        state = next(filter(None, snapshots), None)
+        if state is None:
+            raise EnvironmentProblem("nothing was upgraded, because no replica is running at the moment; try again")
+        dry_run_on_gateways(gateways, state, version, timeout)
+    router.call_once(UPGRADE, (version,), {}, None, False)
+
+
+def _dry_run_step(name: str, gateway: Any, call: ray.ObjectRef, timeout: float) -> Any:
+    """Return a gateway's response. Raise EnvironmentProblem if it has failed, or is unresponsive for ``timeout``."""
+    try:
+        # The call may rightly take longer, for a large state, so only a second request shows that the process hangs.
+        while not ray.wait([call], timeout=LIVENESS_INTERVAL_S)[0]:
+            get_result(gateway.versions.remote(), timeout)
+        return get_result(call)
+    except GetTimeoutError:
+        raise EnvironmentProblem(
+            f"nothing was upgraded, because {name!r} has not responded for {timeout:g} s; resume or kill that "
+            "process, and try again"
+        ) from None
+    except (RayError, EnvironmentProblem, OSError) as error:
+        raise EnvironmentProblem(
+            f"nothing was upgraded, because a process of the dry run failed ({describe(error)}); try again"
+        ) from error
+
+
+def dry_run_on_gateways(gateways: Mapping[str, Any], state: bytes, version: bytes, timeout: float) -> None:
+    """Dry-run an upgrade on every gateway, and raise an exception unless all of them produce the same state.
+
+    If the new code raises an exception on every gateway, that exception is raised here.
+
+    Args:
+        gateways: the Ray actors that host the replicas, by name.
+        state: a snapshot of the actor.
+        version: the encoded code of the new version, as the `UPGRADE` command takes it.
+        timeout: the maximum seconds for the dry run.
+    Raises:
+        EnvironmentProblem: the dry run crashed or timed out on a gateway, or raised an exception on only some.
+        UsageError: the gateways produced different states.
+    """
+    pending = {name: gateway.try_upgrade.remote(version, state, timeout) for name, gateway in gateways.items()}
+    outcomes = {name: _dry_run_step(name, gateways[name], call, timeout) for name, call in pending.items()}
+    # An outcome is the new state's digest (int), an encoded exception (bytes), or why there is neither (str).
+    if all(isinstance(outcome, bytes) for outcome in outcomes.values()):
+        unpack(next(iter(outcomes.values())))
+    for name, outcome in outcomes.items():
+        if not isinstance(outcome, int):
+            reason = outcome if isinstance(outcome, str) else load(outcome).text
+            raise EnvironmentProblem(f"nothing was upgraded, because the dry run failed on {name!r}: {reason}")
+    if len(set(outcomes.values())) > 1:
+        raise UsageError(
+            "nothing was upgraded, because the replicas converted the state differently. Make __setstate__ or migrate "
+            "depend only on the old state, and not on the order of a set."
+        )
+
+
+def rolling_restart(gateways: Mapping[str, Any], timeout: float) -> None:
+    """Restart gateways one at a time, so that they run this process's version of rayrdma.
+
+    The other gateways keep the actor available meanwhile. A gateway that already runs this version is skipped.
+
+    Args:
+        gateways: the Ray actors that host the replicas, by name.
+        timeout: the maximum seconds for each restart.
+    Raises:
+        EnvironmentProblem: a gateway still runs another version, usually because its node lacks this one.
+    """
+    # In reverse, so that the first gateway, normally the leader, restarts last.
+    for name, gateway in reversed(list(gateways.items())):
+        old_pid, running, installed = ray.get(gateway.versions.remote(), timeout=timeout)
+        if running != installed == VERSION:
+            ray.kill(gateway, no_restart=False)
+            pid, deadline = old_pid, monotonic() + timeout
+            while pid == old_pid and monotonic() < deadline:
+                pid, running, _ = ray.get(gateway.versions.remote(), timeout=timeout)
+        if running != VERSION:
+            raise EnvironmentProblem(f"{name!r} still runs rayrdma {running}. Install {VERSION} on its node too.")

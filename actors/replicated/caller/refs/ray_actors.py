@@ -1,0 +1,44 @@
+"""Finds and stops the Ray actors that host a replicated actor, by their names."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import ray
+
+from rayrdma.actors.ray_support.nodes import actors_of
+from rayrdma.actors.replicated.caller.sessions.placement_dialers import GATEWAY_SUFFIX
+from rayrdma.actors.replicated.common.fork_hooks import forks
+
+SHUTDOWN_TIMEOUT_S = 5.0
+"""How long an actor's Ray actors have to shut down cleanly. One that does not respond is presumably on a lost node."""
+NO_MANAGER = object()
+
+
+def gateways_of(name: str) -> dict[str, Any]:
+    """Return a replicated actor's gateways, by Ray actor name, with the manager first."""
+    forks.require_ray()
+    return actors_of(name, GATEWAY_SUFFIX)
+
+
+def stop_helper_actors(name: str, manager: Any = None) -> None:
+    """Stop a replicated actor's replica actors and memory actors, and remove the memories. The manager stays.
+
+    Args:
+        manager: the actor's manager, unless it is the caller. If another manager has taken the name meanwhile, that
+            one's Ray actors are left alone. Pass `NO_MANAGER` if the name was free.
+    """
+    # Stop the replicas first, because one that is still starting would report its missing memories as an error.
+    for suffix, final_method in (r"/replica-\d+", "replicas"), (r"/memory-\d+", "stop"):
+        actors = list(actors_of(name, suffix).values())
+        # Check after the listing, so that no delay of this process can make it list a newer actor's parts unnoticed.
+        if manager is not None and actors_of(name, "").get(name, manager) != manager:
+            return
+        if actors:  # wait with a timeout, because some of them may be on a lost node
+            ray.wait(
+                [getattr(actor, final_method).remote() for actor in actors],
+                num_returns=len(actors),
+                timeout=SHUTDOWN_TIMEOUT_S,
+            )
+        for actor in actors:
+            ray.kill(actor)

@@ -1,0 +1,80 @@
+"""Replaces the ObjectRefs among a call's top-level arguments by their values, as Ray does. The caller fetches them."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import Any, TypeAlias
+
+import ray
+from ray.exceptions import RayError, RayTaskError
+
+from rayrdma.actors.replicated.caller.sessions.abandoned_calls import seconds_until
+from rayrdma.actors.replicated.common.fork_hooks import forks
+from rayrdma.actors.replicated.common.ray_tasks import get_result
+from rayrdma.actors.replicated.common.threads import in_new_thread
+from rayrdma.replication.serde.values import MSGPACK_TYPES
+
+Arguments: TypeAlias = tuple[tuple[Any, ...], dict[str, Any]]
+_is_reference = partial(type.__instancecheck__, ray.ObjectRef)
+
+
+def has_object_refs(args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
+    """Return whether any argument is an ObjectRef."""
+    for value in (*args, *kwargs.values()) if kwargs else args:
+        if type(value) not in MSGPACK_TYPES and _is_reference(value):
+            return True
+    return False
+
+
+def object_refs_in(args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[Any, ray.ObjectRef]:
+    """Return the arguments that are ObjectRefs, by position or keyword."""
+    return {key: value for key, value in (*enumerate(args), *kwargs.items()) if _is_reference(value)}
+
+
+def with_values(args: tuple[Any, ...], kwargs: dict[str, Any], values: dict[Any, Any]) -> Arguments:
+    """Return the arguments with these values at their positions and keywords."""
+    return (
+        tuple(values.get(index, value) for index, value in enumerate(args)),
+        {name: values.get(name, value) for name, value in kwargs.items()},
+    )
+
+
+def fetch_arguments(args: tuple[Any, ...], kwargs: dict[str, Any], deadline: float | None = None) -> Arguments:
+    """Return the arguments with the values of their ObjectRefs. Raise the exception of one that has failed.
+
+    Raises:
+        GetTimeoutError: a value is missing at ``deadline`` on the monotonic clock.
+    """
+    if not has_object_refs(args, kwargs):
+        return args, kwargs
+    forks.require_ray()
+    values = {key: get_result(ref, seconds_until(deadline)) for key, ref in object_refs_in(args, kwargs).items()}
+    return with_values(args, kwargs, values)
+
+
+async def fetch_arguments_async(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Arguments:
+    """Do what `fetch_arguments` does, without blocking the event loop."""
+    if not has_object_refs(args, kwargs):
+        return args, kwargs
+    forks.require_ray()
+    try:
+        values = await await_values(object_refs_in(args, kwargs))
+    except RayTaskError as error:
+        raise error.cause from error
+    return with_values(args, kwargs, values)
+
+
+async def await_values(refs: dict[Any, ray.ObjectRef]) -> dict[Any, Any]:
+    """Return the value of each ObjectRef under the same key. Raise as soon as one has failed."""
+    values = await asyncio.gather(*map(_await_value, refs.values()))
+    return dict(zip(refs, values, strict=True))
+
+
+async def _await_value(ref: ray.ObjectRef) -> Any:
+    try:
+        return await asyncio.shield(ref)  # Ray Client fails if one of its futures is cancelled
+    except RayError:
+        raise
+    except Exception:  # a future of Ray Client also raises a value that merely is an exception
+        return await in_new_thread(ray.get, ref)

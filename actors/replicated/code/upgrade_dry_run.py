@@ -1,0 +1,59 @@
+"""Dry-runs an upgrade on a copy of an actor's state, in a subprocess that imports only what the upgrade needs."""
+
+from __future__ import annotations
+
+import sys
+from functools import partial
+
+from rayrdma.actors.replicated.code.bundle import ClassCode
+from rayrdma.actors.replicated.code.importer import BundleImporter, make_class_loader
+from rayrdma.actors.replicated.common.subprocess_call import call_in_subprocess
+from rayrdma.replication.consensus.interface import NO_STATE, UPGRADE, Moment
+from rayrdma.replication.coroutines.machine import CoroutineMachine
+from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.serde.conversion import missing_field_error
+from rayrdma.replication.serde.values import load
+
+DRY_RUN_MOMENT = Moment(1, 1, key=b"dry run")
+"""The log timestamp and seed behind the clock and randomness in a dry run. They are fixed, so that dry runs are
+comparable.
+"""
+
+
+def dry_run_upgrade(first: ClassCode, version: bytes, state: bytes, timeout: float) -> int | bytes | str:
+    """Dry-run an upgrade in a subprocess.
+
+    Args:
+        first: the version of the class that the actor was created with.
+        version: the encoded `ClassCode` of the new version.
+        state: a snapshot of the actor.
+        timeout: the maximum duration in seconds.
+    Returns:
+        The digest of the upgraded state (int), the exception that the upgrade raised, encoded as a call's response
+        (bytes), or the reason why the dry run failed (str).
+    """
+    try:
+        return call_in_subprocess(partial(_run_upgrade, first, version, state), timeout)
+    except TimeoutError:
+        return f"it did not finish within {timeout:g} seconds"
+
+
+def _run_upgrade(first: ClassCode, version: bytes, state: bytes) -> int | bytes | str:
+    load_version = make_class_loader(BundleImporter(), first)
+
+    def without_ray(version: bytes) -> type:
+        cls = load_version(version)
+        if "ray" in sys.modules:  # without the guard, a call to Ray would connect to a cluster, or start one
+            from rayrdma.actors.replicated.code.ray_guard import install_ray_guard
+
+            install_ray_guard()
+        return cls
+
+    machine = CoroutineMachine(None, load=without_ray, version=NO_STATE)
+    machine.restore(state)
+    outcome = machine.try_upgrade(pack((version,)), DRY_RUN_MOMENT)
+    if not isinstance(outcome, int):
+        response: bytes = load(outcome)[0][0]
+        return response
+    machine.call(UPGRADE, pack((version,)), DRY_RUN_MOMENT)
+    return missing_field_error(machine.value) or outcome

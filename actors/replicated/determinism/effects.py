@@ -1,0 +1,71 @@
+"""Records in `Execution.effect` that a command has reached outside its process, using the interpreter's audit events.
+
+No event is raised for a file or socket that is already open, or for what compiled code does by itself. `written_bytes`
+finds the writes among those, in the calls that a leader checks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from operator import is_
+from os import O_RDWR, O_WRONLY, PathLike
+from types import ModuleType
+from typing import Any
+
+from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
+from rayrdma.actors.replicated.determinism.patches import Patch
+from rayrdma.actors.replicated.determinism.written_bytes import COUNTERS_PATH
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.interface import READ_MOMENT
+from rayrdma.replication.state_machine.context import current_context
+
+_FILE_CHANGES = "chmod", "chown", "link", "mkdir", "remove", "removexattr", "rename", "rmdir", "setxattr", "symlink"
+_SPAWNS = "exec", "fork", "forkpty", "posix_spawn", "spawn", "system"
+EFFECTS = {
+    "open": "opens a file",
+    "sqlite3.connect": "opens a file",
+    **dict.fromkeys((f"os.{name}" for name in (*_FILE_CHANGES, "truncate", "utime")), "changes a file"),
+    **dict.fromkeys(("os.listdir", "os.scandir"), "lists a directory"),
+    **dict.fromkeys(("socket.connect", "socket.bind"), "opens a connection"),
+    **dict.fromkeys(("socket.getaddrinfo", "socket.gethostbyname", "socket.gethostbyaddr"), "looks up a host"),
+    **dict.fromkeys(("socket.sendto", "socket.sendmsg"), "sends on a socket"),
+    **dict.fromkeys(("subprocess.Popen", *(f"os.{name}" for name in _SPAWNS)), "starts a process"),
+}
+"""The effect that each audit event stands for."""
+_CALLERS = CallerRule((*PER_PROCESS_WORK, "traceback", "zoneinfo"))
+_HARMLESS_PATHS = "/dev/null", ":memory:", "/etc/localtime", "/etc/timezone", COUNTERS_PATH
+_TIME_ZONE_DIRECTORY = "/zoneinfo"
+"""Part of the path of the system's time zones, and of the copies in tzdata, pytz and dateutil."""
+
+
+def audit_patches(sys: ModuleType) -> Iterator[Patch]:
+    """Yield the patch that turns the audit hook on.
+
+    An audit hook cannot be removed. While this one is off, it calls a built-in function, which costs much less.
+    """
+    hook: Any = partial(is_)
+    sys.addaudithook(hook)
+    switch_on, switch_off = (partial(hook.__setstate__, (each, (), None, None)) for each in (record_effect, is_))
+    yield Patch(switch_on, switch_off)
+
+
+def record_effect(event: str, args: tuple[Any, ...]) -> None:
+    """The audit hook. It runs for every audited event of the process, such as each call of ``id``."""
+    if event in EFFECTS and (context := current_context(None)) is not None:
+        is_known = context.execution.effect and not context.execution.blocks_effects
+        if is_known or context.moment is READ_MOMENT or _is_harmless(event, args):
+            return
+        if _CALLERS.is_method_calling():
+            if context.execution.blocks_effects:
+                raise UsageError(f"a coroutine that is being restored or discarded {EFFECTS[event]}")
+            # Popen opens its pipes by descriptor before it raises its own event.
+            is_pipe = event == "open" and next(_CALLERS.method_frames()).f_globals.get("__name__") == "subprocess"
+            context.execution.effect = EFFECTS["subprocess.Popen" if is_pipe else event]
+
+
+def _is_harmless(event: str, args: tuple[Any, ...]) -> bool:
+    if event not in ("open", "sqlite3.connect", "os.listdir", "os.scandir") or not isinstance(args[0], str | PathLike):
+        return False
+    path, is_write = str(args[0]), event == "open" and bool(args[2] & (O_WRONLY | O_RDWR))
+    return path in _HARMLESS_PATHS or (_TIME_ZONE_DIRECTORY in path and not is_write)

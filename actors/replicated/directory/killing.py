@@ -1,0 +1,60 @@
+"""What ``ray.kill`` does to a replicated actor: it ends the actor's processes, and never deletes stored data."""
+
+from __future__ import annotations
+
+import contextlib
+
+import ray
+
+from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS
+from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
+from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
+from rayrdma.actors.replicated.common.ray_tasks import get_result
+from rayrdma.actors.replicated.replica.checkpoints import SNAPSHOT_JOB
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+
+
+def end_actor(ref: ActorRef) -> None:
+    """End an actor and free its name. A stored one stays in its storage, from which its next use restores it.
+
+    Raises:
+        UsageError: the actor is stored in a pool.
+        EnvironmentProblem: its latest calls cannot be stored. It keeps running.
+    """
+    if ref.spec.storage is None:
+        return ref.stop()
+    if (running := _running_instance(ref)) is None:
+        return None
+    if running.spec.storage is not None and running.spec.storage.flush_seconds:  # acknowledged calls may be unstored
+        _store_snapshot(running)
+    return running.stop(keeps_storage=True)
+
+
+def _store_snapshot(ref: ActorRef) -> None:
+    for call in [gateway.checkpoint.remote() for gateway in gateways_of(ref.name).values()]:
+        get_result(call)
+    if any(failure.job == SNAPSHOT_JOB for failure in ref.status().failures):
+        raise EnvironmentProblem(
+            f"{ref.name!r} was not killed, because its latest calls cannot be stored; see status() for the cause"
+        )
+
+
+def _running_instance(ref: ActorRef) -> ActorRef | None:
+    """Return the reference to a stored actor's current processes, or None if it has none. Never restore it."""
+    if ref.method_suffix:
+        with contextlib.suppress(*ACTOR_GONE_ERRORS):
+            if ref.follow() is ref:
+                raise UsageError(
+                    f"{ref.name!r} is stored in a pool, so it has no process that ray.kill could end; "
+                    "leave it there, or delete it with stop()"
+                )
+    with contextlib.suppress(ValueError, *ACTOR_GONE_ERRORS):
+        running = find_running_actor(ref.name)
+        return running if running.spec.origin == ref.spec.origin else None
+    return None
+
+
+def restart_actor(ref: ActorRef) -> None:
+    """Kill the process that normally leads an actor or its pool. Ray restarts it, and the state survives."""
+    with contextlib.suppress(*ACTOR_GONE_ERRORS):
+        ray.kill(ref.follow().gateways.manager, no_restart=False)

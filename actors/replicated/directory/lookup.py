@@ -1,0 +1,393 @@
+"""Looks up actors by name, and restores them from storage if they are not running.
+
+`rayrdma.get_actor` and the outbox dispatcher both use these lookups. The order is: the running pools, the running
+stand-alone actors, the stored stand-alone actors, and the stored pools.
+
+Everything runs on the calling thread, without locks. Concurrent restores of one actor are safe, because Ray gives its
+name to only one manager.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from ray.exceptions import RayActorError
+
+from rayrdma.actors.ray_support.nodes import actor_names, this_job
+from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_global_actor, find_running_actor
+from rayrdma.actors.replicated.caller.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS, PooledRef, PoolRef, pool_of
+from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode
+from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
+from rayrdma.actors.replicated.directory.pool_registry import (
+    LOOKUP_RETRY_TIMEOUT_S,
+    POOL_GONE_ERRORS,
+    RETRY_DELAY_S,
+    cache_pool,
+    cached_pool,
+    describe_running_actors,
+    evict_pool,
+    find_cached_member,
+    find_in_pool,
+    find_member,
+    pool_ray_name,
+    prepare_retry,
+)
+from rayrdma.actors.replicated.directory.ray_client import run_in_cluster
+from rayrdma.actors.replicated.hosting.creation import create_actor
+from rayrdma.actors.replicated.hosting.placement import choose_nodes
+from rayrdma.actors.replicated.node.log_directory import LogDirectory
+from rayrdma.actors.replicated.node.transport import AUTO
+from rayrdma.actors.replicated.persistence.interrupted_moves import delete_stored_copy
+from rayrdma.actors.replicated.persistence.pool_replay import (
+    DEFAULT_SETTINGS,
+    POOL_NAME_PREFIX,
+    cached_member_classes,
+    is_stored,
+    stored_pools,
+)
+from rayrdma.actors.replicated.persistence.records import read_description, similar_stored_names
+from rayrdma.actors.replicated.persistence.storage_config import resolve_storage
+from rayrdma.actors.replicated.replica.directory_protocol import Directory
+from rayrdma.actors.replicated.replica.local_calls import LocalCalls
+from rayrdma.actors.replicated.replica.outbox_view import OutboxView
+from rayrdma.actors.replicated.services.outbox_dispatcher import OutboxDispatcher
+from rayrdma.actors.replicated.services.pool_controller import PoolController
+from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, OwnedElsewhere, Storage
+from rayrdma.actors.replicated.spec.limits import POOL_SHAPE, shape_for
+from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, full_name
+from rayrdma.actors.replicated.spec.settings import POOL_KIND, Settings
+from rayrdma.clusters.needs import NODE_ID_LABEL, Needs
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.replication.pools.pool_machine import EMPTY_POOL_SNAPSHOT
+from rayrdma.replication.state_machine.context import forbid_call_in_method
+from rayrdma.replication.state_machine.outbox_records import Receiver
+from rayrdma.steady_clock import monotonic
+from rayrdma.storage.files import open_storage_files
+from rayrdma.storage.operations import Epochs
+from rayrdma.storage.paths import actor_path_of, display_path, storage_path_of
+
+
+def find_or_restore(
+    name: str, namespace: str | None, storage_path: str | Path | None, take_over: bool = False
+) -> ActorRef:
+    """Return the actor of this name, and restore it if it is stored but not running. This backs `rayrdma.get_actor`.
+
+    Raises:
+        UsageError: the name is invalid.
+        ValueError: no such actor exists. `ray.get_actor` raises the same type.
+        EnvironmentProblem: the result depends on a pool whose storage fails.
+    """
+    actor_namespace, short_name = resolve_namespace(name, namespace)
+    name = full_name(actor_namespace, short_name)
+    deadline = monotonic() + LOOKUP_RETRY_TIMEOUT_S
+    while True:
+        try:
+            ref = _find_running(name, short_name)
+            if ref is not None and not (take_over and ref.is_moving_to_storage()):
+                return ref
+            if (storage := resolve_storage(name, storage_path)) is not None:
+                ref = run_in_cluster(_restore, short_name, actor_namespace, storage_path, storage, take_over) or ref
+            break
+        # Either a concurrent restore without take_over was refused, or another cluster claimed the actor meanwhile.
+        except OwnedElsewhere:
+            if not take_over or monotonic() > deadline:
+                raise
+            time.sleep(RETRY_DELAY_S)
+    if ref is not None:
+        return ref
+    similar = (
+        []
+        if storage is None
+        else [each for each in similar_stored_names(storage.place) if not each.startswith(POOL_NAME_PREFIX)]
+    )
+    stored = f"; similar stored names: {', '.join(similar)}" if similar else ""
+    raise ValueError(f"there is no replicated actor {name!r}; there are {describe_running_actors()}{stored}")
+
+
+def _find_running(name: str, short_name: str) -> ActorRef | None:
+    """Return the running actor of this full name, pooled or stand-alone, or None if there is none.
+
+    An actor that is visible from every namespace also matches by ``short_name``, the name without a namespace.
+    """
+    deadline = monotonic() + LOOKUP_RETRY_TIMEOUT_S
+    while True:
+        running_names = actor_names()
+        # Search the pools first. An actor that is moving out may already have stand-alone processes, but it belongs to
+        # its pool until the move is complete (rule N2 in ``pool_machine.py``).
+        if (member := find_member(name, short_name, running_names)) is not None:
+            return member
+        try:
+            return find_running_actor(name) if name in running_names else find_global_actor(short_name, running_names)
+        except ValueError:  # the actor has just been stopped
+            return None
+        except RayActorError as error:  # the actor is shutting down, but still holds its name
+            prepare_retry(name, error, deadline)
+
+
+def _restore(
+    name: str, actor_namespace: str, storage_path: str | Path | None, storage: Storage, take_over: bool
+) -> ActorRef | None:
+    """Restore the actor that is stored under this name and return its reference, or None if none is stored."""
+    storage = replace(storage, take_over=take_over)
+    if (stored := read_description(storage.place)) is None:
+        member = _restore_member(storage.name, name, storage)
+        # Check again, because the actor may have left its pool during the search.
+        if member is not None or (stored := read_description(storage.place)) is None:
+            return member
+    if stored.name != storage.name:
+        raise EnvironmentProblem(
+            f"{storage.display_path} has the files of {stored.name!r}; to copy an actor, use rayrdma backup and restore"
+        )
+    if stored.settings is None:
+        raise ValueError(f"{name!r} is stored but not running; to restore it, create the {stored.kind} again")
+    # Clear ``keep``, so that the stored retention stays in force unless `rayrdma.init` has set a new one.
+    stored_settings = msgspec.structs.replace(stored.settings, keep=None)
+    configured = resolve_storage(stored.name, storage_path, stored_settings)
+    assert configured is not None
+    storage = replace(configured, take_over=take_over)
+    if stored.kind == POOL_KIND:
+        evict_pool(pool_ray_name(stored.name.removeprefix(POOL_NAME_PREFIX), storage))
+        return open_pool(stored.name.removeprefix(POOL_NAME_PREFIX), storage).ref
+    return create_actor(
+        name, build_actor_spec(stored.kind, b"", NO_CODE, stored.settings, storage, actor_namespace), DIRECTORY, True
+    )
+
+
+def _restore_member(
+    name: str, short_name: str, storage: Storage, pool: str = "", already_searched: Collection[str] = ()
+) -> PooledRef | None:
+    """Find an actor in the stored pools, restore its pool and return its reference. Return None if no pool has it.
+
+    A pool that is not running is restored only if its files list the name, or if it is the one named ``pool``.
+
+    Args:
+        already_searched: the running pools that have already reported that they do not have the actor.
+    """
+    deadline = monotonic() + LOOKUP_RETRY_TIMEOUT_S
+    while True:
+        try:
+            for stored, location in stored_pools(storage_path_of(storage.place), ended=True).items():
+                stored_pool = stored.removeprefix(POOL_NAME_PREFIX)
+                if (running := pool_ray_name(stored_pool, storage)) in already_searched or not is_stored(location):
+                    continue
+                if stored_pool == pool or running in actor_names() or name in cached_member_classes(location):
+                    found = find_in_pool(open_pool(stored_pool, storage), name, short_name)
+                    if found is not None:
+                        return found
+            return None
+        except POOL_GONE_ERRORS as error:
+            prepare_retry(running, error, deadline)
+
+
+def stop_stand_alone_copy(ref: ActorRef) -> None:
+    """Stop what a failed move has created of a pooled actor that was stopped. A lookup would otherwise restore it."""
+    running = None
+    with contextlib.suppress(ValueError, *POOL_GONE_ERRORS):  # the move is retried, and may just have succeeded
+        running = find_running_actor(ref.name)
+    if running is not None and running.spec.origin == ref.spec.origin:
+        running.stop()
+    elif ref.spec.storage is not None:
+        run_in_cluster(delete_stored_copy, ref.name, ref.spec.storage.place, ref.spec.origin)
+
+
+def find_pooled(name: str, short_name: str, storage: Storage | None, pool: str = "") -> tuple[PooledRef | None, bool]:
+    """Return the pooled actor of this full name, running or stored, or None, and whether a stand-alone one has it.
+
+    Args:
+        short_name: the name without its namespace.
+        storage: where an actor of this name would be stored; None to search only running actors.
+        pool: the name of the pool that the actor would be created in, or empty.
+    """
+    running_names, searched = actor_names(), list[str]()
+    if (member := find_member(name, short_name, running_names, searched=searched)) is not None:
+        return member, False
+    if name in running_names or find_global_actor(short_name, running_names) is not None:
+        return None, True
+    if storage is None or is_stored(storage.place):
+        return None, storage is not None
+    member = _restore_member(name, short_name, storage, pool, searched)
+    return member, member is None and is_stored(storage.place)  # it may have left its pool during the search
+
+
+def open_pool(pool: str, beside: Storage | None, transport: str = AUTO) -> PoolRef:
+    """Return the pool of this name, and create or restore it if it is not running.
+
+    Args:
+        pool: the pool's name, as the user passed it in ``pool=``.
+        beside: the storage of an actor that belongs in the pool. The pool is stored under the same storage path.
+        transport: the option for a pool that is not running. With `AUTO`, a stored pool keeps the one that it had.
+    """
+    name = pool_ray_name(pool, beside)
+    if (known := cached_pool(name)) is not None:
+        return known
+    if beside is not None and transport == AUTO and name not in actor_names():
+        with contextlib.suppress(EnvironmentProblem):  # the restore reports it
+            stored = read_description(beside.for_sibling(POOL_NAME_PREFIX + pool, None).place)
+            transport = AUTO if stored is None or stored.settings is None else stored.settings.transport
+    storage, settings = None, msgspec.structs.replace(DEFAULT_SETTINGS, transport=transport)
+    if beside is not None:
+        member_settings = beside.settings or DEFAULT_SETTINGS
+        settings = msgspec.structs.replace(
+            settings, flush_seconds=member_settings.flush_seconds, keep=member_settings.keep
+        )
+        storage = replace(beside.for_sibling(POOL_NAME_PREFIX + pool, settings), take_over=beside.take_over)
+    spec = build_actor_spec(POOL_KIND, EMPTY_POOL_SNAPSHOT, NO_CODE, settings, storage, None)
+    return cache_pool(pool_of(create_actor(name, spec, DIRECTORY, True)))
+
+
+def build_actor_spec(
+    kind: str, first: bytes, code: ClassCode, settings: Settings, storage: Storage | None, namespace: str | None
+) -> ActorSpec:
+    """Choose nodes for a new actor, and return its spec."""
+    needs = Needs(settings.ray.resources | settings.resources, settings.labels)
+    return ActorSpec(
+        kind,
+        code.methods,
+        first,
+        settings.replicas,
+        settings.memories,
+        POOL_SHAPE if kind == POOL_KIND else shape_for(settings.state_bytes),
+        run_in_cluster(choose_nodes, settings.memories, settings.machines, needs),
+        needs=needs,
+        code=code,
+        present=code,
+        storage=storage,
+        atomic=settings.atomic,
+        namespace=namespace,
+        ttl=settings.ttl,
+        job=this_job(),
+        verify=settings.verify,
+        returns=code.returns,
+        waits=code.waits,
+        ray=settings.ray,
+        transport=settings.transport,
+        # Replicas that reserve resources could stay pending on a busy node. A single replica has no follower that has
+        # verified its state, which the restart could therefore lose.
+        may_spread=settings.machines is None
+        and settings.replicas > 1
+        and settings.memories >= 3
+        and not settings.ray.resources
+        and NODE_ID_LABEL not in settings.labels,
+    )
+
+
+@dataclass(frozen=True)
+class NamedActor:
+    """The result of `rayrdma.get_actor` inside a replicated method: a name that is resolved when a message is sent.
+
+    The name refers to whichever actor has it when the message is delivered.
+
+    Attributes:
+        _name: the actor's name with its namespace, which may be empty. A name without one is in the sender's namespace.
+    """
+
+    _name: str
+
+    def __getattr__(self, method: str) -> NamedMethod:
+        if method.startswith("_"):
+            raise AttributeError(method)
+        return NamedMethod(self._name, method)
+
+
+@dataclass(frozen=True)
+class NamedMethod:
+    """A method of a `NamedActor`. It can be the target of `rayrdma.send`, but cannot be called."""
+
+    object: str
+    name: str
+
+    def __call__(self, *args: Any, **kwargs: Any) -> None:
+        forbid_call_in_method()
+        raise UsageError(f"this is only the name {self.object!r}, not a handle; get a handle with rayrdma.get_actor")
+
+    remote = options = call_async = __call__
+
+
+def receiver_of(ref: ActorRef) -> Receiver:
+    """Return the `Receiver` that identifies an actor in messages. It stays valid after a restore in another cluster."""
+    return Receiver(ref.name, ref.spec.origin, _storage_path(ref.spec))
+
+
+def _storage_path(spec: ActorSpec) -> str:
+    return "" if spec.storage is None else storage_path_of(spec.storage.place)
+
+
+def find_receiver(receiver: Receiver, sender: ActorSpec) -> ActorRef | None:
+    """Return the actor that a message is addressed to, and restore it if necessary.
+
+    Return None if the actor is gone for good: it was stopped, or it had no storage and ended with its Ray cluster.
+
+    Raises:
+        ValueError, EnvironmentProblem: the actor cannot be found now, but a later attempt may succeed.
+    """
+    actor_namespace, has_namespace, name = receiver.name.rpartition(NAMESPACE_SEPARATOR)
+    if not receiver.origin:
+        return find_or_restore(
+            name, actor_namespace if has_namespace else _namespace(sender), _storage_path(sender) or None
+        )
+    ref = find_cached_member(receiver.name, receiver.origin) or _find_running(receiver.name, receiver.name)
+    if ref is None and receiver.storage_path:
+        # Try the sender's storage path first, because both actors may have been copied to another path since.
+        paths = [path for path in dict.fromkeys((_storage_path(sender), receiver.storage_path)) if path]
+        for path in paths:
+            if ref is None and (storage := resolve_storage(receiver.name, path)) is not None:
+                ref = _restore(name, actor_namespace, path, storage, False)
+        if ref is None and not _has_storage_traces(receiver, paths):
+            raise EnvironmentProblem(
+                f"the receiver is neither running nor stored in {display_path(receiver.storage_path)}"
+            )
+    # A newer actor with the same name but another actor id is a different receiver (rule M2 in ``outbox.py``).
+    return ref if ref is not None and ref.spec.origin == receiver.origin else None
+
+
+def _has_storage_traces(receiver: Receiver, paths: list[str]) -> bool:
+    """Return whether the storage has traces of a receiver that cannot be restored, which shows that it was stopped.
+
+    Without traces, the storage may merely be unavailable, for example unmounted.
+    """
+    # An id of this length belongs to an actor created in a pool. It has no files of its own, so any stored pool counts
+    # as a trace.
+    if len(receiver.origin) == POOLED_ACTOR_ID_DIGITS and stored_pools(receiver.storage_path, ended=True):
+        return True
+    return any(open_storage_files(actor_path_of(path, receiver.name)).execute(Epochs()) for path in paths)
+
+
+def _namespace(spec: ActorSpec) -> str | None:
+    """Return an actor's namespace, even if it was restored by its full name. None means that of the current job."""
+    return spec.namespace if spec.storage is None else spec.storage.name.rpartition(NAMESPACE_SEPARATOR)[0]
+
+
+class ClusterDirectory:
+    """The implementation of `Directory`, which connects the background services to this module's lookups.
+
+    It is defined here because the dependency is mutual: a lookup may restore an actor, which needs a `Directory`.
+    """
+
+    build_spec = staticmethod(build_actor_spec)
+
+    def start_dispatcher(
+        self, outboxes: OutboxView, calls: LocalCalls, log_directory: LogDirectory, spec: ActorSpec
+    ) -> OutboxDispatcher:
+        """Start the outbox dispatcher of a replica."""
+        return OutboxDispatcher(find_receiver, outboxes, calls, log_directory, spec)
+
+    def start_pool_controller(
+        self,
+        name: str,
+        spec: ActorSpec,
+        directory_name: str,
+        stop_pool: Callable[[], None],
+        is_active: Callable[[], bool],
+    ) -> None:
+        """Start the controller of a pool."""
+        PoolController(self, name, spec, directory_name, stop_pool, is_active)
+
+
+DIRECTORY: Directory = ClusterDirectory()
+"""The `Directory` to pass to every new manager, replica actor and joined replica."""

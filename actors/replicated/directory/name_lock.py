@@ -1,0 +1,116 @@
+"""A cluster-wide lock per actor name, because a name may be taken in any pool or by a stand-alone actor.
+
+The lock is a lease in Ray's key-value store. A background job of the holder renews it for as long as needed, which
+may include the restore of a pool. A waiter takes the lock over once the renewals have stopped. The holder may only have
+been paused, so it calls `NameLock.check` immediately before it takes the name.
+"""
+
+from __future__ import annotations
+
+import time
+import uuid
+from hashlib import blake2b
+
+from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
+
+from rayrdma.actors.ray_support.head import head
+from rayrdma.actors.ray_support.nodes import NAMESPACE
+from rayrdma.actors.replicated.common.scheduler import Job
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.steady_clock import monotonic
+
+LEASE_S = 5.0
+"""How long a holder may go without renewing its lease before a waiter takes the lock over."""
+RENEWALS_PER_LEASE = 10
+POLL_INTERVAL_S = 0.005
+
+
+class NameLockLost(EnvironmentProblem):
+    """Another process has taken the lock over, so the name must be looked up again."""
+
+
+class NameLock:
+    """A context manager that holds the lock of one full name. Use each instance once."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._key = b"name " + blake2b(name.encode(), digest_size=16).digest()
+        self._token = uuid.uuid4().bytes
+        self._released, self._renewals = False, 0
+        self._renewer = Job(name, "name lock renewal", self._renew, LEASE_S / RENEWALS_PER_LEASE)
+        # The monotonic time just before the lock was acquired; the lease cannot have begun earlier.
+        self._requested_at = 0.0
+
+    def __enter__(self) -> NameLock:
+        head().wait_until_reachable()
+        self._acquire()
+        self._renewer.run_in(LEASE_S / RENEWALS_PER_LEASE)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._released = True
+        if self._is_held():
+            _internal_kv_del(self._key, namespace=NAMESPACE)
+        self._renewer.run_in(0)
+
+    def check(self) -> None:
+        """Raise NameLockLost if the lock was taken over."""
+        if not self._is_held():
+            raise NameLockLost(f"this process was paused while it created {self._name!r}; create it again")
+
+    def _is_held(self) -> bool:
+        return monotonic() < self._requested_at + LEASE_S / 2 or _get(self._key) == self._token
+
+    def _acquire(self) -> None:
+        seen: tuple[bytes, bytes | None] | None = None  # the holder's token and latest renewal, as last observed
+        silent_s, takeovers = 0.0, 0
+        while True:
+            self._requested_at = began = monotonic()
+            if _put_if_absent(self._key, self._token):
+                return
+            if (holder := _get(self._key)) is None:
+                continue
+            if (now := (holder, _get(_renewal_key(holder)))) != seen:
+                seen, silent_s, takeovers = now, 0.0, 0
+            elif silent_s > LEASE_S:
+                if self._take_over(holder, takeovers):
+                    return
+                silent_s, takeovers = 0.0, takeovers + 1
+            time.sleep(POLL_INTERVAL_S)
+            # Cap the time that one poll adds. While Ray's head or this process is paused, no renewal can be observed,
+            # so that time must not count against the holder.
+            silent_s += min(monotonic() - began, LEASE_S / RENEWALS_PER_LEASE)
+
+    def _take_over(self, holder: bytes, attempt: int) -> bool:
+        """Try to replace a holder whose lease has expired. Return False if another waiter wins.
+
+        The store has no compare-and-swap, so waiters compete to create a marker key. The marker is never deleted,
+        because a slow waiter could otherwise win it again. If the winner dies, the next attempt uses another marker.
+        """
+        if not _put_if_absent(b"name takeover %d " % attempt + holder, b"") or _get(self._key) != holder:
+            return False
+        _internal_kv_put(self._key, self._token, namespace=NAMESPACE)
+        _internal_kv_del(_renewal_key(holder), namespace=NAMESPACE)
+        return True
+
+    def _renew(self) -> None:
+        if not self._released:
+            self._renewals += 1
+            _internal_kv_put(_renewal_key(self._token), b"%d" % self._renewals, namespace=NAMESPACE)
+            return
+        self._renewer.cancel()
+        if self._renewals:
+            _internal_kv_del(_renewal_key(self._token), namespace=NAMESPACE)
+
+
+def _renewal_key(token: bytes) -> bytes:
+    """Return the key for a holder's renewals. It is not the lock's key, so a late renewal cannot evict a successor."""
+    return b"name renewal " + token
+
+
+def _get(key: bytes) -> bytes | None:
+    return _internal_kv_get(key, namespace=NAMESPACE)  # type: ignore[no-any-return]
+
+
+def _put_if_absent(key: bytes, value: bytes) -> bool:
+    return not _internal_kv_put(key, value, overwrite=False, namespace=NAMESPACE)

@@ -1,0 +1,289 @@
+"""The gateway: the part of a manager or replica Ray actor that answers queries about its replicated actor.
+
+Callers ask it for the actor's spec, placement and status. Calls of the actor's methods do not pass through it. It holds
+no state that must survive it. If it dies, Ray restarts it and retries its queries.
+
+Ray runs the methods in two groups of threads, `CALLS_GROUP` and `STATUS_GROUP`. The gateway has no lock of its own.
+Each thread has its own `LogClient`, and methods copy ``self._replica`` because another thread may clear it.
+"""
+
+from __future__ import annotations
+
+import os
+import runpy
+import secrets
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+import msgspec
+import ray
+
+import rayrdma.version
+from rayrdma.actors.ray_support.head import head
+from rayrdma.actors.ray_support.nodes import this_node_id
+from rayrdma.actors.replicated.caller.sessions.blocking import LogClient
+from rayrdma.actors.replicated.caller.sessions.placement_dialers import RelocatingDialer
+from rayrdma.actors.replicated.code.importer import BundleImporter
+from rayrdma.actors.replicated.code.upgrade_dry_run import dry_run_upgrade
+from rayrdma.actors.replicated.common import background_failures
+from rayrdma.actors.replicated.common.ray_tasks import ray_method
+from rayrdma.actors.replicated.hosting.status_collection import collect_status, query_replicas
+from rayrdma.actors.replicated.node.errors import ActorStopped, DirectoryGone
+from rayrdma.actors.replicated.node.log_directory import LogDirectory
+from rayrdma.actors.replicated.node.membership import ReplicaId
+from rayrdma.actors.replicated.node.segments import MachineShares
+from rayrdma.actors.replicated.persistence.ownership import check_storage_is_shared
+from rayrdma.actors.replicated.replica.directory_protocol import Directory
+from rayrdma.actors.replicated.replica.markers import has_uncommitted_death
+from rayrdma.actors.replicated.replica.runner import LocalReplica
+from rayrdma.actors.replicated.replica.supervisor import RESTART_JOB
+from rayrdma.actors.replicated.replica.watchdog import PoolWatchdog
+from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.actors.replicated.spec.status import (
+    NOT_PARTICIPATING,
+    Failure,
+    ReplicaStatus,
+    Status,
+    local_failures,
+)
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.consensus.interface import CodeUnavailable
+from rayrdma.transports.service import FrameHandler
+from rayrdma.transports.tcp import TcpServer
+from rayrdma.version import FORMAT, VERSION
+
+CALLS_GROUP, THREADS_PER_GROUP = "calls", 32
+"""Ray's concurrency group for most queries, and its number of threads."""
+STATUS_GROUP = "overview"
+"""Ray's concurrency group for `status`. It is separate because gateways query each other and could deadlock."""
+CRASH_LOOP_WINDOW_S = 2.0
+"""A process that restarts within this time of its previous start may have been killed by a call in the log."""
+
+
+class Gateway:
+    """The base class of `ActorManager` and `ReplicaHost`: it answers queries, and may host a replica.
+
+    Args:
+        name: the replicated actor's full name.
+        spec: the replicated actor's spec.
+        log_directory: the shared-memory directory of the actor's log on this node.
+        directory: starts the background services that find and create other actors.
+    """
+
+    def __init__(self, name: str, spec: ActorSpec, log_directory: LogDirectory, directory: Directory) -> None:
+        self._name, self._spec, self._log_directory, self._directory = name, spec, log_directory, directory
+        self._replica: LocalReplica | None = None
+        # Successive replicas share the modules, because cloudpickle reuses a class that it has loaded with them.
+        self._modules = BundleImporter()
+        self._exclusion_reason = ""  # why this process can never host a replica; empty if it can
+        self._lookup_error: EnvironmentProblem | None = None  # the error that lookups get instead of the spec
+        self._clients = threading.local()  # one LogClient per thread
+        self._server: TcpServer | None = None
+        self._watchdog: PoolWatchdog | None = None
+
+    def __repr__(self) -> str:
+        """Return the name that Ray shows in its dashboard, and before the lines that this process prints."""
+        return self._spec.kind.rpartition(".")[2] if "_spec" in vars(self) else type(self).__name__
+
+    @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
+    def describe(
+        self, format: int, with_initial_state: bool = False
+    ) -> tuple[ActorSpec | EnvironmentProblem | str, str, int]:
+        """Return the actor's spec, or the error that a lookup should raise, with this gateway's node id and pid.
+
+        Args:
+            format: the caller's format number. If it differs from this process's, a string that names this rayrdma
+                version replaces the spec, which the caller might be unable to load.
+            with_initial_state: whether the spec should include the actor's initial state, which may be large.
+        """
+        if format != FORMAT:
+            return f"{VERSION} (format {FORMAT})", this_node_id(), os.getpid()
+        if (refusal := self._check_lookup()) is not None:
+            return refusal, this_node_id(), os.getpid()
+        replica = self._replica  # read once, because another thread may remove the replica
+        current_version = replica.version if replica is not None else b""
+        spec = self._spec if with_initial_state else replace(self._spec, first=b"")
+        # Once the log has left this node, report no node, so that local callers prefer another gateway.
+        node = "" if self._log_directory.vacated else this_node_id()
+        return spec.upgraded(current_version), node, os.getpid()
+
+    @ray_method(concurrency_group=STATUS_GROUP)  # type: ignore[untyped-decorator]
+    def spread(self, instance_id: str, nodes: tuple[str, ...]) -> None:
+        """Record that the actor has spread from one node to these."""
+        if instance_id == self._spec.birth:
+            self._spec = replace(self._spec, machines=nodes)
+            if self._watchdog is not None:  # the memory actor's watchdog takes over, and reports to the other nodes
+                self._watchdog.job.cancel()
+
+    def _check_lookup(self) -> EnvironmentProblem | None:
+        """Return the error that a lookup should get instead of the actor's spec, or None if the actor is usable."""
+        return self._lookup_error or (ActorStopped() if self._has_lost_memories() else None)
+
+    def _has_lost_memories(self) -> bool:
+        """Return whether this is a single-node actor whose shared-memory directory, and so its log, was removed."""
+        return not self._spec.has_memory_actors and self._log_directory.removed
+
+    def _current_directory(self) -> LogDirectory:
+        """Return a new view of the log's directory. Raise DirectoryGone unless it follows the log's placement."""
+        if not self._log_directory.has_share:
+            raise DirectoryGone
+        return self._log_directory.reload()
+
+    @ray_method(concurrency_group=STATUS_GROUP)  # type: ignore[untyped-decorator]
+    def shares(self, instance_id: str = "") -> MachineShares:
+        """Return which node hosts which part of the log, with TCP addresses for remote callers.
+
+        Raises:
+            ActorStopped: ``instance_id`` is given, and belongs to an earlier actor of this name.
+        """
+        if instance_id and instance_id != self._spec.birth:
+            raise ActorStopped
+        log_directory = self._current_directory()
+        log_directory.check_available()
+        if not log_directory.segments.single_node:
+            return log_directory.segments.shares
+        if self._server is None:  # a single-node actor starts its TCP server only for its first remote caller
+            secret, endpoint = secrets.token_hex(16), f"tcp://{ray.util.get_node_ip_address()}:*"
+            self._server = TcpServer(
+                endpoint,
+                lambda process: secret,
+                reject_memory_access,
+                log_directory.membership.live_socket_path,
+                # Read the actor id on each report, because a restore changes it.
+                report=lambda job, error: background_failures.update(self._spec.origin, job, error),
+            )
+            self._address = f"{self._server.address}|{secret}"
+        return (msgspec.structs.replace(log_directory.segments.shares[0], address=self._address),)
+
+    def _may_start_replica(self) -> bool:
+        """Record this start, and return whether a replica may start now. Return False in what may be a crash loop.
+
+        A call in the log that kills the process which replays it does so again after each restart. Delaying the replica
+        leaves a few seconds between crashes in which a user can inspect or stop the actor. A call that has killed its
+        leader is not in the log, and needs no delay, because it is refused after its second attempt.
+        """
+        # The marker file records the last start. It is named after the Ray actor's id, because looking up the Ray
+        # actor's name would cost a request to Ray's head.
+        marker = self._log_directory.path / f"born-{ray.get_runtime_context().get_actor_id()}"
+        restarted_quickly = marker.exists() and -1 < time.time() - marker.stat().st_mtime < CRASH_LOOP_WINDOW_S
+        marker.touch()
+        return not restarted_quickly or has_uncommitted_death(self._log_directory.path)
+
+    def _start_replica(self, claim_id: Callable[[], ReplicaId]) -> None:
+        """Start a replica in this process. If this node cannot load the actor's class, record the reason instead."""
+        # On several nodes, the pool's watchdog runs in each node's memory actor instead.
+        if self._spec.is_pool and self._log_directory.segments.single_node:
+            self._watchdog = self._watchdog or PoolWatchdog(self._log_directory.path, actor_id=self._spec.origin)
+        try:
+            if self._spec.storage is not None and len(self._spec.machines) > 1:
+                check_storage_is_shared(self._spec.storage)
+            self._replica = LocalReplica(
+                self._log_directory, self._spec, claim_id, modules=self._modules, directory=self._directory
+            )
+        except CodeUnavailable as error:
+            self._exclusion_reason = str(error)
+            background_failures.report(self._spec.origin, "class loading", error)
+
+    @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
+    def snapshot(self) -> bytes | None:
+        """Return a snapshot of the local replica's current state, or None if this gateway hosts no replica."""
+        replica = self._replica
+        return None if replica is None else replica.snapshot()
+
+    @ray_method(concurrency_group=CALLS_GROUP, max_task_retries=0)  # type: ignore[untyped-decorator]
+    def checkpoint(self) -> None:
+        """Write a snapshot to storage now if the local replica is the leader; otherwise do nothing."""
+        if (replica := self._replica) is not None:
+            replica.checkpoint()
+
+    @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
+    def try_upgrade(self, version: bytes, state: bytes, timeout: float) -> int | bytes | str:
+        """Dry-run an upgrade of a snapshot on this node. Return the new state's digest, an exception or a reason.
+
+        ``code/upgrade_dry_run.py`` defines the arguments and the result.
+        """
+        return dry_run_upgrade(self._spec.code, version, state, timeout)
+
+    @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
+    def versions(self) -> tuple[int, str, str]:
+        """Return this process's pid, the rayrdma version that it runs, and the version now installed on its node."""
+        return os.getpid(), VERSION, runpy.run_path(rayrdma.version.__file__)["VERSION"]
+
+    @ray_method(concurrency_group=CALLS_GROUP, max_task_retries=0)  # type: ignore[untyped-decorator]
+    def replicas(self, members: str = "") -> list[ReplicaStatus]:
+        """Return the local replica's status as a list of one, or an empty list if no replica is meant to run here.
+
+        If the replica cannot start, the entry has the process id `NOT_PARTICIPATING` and gives the cause.
+
+        Args:
+            members: which of a pool's members to include: an actor id, `ALL_MEMBERS`, or empty for none.
+        """
+        if self._exclusion_reason:
+            return [ReplicaStatus(NOT_PARTICIPATING, os.getpid(), False, 0, 0.0, (), self._exclusion_reason)]
+        replica = self._replica
+        if replica is None and (cause := background_failures.failures(self._spec.origin).get(RESTART_JOB)):
+            return [ReplicaStatus(NOT_PARTICIPATING, os.getpid(), False, 0, 0.0, (), cause, restarting=True)]
+        return [] if replica is None else [replica.reporter.status(members)]
+
+    @ray_method(concurrency_group=CALLS_GROUP, max_task_retries=0)  # type: ignore[untyped-decorator]
+    def failures(self) -> list[Failure]:
+        """Return the background jobs that are failing in this process."""
+        replica = self._replica
+        return local_failures(self._spec.origin) + ([] if replica is None else replica.reporter.member_failures())
+
+    @ray_method(concurrency_group=STATUS_GROUP)  # type: ignore[untyped-decorator]
+    def status(self, members: str = "") -> Status:
+        """Return the actor's status. `collect_status` describes the argument."""
+        return collect_status(self._name, self._spec, self._current_directory(), members)
+
+    @ray_method(concurrency_group=STATUS_GROUP)  # type: ignore[untyped-decorator]
+    def expect_replica(self) -> None:
+        """Raise if a waiting call can never get a response.
+
+        Raises:
+            CodeUnavailable: no replica is left, and no gateway can load the actor's class to start one.
+            HeadLost: Ray's head node is lost.
+        """
+        if not head().check():
+            return
+        # A user's process that has joined the actor also hosts a replica, and can serve the call.
+        if not self._exclusion_reason or list(self._log_directory.membership.alive()):
+            return
+        if all(
+            reported and reported[0].process == NOT_PARTICIPATING and not reported[0].restarting
+            for reported in query_replicas(self._name, self._spec).values()
+        ):
+            raise CodeUnavailable(self._exclusion_reason)
+
+    def _dialer(self) -> RelocatingDialer:
+        return RelocatingDialer(self._log_directory.reload(), self._name, self._spec.birth)
+
+    def _client(self) -> LogClient:
+        if not hasattr(self._clients, "mine"):
+            self._clients.mine = LogClient(
+                self._dialer(),
+                lambda: replica.leader if (replica := self._replica) else None,
+                self.expect_replica,
+            )
+        client: LogClient = self._clients.mine
+        return client
+
+
+def reject_memory_access(part: int, process: int) -> FrameHandler:
+    """Raise LookupError, because the TCP server of a single-node actor relays calls but serves no memories."""
+    raise LookupError(part)
+
+
+GATEWAY_RAY_OPTIONS: dict[str, Any] = {
+    "num_cpus": 0,
+    "enable_task_events": False,
+    "max_restarts": -1,
+    "max_task_retries": -1,
+    "concurrency_groups": {CALLS_GROUP: THREADS_PER_GROUP, STATUS_GROUP: 1},
+    # Queries are independent, so one that Ray retries must not hold up the others.
+    "allow_out_of_order_execution": True,
+}
+"""The ``ray.remote`` options of every Ray actor that is a `Gateway`."""

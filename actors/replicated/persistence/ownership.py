@@ -1,0 +1,243 @@
+"""Takes and releases a cluster's ownership of a stored actor, and restores the state that the cluster starts from.
+
+Each period of ownership is an *epoch*. A cluster claims an epoch by writing a file to the actor's directory in storage.
+The claim is made by the actor's *manager*, the Ray actor that holds its name.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+from contextlib import suppress
+from dataclasses import replace
+
+import msgspec
+
+from rayrdma.actors.replicated.persistence.interrupted_moves import reconcile_members, was_stopped
+from rayrdma.actors.replicated.persistence.pool_replay import replay_in_subprocess
+from rayrdma.actors.replicated.persistence.records import (
+    OWNER_HEARTBEAT_TIMEOUT_S,
+    Description,
+    Snapshot,
+    check_no_live_owner,
+    heartbeat_steps,
+    read_description,
+    read_snapshot,
+)
+from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.interface import HUGE_SNAPSHOT_BYTES, CodeUnavailable
+from rayrdma.replication.consensus.sessions import extract_machine_snapshot
+from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.snapshot_format import split_snapshot
+from rayrdma.steady_clock import monotonic
+from rayrdma.storage.epochs import (
+    claim_epoch,
+    delete_epochs_before,
+    end_journal,
+    withdraw_claim,
+)
+from rayrdma.storage.file_names import snapshot_name
+from rayrdma.storage.files import StorageProblem, open_storage_files, run_storage_steps
+from rayrdma.storage.journal import Claim, JournalIncomplete, StoredState
+from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
+from rayrdma.storage.operations import Epochs, Get, List
+
+RETAINED_EPOCHS = 1
+"""The number of earlier epochs that stay in storage after a restore, besides those within the retention time."""
+UNLIMITED_RETENTION_S = 1e9
+"""A retention time of about 30 years, under which nothing is deleted."""
+
+logger = logging.getLogger(__name__)
+
+
+def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> ActorSpec:
+    """Claim a new epoch, and return the spec with the state to start from: the stored state, or else the initial one.
+
+    The call is idempotent: a manager that Ray has restarted finds the epoch that it claimed before, and reuses it.
+
+    Args:
+        again: whether the manager has been restarted, possibly on another node. If so, the actor's files must exist.
+    Raises:
+        EnvironmentProblem: another running cluster owns the actor, or the stored state cannot be read.
+        UsageError: an actor of another class is stored under that name.
+    """
+    storage, files = _with_stored_retention(storage), open_storage_files(storage.place)
+    epochs = sorted(files.execute(Epochs()), reverse=True)
+    if again and not epochs:
+        raise EnvironmentProblem(_not_shared_message(storage))
+    for epoch in epochs:
+        if f"{epoch:08}/claim-{spec.birth}" in files.execute(List(epoch)):
+            if pieces := files.execute(Get(snapshot_name(epoch, 0))):
+                return _spec_for_epoch(spec, storage, epoch, read_snapshot(pieces[0]))
+            break
+    if not storage.take_over:
+        check_no_live_owner(storage.name, files)
+    try:
+        epoch, stored = run_storage_steps(files, claim_epoch(spec.birth, _new_claim(spec, storage)))
+    except JournalIncomplete as error:
+        raise EnvironmentProblem(
+            f"{storage.name!r} is stored in {storage.display_path}, but {error}; restore a backup with "
+            "`rayrdma restore --replace` or, if you have none, delete that directory to start from scratch"
+        ) from error
+    try:
+        if spec.moved and stored is None and was_stopped(storage.place, spec.origin):
+            raise EnvironmentProblem(f"{storage.name!r} was stopped after it had left its pool")
+        if stored is not None:
+            first_snapshot = _restore(spec, storage, stored)
+        elif spec.first:
+            first_snapshot = Snapshot(spec.kind, spec.code, spec.first, b"", spec.first_time_ns)
+        else:  # the spec has no initial state because the caller expected a stored one
+            raise EnvironmentProblem(f"{storage.name!r} was stopped; create it again")
+        first_snapshot = msgspec.structs.replace(
+            first_snapshot,
+            atomic=spec.atomic,
+            origin=first_snapshot.origin or spec.origin,
+            moved=first_snapshot.moved or spec.moved,
+            hash_seed=spec.hash_seed,
+        )
+        run_storage_steps(files, write_snapshot(epoch, 0, ENCODE(first_snapshot)))
+    except BaseException:
+        with suppress(EnvironmentProblem):  # the first error is the one to report; a later claim supersedes this one
+            run_storage_steps(files, withdraw_claim(epoch, spec.birth))
+        raise
+    try:
+        run_storage_steps(files, delete_epochs_before(epoch - RETAINED_EPOCHS, time.time() - storage.keep))
+    except EnvironmentProblem as error:
+        logger.warning("could not delete the old epochs of %r; its next restore will retry: %s", storage.name, error)
+    return _spec_for_epoch(spec, storage, epoch, first_snapshot)
+
+
+def _new_claim(spec: ActorSpec, storage: Storage) -> Claim:
+    return Claim(time.time(), ENCODE(Description(storage.name, spec.kind, storage.settings, spec.hash_seed)))
+
+
+def write_first_heartbeat(spec: ActorSpec) -> None:
+    """Write the epoch's first heartbeat, so that other clusters see at once that the actor has an owner.
+
+    The leader writes the later heartbeats. A takeover first continues them for
+    `OWNER_HEARTBEAT_TIMEOUT_S`, because the previous owner may serve reads until its own next heartbeat is overdue.
+
+    Raises:
+        Moved: another cluster has claimed a later epoch in the meantime.
+    """
+    assert spec.storage is not None
+    files, journal = open_storage_files(spec.storage.place), JournalWriter(spec.storage.epoch, "manager")
+    deadline = monotonic() + OWNER_HEARTBEAT_TIMEOUT_S
+    run_storage_steps(files, heartbeat_steps(journal))
+    while spec.storage.take_over and spec.storage.epoch > 1 and monotonic() < deadline:
+        time.sleep(OWNER_HEARTBEAT_TIMEOUT_S / 3)
+        run_storage_steps(files, heartbeat_steps(journal))
+
+
+def is_storage_visible(storage: Storage) -> bool:
+    """Return whether this node sees the epoch that the manager claimed. Storage errors are raised."""
+    try:
+        run_storage_steps(open_storage_files(storage.place), JournalWriter(storage.epoch, "").check_ownership())
+    except JournalIncomplete:
+        return False
+    return True
+
+
+def check_storage_is_shared(storage: Storage) -> None:
+    """Check that this node sees the epoch that the manager claimed, which shows that the storage path is shared.
+
+    Raises:
+        CodeUnavailable: the epoch's files are not visible on this node, so this process cannot run a replica.
+    """
+    is_visible = True
+    with suppress(EnvironmentProblem):  # the error may be transient, so let the replica start
+        is_visible = is_storage_visible(storage)
+    if not is_visible:
+        raise CodeUnavailable(f"process {os.getpid()} cannot run a replica: {_not_shared_message(storage)}")
+
+
+def _not_shared_message(storage: Storage) -> str:
+    return f"{storage.name!r} is not in {storage.display_path} on this node; use a storage_path that all nodes share"
+
+
+def _with_stored_retention(storage: Storage) -> Storage:
+    """Return the storage settings with the stored retention time (``keep``), if the user did not specify one.
+
+    Otherwise a cluster that omits ``keep`` would delete the history that earlier clusters were asked to retain.
+    """
+    if storage.settings is None or storage.settings.keep is not None:
+        return storage
+    try:
+        description = read_description(storage.place)
+    # Storage may work again later. Fail now, rather than continue without ``keep`` and delete the history.
+    except StorageProblem:
+        raise
+    # The description is damaged, so a retry would not find ``keep`` either. Restore anyway, and delete nothing.
+    except EnvironmentProblem:
+        logger.warning(
+            "the stored keep= of %r is unreadable, so this cluster deletes none of its history; "
+            "pass keep= when you next restore it",
+            storage.name,
+        )
+        return replace(storage, keep=UNLIMITED_RETENTION_S)
+    if description is not None and description.settings is not None and (kept := description.settings.keep) is not None:
+        return replace(storage, settings=msgspec.structs.replace(storage.settings, keep=kept), keep=kept)
+    return storage
+
+
+def _restore(spec: ActorSpec, storage: Storage, stored: StoredState) -> Snapshot:
+    """Replay the stored state and return the new epoch's first snapshot. Raise UsageError if the class differs."""
+    snapshot = read_snapshot(stored.state)
+    if snapshot.kind != spec.kind:
+        raise UsageError(
+            f"{storage.name!r} is stored in {storage.display_path} as a {snapshot.kind}, not a {spec.kind}; "
+            "use another name"
+        )
+    replayed = replay_in_subprocess(storage.name, storage.place, stored)
+    if spec.is_pool:
+        return msgspec.structs.replace(replayed, first=reconcile_members(storage.place, replayed.first))
+    return replayed
+
+
+def _spec_for_epoch(spec: ActorSpec, storage: Storage, epoch: int, first_snapshot: Snapshot) -> ActorSpec:
+    storage = replace(
+        storage, epoch=epoch, began=first_snapshot.time, stuck=first_snapshot.stuck, moved=first_snapshot.moved
+    )
+    return replace(
+        spec,
+        first=first_snapshot.first,
+        code=first_snapshot.code,
+        present=first_snapshot.code,
+        reads=first_snapshot.code.methods,
+        returns=first_snapshot.code.returns,
+        waits=first_snapshot.code.waits,
+        storage=storage,
+        origin=first_snapshot.origin,
+    )
+
+
+def encode_stored_snapshot(spec: ActorSpec, state: bytes) -> bytes:
+    """Encode a replica's state as a `Snapshot` for storage.
+
+    Raises:
+        UsageError: the state cannot be unpickled, so the snapshot would be useless.
+    """
+    # Only a huge state needs this check. Smaller ones, and the actors in a pool, were test-loaded when pickled.
+    if len(state) >= HUGE_SNAPSHOT_BYTES and not spec.is_pool:
+        try:
+            load(split_snapshot(extract_machine_snapshot(state))[1])
+        except Exception as error:
+            raise UsageError(f"the state cannot be unpickled: {error}; remove that value from the state") from error
+    moved = "" if spec.storage is None else spec.storage.moved
+    return ENCODE(
+        Snapshot(
+            spec.kind, spec.code, b"", state, 0, spec.atomic, origin=spec.origin, moved=moved, hash_seed=spec.hash_seed
+        )
+    )
+
+
+def end_epoch(storage: Storage, actor_id: str) -> None:
+    """Mark the actor as stopped and delete its files, so that the next actor of this name starts from scratch.
+
+    Args:
+        actor_id: the actor's id, which keeps its former pool from recreating it.
+    """
+    run_storage_steps(open_storage_files(storage.place), end_journal(storage.epoch, actor_id))

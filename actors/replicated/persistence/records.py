@@ -1,0 +1,156 @@
+"""The records that describe a stored actor, and the heartbeats that show whether a cluster owns it.
+
+This module does not import Ray, which is slow to import.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+import time
+from contextlib import suppress
+
+import msgspec
+
+from rayrdma.actors.process.omega import is_process_dead, pid_namespace
+from rayrdma.actors.replicated.code.bundle import ClassCode
+from rayrdma.actors.replicated.spec.actor_spec import OwnedElsewhere
+from rayrdma.actors.replicated.spec.settings import Settings
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.regions import Record
+from rayrdma.steady_clock import monotonic
+from rayrdma.storage.files import StorageFiles, open_storage_files, run_storage_steps
+from rayrdma.storage.journal import NO_CLAIM, SignOfLife
+from rayrdma.storage.journal_reader import read_heartbeat, read_latest_claim
+from rayrdma.storage.journal_writer import JournalWriter
+from rayrdma.storage.operations import Epochs, Steps
+from rayrdma.storage.paths import similar_actor_paths
+
+OWNER_HEARTBEAT_TIMEOUT_S = 3.0
+"""The time without a new heartbeat after which the cluster that owned an actor is considered dead."""
+PYTHON_VERSION = "{}.{}".format(*sys.version_info)
+
+
+class Description(Record, frozen=True):
+    """The summary of an actor in each epoch's claim file, for readers that do not need the actor's state.
+
+    Attributes:
+        name: the actor's full name.
+        kind: the name of the actor's class.
+        settings: the options that the actor was created with; None if it cannot be recreated from its name alone.
+        hash_seed: the PYTHONHASHSEED with which to restore the actor; empty if it has none yet.
+    """
+
+    name: str
+    kind: str
+    settings: Settings | None
+    hash_seed: str = ""
+
+
+class Snapshot(Record, frozen=True):
+    """The content of a stored snapshot. The last log slot that it includes is in the name of its file.
+
+    Attributes:
+        kind: the name of the actor's class.
+        code: the class and its modules, as of the start of the epoch.
+        first: in an epoch's first snapshot, the pickled actor and its outbox; otherwise empty.
+        state: in a later snapshot, a replica's whole state: the client sessions and the actor. Otherwise empty.
+        time: in an epoch's first snapshot, the log's timestamp at the start of the epoch, in nanoseconds.
+        atomic: whether a method that raises leaves the state unchanged.
+        batches: the batches of calls to replay on top of the state. Only a snapshot that comes from a backup has any.
+        python: the version of Python that wrote the snapshot. Another version cannot run the code of a class that was
+            pickled by value, such as one defined in a script.
+        origin: the actor id, by which messages address the actor.
+        stuck: whether a message from the actor to itself was pending throughout the previous epoch, which suggests that
+            executing it kills the process.
+        moved: why the actor was moved out of its pool; empty if it never was.
+        hash_seed: the PYTHONHASHSEED under which the calls after this snapshot were executed; empty if unknown.
+    """
+
+    kind: str
+    code: ClassCode
+    first: bytes
+    state: bytes
+    time: int
+    atomic: bool = False
+    batches: tuple[bytes, ...] = ()
+    python: str = PYTHON_VERSION
+    origin: str = ""
+    stuck: bool = False
+    moved: str = ""
+    hash_seed: str = ""
+
+
+_decode_description = msgspec.msgpack.Decoder(Description).decode
+read_snapshot = msgspec.msgpack.Decoder(Snapshot).decode
+
+
+def read_description(path: str) -> Description | None:
+    """Return the description of the actor that is stored at a path, or None if there is none or it was stopped.
+
+    Raises:
+        EnvironmentProblem: the claim file that holds the description is damaged.
+    """
+    claim = run_storage_steps(open_storage_files(path), read_latest_claim())
+    if claim == NO_CLAIM:
+        raise EnvironmentProblem(
+            "the actor's claim file is damaged; create the actor with its class and name to restore its state"
+        )
+    return None if claim is None else _decode_description(claim.about)
+
+
+def stored_hash_seed(path: str) -> str:
+    """Return the hash seed of the actor that is stored at a path; empty if there is none, or its claim is damaged."""
+    claim = run_storage_steps(open_storage_files(path), read_latest_claim())
+    return "" if claim is None or claim == NO_CLAIM else _decode_description(claim.about).hash_seed
+
+
+def similar_stored_names(path: str) -> list[str]:
+    """Return "did you mean" suggestions for a missing actor: the stored names that resemble the one in its ``path``."""
+    found = []
+    for other in similar_actor_paths(path):
+        with suppress(EnvironmentProblem):  # do not suggest an actor whose description is damaged
+            if (description := read_description(other)) is not None:
+                found.append(description.name)
+    return found
+
+
+def check_no_live_owner(name: str, files: StorageFiles, advice: str = "") -> None:
+    """Raise OwnedElsewhere if another running cluster owns the actor.
+
+    The owner is alive if it writes a new heartbeat within `OWNER_HEARTBEAT_TIMEOUT_S` seconds plus the pause that it
+    has announced, so this call may block that long. It returns sooner if the last heartbeat's process was on this host
+    and has exited. The clocks of different hosts are never compared.
+
+    Args:
+        advice: the fix with which the error message ends; empty for the default, which suggests ``take_over=True``.
+    """
+    seen = read_last_heartbeat(files)
+    if seen is None:
+        return
+    deadline = monotonic() + OWNER_HEARTBEAT_TIMEOUT_S + seen.pause_s
+    while not (seen.pid_namespace == pid_namespace() and is_process_dead(seen.pid)):
+        if monotonic() > deadline:
+            return
+        time.sleep(OWNER_HEARTBEAT_TIMEOUT_S / 10)
+        if read_last_heartbeat(files) != seen:
+            advice = advice or (
+                f"stop that cluster, or take the actor over with rayrdma.get_actor({name!r}, take_over=True)"
+            )
+            raise OwnedElsewhere(
+                f"{name!r} is running on {seen.host}, in a Ray cluster with the same storage path; {advice}"
+            )
+
+
+def heartbeat_steps(journal: JournalWriter, pause_s: float = 0.0) -> Steps[None]:
+    """Return the storage operations that write this process's heartbeat. They raise `Moved` after a takeover."""
+    return journal.write_heartbeat(socket.gethostname(), os.getpid(), time.time(), pid_namespace(), pause_s)
+
+
+def read_last_heartbeat(files: StorageFiles) -> SignOfLife | None:
+    """Return the newest heartbeat of the latest epoch that has one, or None if no cluster has written any."""
+    for epoch in sorted(files.execute(Epochs()), reverse=True):
+        if (heartbeat := run_storage_steps(files, read_heartbeat(epoch))) is not None:
+            return heartbeat
+    return None

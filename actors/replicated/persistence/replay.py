@@ -1,0 +1,195 @@
+"""Replays the stored calls of a stand-alone actor. A replay runs user code, so call these functions in a subprocess.
+
+If the actor cannot be restored faithfully, they raise `SystemExit` with a one-line message for the parent process.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+import shlex
+from bisect import bisect_left
+from datetime import datetime, timedelta
+from functools import partial
+
+import cloudpickle
+import msgspec
+
+from rayrdma.actors.replicated.code.bundle import read_code
+from rayrdma.actors.replicated.code.cross_version import dumps, forbid_pickled_code
+from rayrdma.actors.replicated.code.importer import BundleImporter, make_class_loader
+from rayrdma.actors.replicated.common.subprocess_call import begin_step
+from rayrdma.actors.replicated.persistence.records import PYTHON_VERSION, Snapshot, read_snapshot
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.entries import LogShape, MemorySet
+from rayrdma.replication.consensus.interface import NO_STATE, TICK, Moment
+from rayrdma.replication.coroutines.machine import CoroutineMachine
+from rayrdma.replication.coroutines.protocol import Tick
+from rayrdma.replication.executor.factory import create_sessions
+from rayrdma.replication.lifecycle.replay import Replay, read_stored_batch
+from rayrdma.replication.pools.pool_machine import Pool
+from rayrdma.replication.serde.decimal_settings import ActorDecimals
+from rayrdma.replication.serde.outside_resources import tolerating_resources
+from rayrdma.replication.serde.values import check_copyable, check_loads, find_copy_problem, load_snapshot
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.atomic import AtomicMachine
+from rayrdma.replication.state_machine.outbox import Outbox
+from rayrdma.replication.state_machine.outcomes import replay_remedy
+from rayrdma.replication.state_machine.snapshot_format import join_snapshot, split_snapshot
+from rayrdma.storage.journal import StoredState
+
+LOADING_STEP, PICKLING_STEP = "loading its state", "pickling its state"
+STEP_TIMEOUT_S = 600.0
+"""The timeout for loading or pickling a state, and for replaying a batch whose original duration was not stored."""
+BATCH_TIMEOUT_S, MAX_BATCH_SLOWDOWN = 120.0, 30
+"""A replayed batch may take `BATCH_TIMEOUT_S`, plus `MAX_BATCH_SLOWDOWN` times its original duration."""
+
+logger = logging.getLogger(__name__)
+
+
+@tolerating_resources()
+def replay(shape: LogShape, stored: StoredState, name: str, accept: bool = False) -> Snapshot:
+    """Replay an actor's stored state, and return the result as the snapshot from which the next cluster starts.
+
+    Args:
+        accept: whether to keep the result of a replay that differs from the acknowledged calls.
+    """
+    snapshot = read_snapshot(stored.state)
+    if other_python := snapshot.python != PYTHON_VERSION:
+        forbid_pickled_code(snapshot.kind)
+    modules = BundleImporter()
+    machine = _initial_machine(modules, snapshot)
+    pending_before = machine.outbox.next_own_number
+    apply_batches(replayed := start_replay(machine, shape, snapshot), stored, snapshot)
+    for difference in replayed.differences().values():
+        if not accept:
+            raise SystemExit(f"{difference}; {replay_remedy(name)}")
+        logger.warning("accepted for %r: %s", name, difference)
+    warn_unverified(name, replayed)
+    try:
+        first = _first_snapshot(machine, name, replayed.time, other_python)
+    except UsageError as error:
+        problem = found.cause if (found := find_copy_problem(machine.value)) else str(error)
+        raise SystemExit(_explain_unpicklable_state(problem, modules, shape, stored, name)) from error
+    code = read_code(machine.version) if machine.version else snapshot.code
+    if other_python:
+        code = msgspec.structs.replace(code, kind=dumps(type(machine.value)))
+    stuck = 0 < pending_before == machine.outbox.next_own_number
+    return Snapshot(
+        snapshot.kind, code, first, b"", replayed.time, origin=snapshot.origin, stuck=stuck, moved=snapshot.moved
+    )
+
+
+def _first_snapshot(machine: ActorMachine, name: str, time_ns: int, other_python: bool) -> bytes:
+    """Return the snapshot of a replayed actor, without its class version. Cancel the calls that were suspended."""
+    if not isinstance(machine, CoroutineMachine) or (scheduler := machine.scheduler) is None:
+        return join_snapshot(b"", _pickle_state(machine), machine.outbox.snapshot())
+    begin_step("cancelling its suspended calls", STEP_TIMEOUT_S)
+    moment, tickets = Moment(time_ns, 0, legacy=False, key=secrets.token_bytes(16)), scheduler.awaited_tickets()
+    if tickets:
+        methods = sorted({scheduler.calls[ticket].label for ticket in tickets})
+        logger.warning("restoring %r cancels the suspended calls of %s; call again if needed", name, ", ".join(methods))
+    tick = Tick(cancel=tickets, forget=[*scheduler.table.results], reason="the actor was restored without its caller")
+    machine.call(TICK, tick.arguments, moment)
+    if other_python:  # the base may hold code that was pickled by the other version
+        machine.force_base(moment, "the actor was restored with another version of Python")
+    return machine.snapshot_as(b"", partial(_pickle_state, machine))
+
+
+def _initial_machine(modules: BundleImporter, snapshot: Snapshot) -> ActorMachine:
+    begin_step(LOADING_STEP, STEP_TIMEOUT_S)
+    modules.use(snapshot.code)
+    _, first, outbox, coroutines = split_snapshot(snapshot.first)
+    # A method's SystemExit is its result, as it was originally. Only code from another Python must end the replay.
+    machine = (AtomicMachine if snapshot.atomic else CoroutineMachine)(
+        None, lambda: snapshot.python != PYTHON_VERSION, make_class_loader(modules, snapshot.code)
+    )
+    if coroutines:
+        machine.version = NO_STATE
+        machine.restore(snapshot.first)
+    else:  # do not pass the value to the constructor, which checks that it can be copied; that is slow if it is large
+        machine.value = load_snapshot(first) if first else object.__new__(cloudpickle.loads(snapshot.code.kind))
+        machine.outbox, machine.decimals = Outbox(outbox), ActorDecimals(machine.value)
+    # A snapshot without an actor id comes from an old release, which logged calls without checking that their arguments
+    # can be loaded. A load error is then the call's result, not a sign that this host lacks a module.
+    machine.arguments_checked = bool(snapshot.origin)
+    return machine
+
+
+def start_replay(machine: ActorMachine | Pool, shape: LogShape, snapshot: Snapshot) -> Replay:
+    """Advance a state machine from its initial state to a stored snapshot, and return a `Replay` for later batches."""
+    sessions = create_sessions(machine, shape.sessions, MemorySet(0, ()), room=1 << 60, tidy=1 << 60)
+    sessions.time = snapshot.time
+    if snapshot.state:
+        sessions.restore(snapshot.state)
+    return Replay(sessions)
+
+
+def apply_batches(replayed: Replay, stored: StoredState, snapshot: Snapshot, count: int | None = None) -> None:
+    """Apply the stored batches that follow the snapshot: all of them, or only the first ``count``."""
+    batches = (*snapshot.batches, *stored.batches)[:count]
+    for slot, data in enumerate(batches, stored.slot - len(snapshot.batches) + 1):
+        batch, took_s = read_stored_batch(data)
+        timeout_s = STEP_TIMEOUT_S if took_s is None else BATCH_TIMEOUT_S + MAX_BATCH_SLOWDOWN * took_s
+        begin_step(f"replaying {replayed.describe(batch)}", timeout_s)
+        replayed.apply(slot, batch)
+
+
+def warn_unverified(name: str, replayed: Replay) -> None:
+    """Warn about each replayed call that raised an error typical of a changed library, and cannot be verified.
+
+    Old releases stored no outcomes, so it is unknown whether such a call also raised originally.
+    """
+    for call, error in replayed.unverified.items():
+        if error.startswith(("ImportError", "ModuleNotFoundError", "AttributeError", "NameError", "TypeError")):
+            logger.warning(
+                "restoring %r: replaying %s raises %s; the release that stored the call did not record whether it "
+                "raised originally, so check the actor's state",
+                *(name, call, error),
+            )
+
+
+def _pickle_state(machine: ActorMachine) -> bytes:
+    """Return the actor's pickled state. Raise UsageError, which names the attribute, if it cannot be copied."""
+    begin_step(PICKLING_STEP, STEP_TIMEOUT_S)
+    try:
+        state = dumps(machine.value)
+    except Exception:
+        check_copyable(machine.value)
+        raise
+    check_loads(machine.value, state)
+    return state
+
+
+def _explain_unpicklable_state(
+    problem: str, modules: BundleImporter, shape: LogShape, stored: StoredState, name: str
+) -> str:
+    """Return the error message for a replayed state that cannot be pickled.
+
+    A binary search finds the batch that made the state unpicklable. The message names that call, and the command that
+    backs up the state just before it.
+    """
+    snapshot = read_snapshot(stored.state)
+    batches = (*snapshot.batches, *stored.batches)
+
+    def after(count: int) -> tuple[ActorMachine, Replay]:
+        machine = _initial_machine(modules, snapshot)
+        apply_batches(replayed := start_replay(machine, shape, snapshot), stored, snapshot, count)
+        return machine, replayed
+
+    def is_unsavable(count: int) -> bool:
+        try:
+            _pickle_state(after(count)[0])
+        except UsageError:
+            return True
+        return False
+
+    if not (count := bisect_left(range(len(batches)), True, key=is_unsavable)):
+        return problem
+    batch, _ = read_stored_batch(batches[count - 1])
+    before = datetime.fromtimestamp(batch.time / 1e9).astimezone() - timedelta(microseconds=2)
+    command = shlex.join(("rayrdma", "backup", name, "FILE", "--at", before.isoformat()))
+    return (
+        f"since {after(count - 1)[1].describe(batch)}, {problem}; back up the state before that call with `{command}`, "
+        "and restore it with `rayrdma restore --replace`"
+    )

@@ -1,0 +1,161 @@
+"""Resolves an actor's storage path: from its own options, else from `rayrdma.init`, else from the environment."""
+
+from __future__ import annotations
+
+import logging
+import os
+from pathlib import Path
+
+import msgspec
+import ray
+from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_put
+
+from rayrdma.actors.ray_support.nodes import NAMESPACE, connection, this_job
+from rayrdma.actors.replicated.node.shared_credentials import share_credentials
+from rayrdma.actors.replicated.spec.actor_spec import Storage
+from rayrdma.actors.replicated.spec.settings import Settings
+from rayrdma.model.errors import UsageError
+from rayrdma.model.regions import ENCODE, Record
+from rayrdma.process_state import per_process
+from rayrdma.storage.paths import actor_path_of, is_bucket, normalize_storage_path, storage_path_of
+
+DEFAULT_BUCKET_FLUSH_S = 1.0
+"""The default ``flush_seconds`` for a bucket: how long an acknowledged call may stay unstored. Buckets are slow."""
+STORAGE_PATH_VARIABLE = "RAYRDMA_STORAGE_PATH"
+NOT_STORED_WARNING_KEY = "an object is not stored"
+"""The key in Ray's key-value store that records that this cluster has already warned about an unstored actor."""
+
+_seen_warning_keys: set[tuple[str, tuple[str, str] | None]] = per_process(set)
+logger = logging.getLogger(__name__)
+
+
+class JobStorage(Record, frozen=True):
+    """The storage options that a Ray job passed to `rayrdma.init`. An empty or None field was not specified."""
+
+    storage_path: str = ""
+    flush_seconds: float | None = None
+    keep: float | None = None
+
+
+_read_job = msgspec.msgpack.Decoder(JobStorage).decode
+
+
+def set_job_storage(job: JobStorage) -> None:
+    """Publish the storage settings of this Ray job to all of its processes, with the credentials for its bucket."""
+    _internal_kv_put(_job_key(), ENCODE(job), namespace=NAMESPACE)
+    share_credentials(job.storage_path)
+
+
+def _job_key() -> str:
+    return f"storage of job {this_job()}"
+
+
+def resolve_storage(name: str, storage_path: str | Path | None, settings: Settings | None = None) -> Storage | None:
+    """Return where and how an actor is stored, or None if it is not stored and so ends with its Ray cluster.
+
+    Args:
+        name: the actor's full name. An actor without a name is never stored.
+        storage_path: the actor's own option. None falls back to the job and then to the environment, and an empty
+            string disables storage.
+        settings: the options that the actor is created with; None if it cannot be recreated from its name alone.
+    """
+    if not name or storage_path == "":
+        return None
+    encoded = _internal_kv_get(_job_key(), namespace=NAMESPACE)
+    job = JobStorage() if encoded is None else _read_job(encoded)
+    path = storage_path or job.storage_path or _path_from_environment()
+    if not path:
+        return None
+    actor_path = actor_path_of(path, name)
+    if bucket := is_bucket(actor_path):
+        share_credentials(storage_path_of(actor_path))
+
+    def resolve(option: str, default: float) -> float:
+        values = (getattr(source, option, None) for source in (settings, job))
+        return next((value for value in values if value is not None), default)
+
+    flush_seconds = resolve("flush_seconds", DEFAULT_BUCKET_FLUSH_S if bucket else 0.0)
+    # Store the job's retention time with the actor, because later jobs may not specify it.
+    if settings is not None and settings.keep is None:
+        settings = msgspec.structs.replace(settings, keep=job.keep)
+    return Storage(name, actor_path, settings, flush_seconds, resolve("keep", 0.0))
+
+
+def check_storage_path(storage_path: str | Path | None) -> None:
+    """Raise UsageError if the storage path is malformed or names a file. This check is cheap, and needs no Ray."""
+    # Before Ray is initialized, `rayrdma.init` cannot have set a path for the job, so check the environment's.
+    if storage_path is None and not ray.is_initialized():
+        storage_path = _path_from_environment()
+    normalize_storage_path(storage_path or "")
+
+
+def _path_from_environment() -> str:
+    path = os.environ.get(STORAGE_PATH_VARIABLE, "")
+    if path and "://" not in path and not os.path.isabs(os.path.expanduser(path)):
+        normalize_storage_path(path)  # rejects a mistyped URI first, because the error below would show its credentials
+        raise UsageError(
+            f"{STORAGE_PATH_VARIABLE}={path} is relative to each process's working directory; use an absolute path"
+        )
+    return path
+
+
+def warn_not_stored(name: str) -> None:
+    """Warn that an actor is not stored. Only the first such actor in a Ray cluster causes a warning."""
+    _warn_once(
+        NOT_STORED_WARNING_KEY,
+        f"{name!r} is not stored, and will be lost when this Ray cluster stops; to store actors, call "
+        f"rayrdma.init(storage_path=...) or set {STORAGE_PATH_VARIABLE}",
+    )
+
+
+def warn_if_storage_differs(name: str, actual: Storage | None, wanted: Storage) -> None:
+    """Warn once if a running actor's storage path, ``flush_seconds`` or ``keep`` differs from the requested one.
+
+    Args:
+        actual: the storage of the running actor; None if it is not stored.
+        wanted: the storage that the caller requested.
+    """
+    if actual is None or actual.place != wanted.place:
+        stored = "is not stored" if actual is None else f"is stored in {actual.display_path}"
+        _warn_once(
+            f"{name} {wanted.display_path}",
+            f"{name!r} is already running and {stored}; the requested path {wanted.display_path} is ignored, "
+            "and its contents are left unchanged, until the next Ray cluster",
+        )
+        return
+    for option in "flush_seconds", "keep":
+        value = getattr(wanted.settings, option, None)
+        if value not in (None, current := getattr(actual, option)):
+            _warn_once(
+                f"{name} {option}",
+                f"{name!r} is already running with {option}={current:g}; "
+                f"{option}={value:g} applies from the next Ray cluster",
+            )
+
+
+def _warn_once(key: str, message: str) -> None:
+    """Log a warning, unless a process of this Ray cluster has already logged one with this key."""
+    # Skipping known keys saves a request to Ray's key-value store, which takes longer than creating a pooled actor.
+    if (seen := (key, connection())) not in _seen_warning_keys:
+        if len(_seen_warning_keys) > 1_000:
+            _seen_warning_keys.clear()
+        _seen_warning_keys.add(seen)
+        if not _internal_kv_put(key, b"", overwrite=False, namespace=NAMESPACE):
+            logger.warning(message)
+
+
+def publish_takeover(instance_id: str) -> None:
+    """Record in this Ray cluster that another cluster took over an actor, so that local handles do not take it back."""
+    _internal_kv_put(f"taken {instance_id}", b"", namespace=NAMESPACE)
+
+
+def was_taken_over(instance_id: str) -> bool:
+    """Return whether another cluster took over the actor with this instance id from this cluster."""
+    return _internal_kv_get(f"taken {instance_id}", namespace=NAMESPACE) is not None
+
+
+def check_seconds_options(**options: float | None) -> None:
+    """Raise UsageError unless each option is None or a non-negative number of seconds."""
+    for name, seconds in options.items():
+        if seconds is not None and not (isinstance(seconds, int | float) and seconds >= 0):
+            raise UsageError(f"{name} must be a non-negative number of seconds, not {seconds!r}")

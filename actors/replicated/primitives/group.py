@@ -1,0 +1,220 @@
+"""Consensus groups whose processes are the user's own Ray actors, tasks or drivers.
+
+    group = rayrdma.Group("trainers", processes=3)
+    me = group.join(rank)                                    # in each participant
+    best = me.agree("best/7", checkpoint)                    # returns the same value to all of them
+    decision = me.run(ProtectedMemoryPaxos, "my proposal")   # runs any protocol, including your own
+
+A group stays available while one participant and a majority of its memories survive. A *memory* is a passive server
+that holds a copy of the group's log and registers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import cloudpickle
+
+from rayrdma.actors.ray_support.nodes import first_nodes
+from rayrdma.actors.replicated.api.joined import Joined
+from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
+from rayrdma.actors.replicated.code.bundle import bundle_class
+from rayrdma.actors.replicated.directory.create import create_stand_alone
+from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
+from rayrdma.actors.replicated.hosting.placement import choose_nodes
+from rayrdma.actors.replicated.node.transport import Transport, validated_transport
+from rayrdma.actors.replicated.persistence.storage_config import check_storage_path, resolve_storage
+from rayrdma.actors.replicated.primitives.collections import Agreements
+from rayrdma.actors.replicated.primitives.group_registers import (
+    StoredGroup,
+    log_backed_registers,
+    memory_backed_registers,
+)
+from rayrdma.actors.replicated.primitives.ranks import Ranks
+from rayrdma.actors.replicated.replica.runner import LocalReplica
+from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
+from rayrdma.actors.replicated.spec.names import full_name
+from rayrdma.model.errors import UsageError
+from rayrdma.model.protocol import Protocol
+from rayrdma.model.regions import Region, Value
+
+
+class Group:
+    """A consensus group that your own Ray actors, tasks or drivers `join` by rank.
+
+    The constructor finds the group with this name, or creates it. The group exists until it is stopped.
+
+    Args:
+        name: the name under which every participant finds the group.
+        processes: the number of participants. Their ranks are 0 to ``processes`` - 1.
+        memories: the number of memories, each of which holds a copy of the group's log and its own set of registers.
+            The group stays available while a majority of them survive.
+        regions: regions of registers to create on each memory, for use through `Membership.process`.
+        machines: the number of nodes to spread the memories over. None chooses as `rayrdma.replicated` does. With
+            several, participants can run on any node that the cluster has when the group is created. With one, they
+            must run on the node that creates the group.
+        namespace: the namespace of ``name``. None means this job's Ray namespace.
+        storage_path: the directory or bucket in which agreed values are stored, so that they outlive the cluster. None
+            uses the job's default (see `rayrdma.init`), and an empty string turns storage off.
+        store_registers: if True, the registers are stored too. Each register operation then takes as long as a call to
+            a stored actor.
+        transport: how the participants reach the memories, as for `rayrdma.replicated`.
+    Raises:
+        UsageError: a region's name is already in use; the group exists with a different number of processes or
+            memories; the cluster has too few nodes; or ``store_registers`` is set without a storage path.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        processes: int = 3,
+        memories: int = 3,
+        regions: Sequence[Region] = (),
+        machines: int | None = None,
+        namespace: str | None = None,
+        storage_path: str | Path | None = None,
+        store_registers: bool = False,
+        transport: Transport = "auto",
+    ) -> None:
+        validated_transport(transport)
+        check_storage_path(storage_path)
+        space, name = resolve_namespace(name, namespace)
+        nodes = choose_nodes(memories, machines)
+        if len(nodes) > 1:
+            nodes = tuple(dict.fromkeys((*nodes, *first_nodes())))
+        ranks = Ranks(processes, len(nodes))
+        storage = resolve_storage(full_name(space, name), storage_path)
+        state, methods = Agreements(), {"agree": False, "forget": False}
+        if store_registers:
+            if storage is None:
+                raise UsageError("store_registers=True needs a stored group. Pass storage_path=.")
+            state, methods = StoredGroup(memories, tuple(regions)), methods | {"look": True, "operate": False}
+        code = bundle_class(type(state), methods, state)
+        spec = ActorSpec(
+            f"group of {processes} processes and {memories}{' stored' * store_registers} memories",
+            code.methods,
+            cloudpickle.dumps(state),
+            replicas=0,
+            memories=memories,
+            shape=shape_for(NO_LIMIT),
+            machines=nodes,
+            processes=processes * len(nodes),
+            regions=() if store_registers else tuple(map(ranks.region, regions)),
+            code=code,
+            present=code,
+            storage=storage,
+            namespace=space,
+            transport=transport,
+        )
+        self._info = create_stand_alone(name, spec, get_if_exists=True, meant_to_end=storage_path == "")
+        self._ranks = Ranks(processes, len(self._info.spec.machines))
+
+    def join(self, rank: int) -> Membership:
+        """Join the group as a participant, and return this process's `Membership`.
+
+        Args:
+            rank: the participant's number, from 0 to ``processes`` - 1. After a participant is killed, its replacement
+                joins with the same rank.
+        Raises:
+            UsageError: the rank is out of range.
+            EnvironmentProblem: a live process on this node already has the rank, or the group does not run on this
+                node.
+        """
+        if not 0 <= rank < self._ranks.count:
+            raise UsageError(
+                f"there is no rank {rank} in a {self._info.spec.kind}. Use a rank from 0 to {self._ranks.count - 1}."
+            )
+        return Membership(self._info, self._ranks, rank)
+
+    def stop(self) -> None:
+        """Stop the group for all participants, and delete everything that it has agreed on."""
+        self._info.stop()
+
+
+class Membership:
+    """One participant's access to a group, returned by `Group.join`.
+
+    It is valid only in the process that joined, and lasts as long as that process.
+
+    Attributes:
+        rank: this participant's rank.
+        process: provides the register operations of `Process`, such as ``read`` and ``write``, as blocking methods.
+            Each returns its outcome after it has taken effect.
+    """
+
+    def __init__(self, info: ActorRef, ranks: Ranks, rank: int) -> None:
+        self.rank, self._ranks = rank, ranks
+        self._spec = spec = info.fetch_full_spec()
+        self._folder = log_directory = info.log_directory()
+        self._leader_callbacks: list[Callable[[int], None]] = []
+        claim_id = partial(log_directory.membership.claim_id, process=log_directory.membership.ids[rank])
+        self._replica = LocalReplica(log_directory, spec, claim_id, self._notify_leader_change)
+        self._joined = Joined(info.name, log_directory, spec, self._replica)
+        stored = "operate" in spec.reads
+        self.process = (
+            log_backed_registers(self._joined, rank) if stored else memory_backed_registers(self._replica, ranks)
+        )
+
+    def agree(self, name: str, value: Any) -> Any:
+        """Propose a value, and return the one that the group agrees on. All participants get the same result.
+
+        Args:
+            name: identifies the decision.
+            value: the proposal. It can be any picklable value.
+        """
+        return self._joined.agree(name, value)
+
+    def forget(self, name: str) -> None:
+        """Delete an agreed value to free its memory. A later `agree` under this name starts a new decision.
+
+        Args:
+            name: identifies the decision. An unknown name is ignored.
+        """
+        self._joined.forget(name)
+
+    def leader(self) -> int:
+        """Return the rank of the current leader, according to the failure detector Omega.
+
+        Participants may disagree for a while, but eventually all of them get the same rank, and it is that of a live
+        participant.
+        """
+        return self._ranks.rank_of(self._replica.leader)
+
+    def on_leader_change(self, callback: Callable[[int], None]) -> None:
+        """Register a callback for changes of the leader.
+
+        Args:
+            callback: receives the rank of each new leader. It runs on a background thread that the group needs, so it
+                must return quickly.
+        """
+        self._leader_callbacks.append(callback)
+
+    def _notify_leader_change(self, leader: int) -> None:
+        for callback in self._leader_callbacks:
+            callback(self._ranks.rank_of(leader))
+
+    def run(self, protocol: type[Protocol], value: Value, name: str = "", timeout: float = 60.0) -> Value:
+        """Run a consensus protocol with the other participants that call `run`, and return the decided value.
+
+        Args:
+            protocol: the `Protocol` subclass to run.
+            value: this participant's proposal.
+            name: identifies the run. All participants must pass the same name, and a name must not be reused with the
+                same protocol.
+            timeout: the maximum seconds to wait for a decision.
+        Raises:
+            UsageError: the group spans several nodes.
+            EnvironmentProblem: there is no decision within ``timeout``. The message says what the protocol is waiting
+                for.
+        """
+        if self._ranks.machines > 1:
+            raise UsageError("run() does not support a group on several nodes. Create the group with machines=1.")
+        # Imported here, so that programs that never run a protocol do not load the laboratory.
+        from rayrdma.actors.laboratory.group_run import GroupRun
+
+        count, memories = self._ranks.count, self._spec.memories
+        return GroupRun(self._folder.path, count, memories, self.rank, protocol, name).decide(value, timeout)

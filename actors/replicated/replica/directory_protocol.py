@@ -1,0 +1,54 @@
+"""The interface through which replicas and managers start the services that look up and create other actors.
+
+Delivering a message may restore its receiver, and a pool controller creates stand-alone actors. Both therefore start
+new replicas, which in turn need these services. To keep imports one-way, the lower packages depend only on `Directory`.
+Its implementation, `ClusterDirectory` in ``directory/lookup.py``, is an argument of every manager and replica.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from rayrdma.actors.replicated.code.bundle import ClassCode
+from rayrdma.actors.replicated.node.log_directory import LogDirectory
+from rayrdma.actors.replicated.replica.local_calls import LocalCalls
+from rayrdma.actors.replicated.replica.outbox_view import OutboxView
+from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
+from rayrdma.actors.replicated.spec.settings import Settings
+from rayrdma.replication.state_machine.outbox_records import Receiver
+
+
+class Dispatcher(Protocol):
+    """The background job that delivers an actor's messages and fires its timers while its replica leads."""
+
+    def wake(self) -> None:
+        """Make the dispatcher check the outboxes now."""
+
+    def last_error(self, route: tuple[str, Receiver]) -> str:
+        """Return the last error that delayed a (sender, receiver) route, or an empty string if nothing has failed."""
+
+
+class Directory(Protocol):
+    """The services that need to find or create actors by name. An implementation must be picklable for Ray."""
+
+    def start_dispatcher(
+        self, outboxes: OutboxView, calls: LocalCalls, log_dir: LogDirectory, spec: ActorSpec
+    ) -> Dispatcher:
+        """Start the outbox dispatcher of a replica. `OutboxDispatcher` describes the arguments."""
+
+    def start_pool_controller(
+        self, name: str, spec: ActorSpec, home: str, stop_pool: Callable[[], None], is_active: Callable[[], bool]
+    ) -> None:
+        """Start the controller of a pool in the pool's manager. `PoolController` describes the arguments."""
+
+    def build_spec(
+        self,
+        kind: str,
+        first: bytes,
+        code: ClassCode,
+        settings: Settings,
+        storage: Storage | None,
+        namespace: str | None,
+    ) -> ActorSpec:
+        """Choose nodes for a new actor and return its spec. `ActorSpec` describes the arguments of the same names."""

@@ -1,0 +1,204 @@
+"""The protocol that a replica runs, and its runtime. An `Incarnation` supplies their sockets, memories and threads.
+
+The protocol consists of a `Replica`, which follows or leads the log, and a `Server`, which handles client requests.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+from collections.abc import Callable
+from functools import partial
+from typing import Any, ClassVar, cast
+
+import msgspec
+
+from rayrdma.actors.process.live_process import LiveProcess
+from rayrdma.actors.process.omega import is_process_running
+from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Modules
+from rayrdma.actors.replicated.common.forked_call import fork_call
+from rayrdma.actors.replicated.determinism.written_bytes import start_measuring
+from rayrdma.actors.replicated.node.segments import Segments
+from rayrdma.actors.replicated.replica.idle_heartbeats import IdleAwareOmega
+from rayrdma.actors.replicated.replica.machine_factory import build_machine
+from rayrdma.actors.replicated.replica.memory_connections import MemoryConnections
+from rayrdma.actors.replicated.replica.wal_writer import WalWriter
+from rayrdma.actors.replicated.replica.watchdog import SharedMarkers
+from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.model.protocol import Protocol
+from rayrdma.model.regions import MALFORMED_DATA_ERRORS, Record, Region, Value
+from rayrdma.model.waits import Change, Watch
+from rayrdma.replication.consensus.interface import NO_STATE, CodeUnavailable, StateMachine
+from rayrdma.replication.consensus.log import Replica
+from rayrdma.replication.consensus.log_clock import LogClock
+from rayrdma.replication.consensus.serving import ClientRequest, Redirect, Response, Server
+from rayrdma.replication.executor.auditor import Host
+from rayrdma.replication.executor.factory import create_sessions
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.verifier import Difference
+from rayrdma.steady_clock import monotonic, monotonic_ns
+from rayrdma.transports.connection import Connection
+from rayrdma.transports.local_socket import LocalSocket
+from rayrdma.transports.message_stream import decode_message
+
+IDLE_FOLLOWER_POLL_S = 5.0
+"""The interval at which an idle follower polls the memories, local or remote. A write to a local memory wakes it
+sooner.
+"""
+LONG_POLL_TIMEOUT_MS = 1_500.0
+"""How long the server holds a request that waits for a change before it makes the client send the request again. This
+is shorter than the client's timeout, so that the client does not take the replica for dead.
+"""
+KEY_BYTES = 16
+"""The size of the secret from which the random numbers of the commands that this replica leads derive."""
+decode_request = msgspec.msgpack.Decoder(ClientRequest).decode
+
+logger = logging.getLogger(__name__)
+
+
+class ReplicaProcess(LiveProcess):
+    """The runtime of a replica's protocol. It polls the memories only rarely while the actor is idle."""
+
+    wal_writer: WalWriter | None = None
+    memory_connections: MemoryConnections
+    _omega: IdleAwareOmega
+    _has_device_news = False
+
+    @property
+    def has_local_memories(self) -> bool:
+        return self.memory_connections.verbs is None
+
+    def step(self) -> bool:
+        happened = super().step()
+        if (verbs := self.memory_connections.verbs) is not None:
+            self._has_device_news = not verbs.prepare_to_sleep()
+        return happened
+
+    def _must_poll(self, connection: Connection) -> bool:
+        return self._has_device_news
+
+    def _take_message(self, sender: int, payload: msgspec.Raw, depth: int) -> None:
+        if self._omega.idle:
+            self.poll_now()
+        self._omega.wake()
+        super()._take_message(sender, payload, depth)
+
+    def _decode(self, payload: Any) -> Record | None:
+        try:
+            return decode_message(decode_request, payload)
+        except MALFORMED_DATA_ERRORS:
+            return None
+
+    def _send(self, to: int, message: Record, depth: int) -> None:
+        if type(message) is Redirect:
+            self._omega.expect_fast_heartbeats(message.leader)
+        self._outgoing.send(to, 0, depth, message)  # a replica sends only to clients, and has no trace
+
+    def _await_change(self, watch: Watch, change: Change) -> None:
+        if self._omega.idle:
+            self._pollers.append((monotonic() + IDLE_FOLLOWER_POLL_S, change, self.current.depth))
+        else:
+            super()._await_change(watch, change)
+
+
+class ReplicaProtocol(Protocol):
+    """The protocol that each replica of an actor runs: the replicated log, and a server for client requests.
+
+    Each incarnation creates a subclass that sets the following class attributes.
+
+    Attributes:
+        modules: where this process imports the actor's class from.
+        segments: has the log's dimensions, and the memory set that it lives on.
+        life: the incarnation number.
+        clock: supplies the timestamps of log entries.
+        socket: the Unix socket on which clients send requests.
+        markers: where this process records which call it is running.
+        capacity: as in `Incarnation`.
+        loaded_machines: holds the state machine with the initial state until it is used, if one is already loaded.
+        on_diverged_leader: called before this replica, as the leader, fails a call because it has diverged.
+    """
+
+    name = "replicated object"
+    messages = (ClientRequest, Response, Redirect)
+    goes_on = True
+    spec: ClassVar[ActorSpec]
+    modules: ClassVar[Modules]
+    segments: ClassVar[Segments]
+    life: ClassVar[int]
+    clock: ClassVar[LogClock]
+    socket: ClassVar[LocalSocket]
+    markers: ClassVar[SharedMarkers]
+    capacity: ClassVar[Callable[[int], int]]
+    loaded_machines: ClassVar[list[ActorMachine]]
+    on_diverged_leader: ClassVar[Callable[[Difference], None]]
+
+    @classmethod
+    def regions(cls, n: int) -> list[Region]:
+        return cls.segments.shape.regions(n)
+
+    async def propose(self, value: Value) -> None:
+        process = self.process
+        loaded = self.loaded_machines
+        self.machine = loaded.pop() if loaded else build_machine(self.spec, self.modules, on_main_thread, self.markers)
+        host = Host(
+            key=os.urandom(KEY_BYTES),
+            clock=monotonic_ns,
+            markers=self.markers,
+            verify=self.spec.verify,
+            on_diverged=self._diverged,
+            warn=logger.warning,
+            fork=None if self.modules is USER_PROCESS_MODULES else fork_call,  # a user's program may not survive a fork
+            initial_state=self.spec.first,
+            watch_writes=start_measuring,
+        )
+        self.replica = Replica(
+            process,
+            cast(StateMachine, self.machine),
+            self.segments.shape,
+            self.segments.active_set,
+            self.clock,
+            self._fail_upgrade,
+            lambda memories: None,
+            life=self.life,
+            room=type(self).capacity,
+            from_snapshot=self.machine.version == NO_STATE,
+            new_sessions=partial(create_sessions, host=host),
+        )
+        storage = self.spec.storage
+        self.replica.state.sessions.time = self.spec.first_time_ns if storage is None else storage.began
+        stored = cast(ReplicaProcess, process).wal_writer
+        if stored is not None:
+            # Attach before the replica runs, because a first leader applies the existing log at once.
+            stored.attach(self.replica)
+        self.server = Server(process, self.replica, LONG_POLL_TIMEOUT_MS, self.is_client_alive)
+        await self.server.run()
+
+    def is_client_alive(self, client: int) -> bool:
+        """Return whether a client is still running and can receive a response.
+
+        An open connection does not prove that, because a killed process stays connected for a few more milliseconds.
+        """
+        pid = self.socket.pid(client)
+        return pid == 0 or (pid is not None and is_process_running(pid))
+
+    def _diverged(self, difference: Difference) -> None:
+        if self.replica.leader is not None:
+            type(self).on_diverged_leader(difference)
+
+    def _fail_upgrade(self, slot: int) -> None:
+        """Raise CodeUnavailable, which ends this incarnation, because an upgrade differs from the leader's.
+
+        If this replica runs the new version and only its state differs, the leader repairs it as after any other call.
+        The state may well have differed before the upgrade.
+        """
+        error = self.machine.upgrade_error if isinstance(self.machine, ActorMachine) else ""
+        if not error and self.replica.state.sessions.has_diverged:
+            return
+        reason = error or "the upgrade produced a different state here than on the leader"
+        raise CodeUnavailable(f"process {os.getpid()} cannot run a replica of the new version: {reason}")
+
+
+def on_main_thread() -> bool:
+    """Return whether the caller is on the main thread, the only one that Python's signal handlers interrupt."""
+    return threading.current_thread() is threading.main_thread()

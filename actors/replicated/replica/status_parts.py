@@ -1,0 +1,112 @@
+"""Builds the parts of a replica's status from its state machine.
+
+These functions run without the replica's lock, which a slow method may hold, so they copy each collection before they
+iterate over it.
+"""
+
+from __future__ import annotations
+
+import collections
+import inspect
+import sys
+from collections.abc import Callable
+from inspect import unwrap
+from itertools import pairwise
+from pathlib import Path
+from threading import Thread
+from traceback import walk_stack
+from types import FrameType
+
+from rayrdma.actors.replicated.spec.status import ALL_MEMBERS, MailStatus, MemberStatus, PoolStatus, TaskStatus
+from rayrdma.replication.consensus.state import ReplicaState
+from rayrdma.replication.coroutines.machine import CoroutineMachine
+from rayrdma.replication.coroutines.scheduler import Scheduler
+from rayrdma.replication.event_loop.tasks import STEP_CODE
+from rayrdma.replication.pools.pool_machine import Pool
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.outbox import MAX_RECENT_FAILURES, Outbox
+from rayrdma.replication.state_machine.outbox_records import Receiver
+
+REPLICATION_SOURCE = Path(inspect.getfile(ActorMachine)).parents[1]
+"""The source directory of `rayrdma.replication`."""
+MAX_LISTED_RECEIVERS = 10
+"""The maximum number of message receivers that a status lists."""
+DeliveryErrorLookup = Callable[[str, Receiver], str]
+"""A function that returns why a sender's messages to a receiver are delayed, or an empty string if nothing failed."""
+
+
+def task_status(machine: object) -> TaskStatus:
+    """Return the status of a state machine's event loop. The caller need not hold the replica's lock."""
+    if not isinstance(machine, CoroutineMachine) or (scheduler := machine.scheduler) is None:
+        return TaskStatus()
+    calls = [*scheduler.calls.values()]
+    background = {family[0] for family in scheduler.roots().values()}.difference(calls)
+    counts = (dict(sorted(collections.Counter(task.label for task in tasks).items())) for tasks in (calls, background))
+    return TaskStatus(next(counts), next(counts), scheduler.table.failed, scheduler.table.failures)
+
+
+def outbox_status(outboxes: dict[str, Outbox], delivery_error: DeliveryErrorLookup) -> MailStatus:
+    """Return the combined status of some outboxes, which are keyed by the actor id of their sender."""
+    due: collections.Counter[str] = collections.Counter()
+    errors: dict[str, str] = {}
+    timers, failed, failures = 0, 0, list[str]()
+    for sender, outbox in outboxes.copy().items():
+        timers, failed = timers + len(outbox.timers), failed + outbox.failed
+        failures += outbox.failures
+        for receiver, messages in outbox.due.copy().items():
+            name = receiver.name or "self"
+            due[name] += len(messages)
+            errors[name] = errors.get(name) or delivery_error(sender, receiver)
+    waiting = [(name, count, errors[name]) for name, count in due.most_common(MAX_LISTED_RECEIVERS)]
+    return MailStatus(due.total(), timers, waiting, failed, [*dict.fromkeys(failures)][-MAX_RECENT_FAILURES:])
+
+
+def pool_status(pool: Pool, members: str, delivery_error: DeliveryErrorLookup) -> PoolStatus:
+    """Return the status of a pool's members.
+
+    Args:
+        members: which members to describe in detail: one actor id, `ALL_MEMBERS`, or an empty string for none.
+    """
+    records = pool.records.copy()
+    moved = {departure.name: departure.why for departure in pool.moved.copy().values()}
+    for record in records.values():
+        if record.leaves:
+            moved[record.name] = f"{record.leaves}; {record.trouble or 'it is being moved'}"
+    selected = records.values() if members == ALL_MEMBERS else [records[members]] if members in records else []
+    outboxes, no_messages = pool.outboxes.copy(), MailStatus()
+    statuses = [
+        MemberStatus(
+            member.name,
+            member.kind,
+            member.size,
+            member.state_bytes,
+            outbox_status({member.origin: outboxes[member.origin]}, delivery_error)
+            if member.origin in outboxes
+            else no_messages,
+        )
+        for member in selected
+    ]
+    return PoolStatus(dict(collections.Counter(record.kind for record in records.values())), moved, statuses)
+
+
+def describe_running_method(thread: Thread) -> str:
+    """Return a message that names the actor's running method and its current line, or an empty string if none runs.
+
+    The stack of ``thread`` is searched first, and then those of the other threads.
+    """
+    frames = sys._current_frames()
+    runners = unwrap(ActorMachine.execute).__code__, Scheduler.call_sync.__code__, STEP_CODE
+    for ident in sorted(frames, key=lambda ident: ident != thread.ident):
+        stack = list(walk_stack(frames[ident]))
+        # A thread that is installing a snapshot is only catching up, so do not report it as a slow method.
+        if any(frame.f_code is ReplicaState.install.__code__ for frame, _ in stack):
+            continue
+        for (frame, line), (caller, _) in pairwise(stack):
+            if caller.f_code in runners and not _is_replication_code(frame):
+                return f"all calls wait for {frame.f_code.co_qualname}, at {frame.f_code.co_filename}:{line}"
+    return ""
+
+
+def _is_replication_code(frame: FrameType) -> bool:
+    """Return whether a frame runs rayrdma's replication package, as opposed to a method of the actor."""
+    return Path(frame.f_code.co_filename).is_relative_to(REPLICATION_SOURCE)

@@ -1,0 +1,409 @@
+"""The thread that drives a replica and restarts it after a failure.
+
+A replica starts in three steps:
+1. The supervisor claims a process id in the actor's `LogDirectory` and creates an `Incarnation` with that id.
+2. The incarnation attaches the memories (the copies of the log), opens its socket, and runs `ReplicaProtocol`, whose
+   `Replica` reads the log.
+3. `LiveOmega` sends heartbeats from then on. The replica becomes the leader when that failure detector elects it.
+
+If an incarnation fails, the supervisor reports the cause and starts the next one a second later. A restart that fails,
+for example because /dev/shm is full, is retried every second, and the status shows the cause meanwhile.
+
+Threads and locks: `ReplicaSupervisor.lock` protects the incarnation and its state, and is not reentrant. The
+supervisor's thread ("replica") holds it while it steps, ends or replaces the incarnation, but not while it sleeps.
+Callers in this process take it to execute their calls, and the storage thread and checkpoints take it to copy the
+state. The heartbeat thread does not need it, so a slow method does not delay heartbeats.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from queue import Empty, SimpleQueue
+from typing import TypeVar
+
+from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Modules
+from rayrdma.actors.replicated.common import background_failures
+from rayrdma.actors.replicated.common.core_sharing import CoreSharing
+from rayrdma.actors.replicated.common.fork_hooks import forks
+from rayrdma.actors.replicated.common.spin import BusyWait
+from rayrdma.actors.replicated.node.log_directory import LogDirectory
+from rayrdma.actors.replicated.node.membership import ReplicaId
+from rayrdma.actors.replicated.persistence.ownership import encode_stored_snapshot
+from rayrdma.actors.replicated.replica.follower_reports import FollowerReports
+from rayrdma.actors.replicated.replica.incarnation import (
+    MAX_FOLLOWER_POLL_S,
+    MIN_FOLLOWER_POLL_S,
+    Diverged,
+    Incarnation,
+    Interrupted,
+)
+from rayrdma.actors.replicated.replica.machine_factory import build_machine
+from rayrdma.actors.replicated.replica.protocol import on_main_thread
+from rayrdma.actors.replicated.replica.wal_writer import WalWriter
+from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.consensus.interface import BackgroundCall, CodeUnavailable
+from rayrdma.replication.consensus.state import ExecutionLost, ReplicaState
+from rayrdma.replication.executor.follower import Report
+from rayrdma.replication.pools.pool_machine import Pool
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.verifier import Difference
+from rayrdma.steady_clock import monotonic
+from rayrdma.transports.local_socket import LocalSocket
+
+T = TypeVar("T")
+MAX_SERVE_BURST_S = 0.02
+"""How long a leader may serve back-to-back requests before it runs its timers again."""
+REQUEST_SPIN_S = 0.0001
+"""How long a leader spins for the next request before it sleeps. A caller that calls in a loop is back by then."""
+REQUEST_LINGER_S = 0.001
+"""How long it then sleeps before it ends a burst. A loop of ``.remote()`` calls is back by then."""
+HEALTH_CHECK_INTERVAL_S = 1.0
+"""The interval between checks for a stopped actor, a log that has moved to other memories, and dead threads."""
+RESTART_DELAY_S = 1.0
+"""The pause after an incarnation has failed or could not start."""
+MAX_LEADER_CHANGES = 20
+"""How many leader changes a replica remembers. The alert on many failovers needs more than ten."""
+MAX_REMEMBERED_YIELDS = 64
+COMMIT_WAIT_S = 5.0
+"""How long a snapshot waits until the batch that the leader has executed is committed."""
+BACKGROUND_POLL_S = 0.01
+STABLE_AFTER_S = 5.0
+"""The failure of an incarnation stays in the status until the next incarnation has run for this long."""
+RUN_JOB, RESTART_JOB = "replica", "replica start"
+"""The names of the background jobs under which a failed incarnation and a failed restart are reported."""
+
+
+class ReplicaSupervisor:
+    """The owner of a replica's current incarnation, and of the lock and the thread that drive it.
+
+    The constructor creates the first incarnation, and `start` starts the thread.
+
+    Args:
+        claim_id: claims the process id for each new incarnation.
+        on_leader_change: called with the process id of each new leader, on the heartbeat thread.
+        modules: where this process imports the actor's class from.
+        on_progress: called with the lock held whenever the incarnation may have applied commands.
+    Attributes:
+        incarnation: the current incarnation. During a restart, this is the one that has ended.
+        lock: held by whichever thread steps the incarnation or needs a consistent view of its state.
+        stopped: set once the replica has stopped permanently.
+        has_lost_share: whether this node no longer hosts a part of the log, which stops the replica.
+        outdated: whether the replica stopped because the actor was upgraded to code that this process cannot import.
+        reports: sends this replica's reports to the leader.
+        last_error: the message of the error that ended the last failed incarnation; empty if none has failed.
+        leader_changes: the wall-clock time and the new leader's process id of the most recent leader changes.
+    """
+
+    def __init__(
+        self,
+        log_dir: LogDirectory,
+        spec: ActorSpec,
+        claim_id: Callable[[], ReplicaId],
+        on_leader_change: Callable[[int], None],
+        modules: Modules,
+        on_progress: Callable[[Incarnation], None],
+    ) -> None:
+        self.log_dir, self.spec, self.on_progress = log_dir, spec, on_progress
+        self._claim_id, self._on_leader_change = claim_id, on_leader_change
+        self._modules = modules
+        self._spin, self._core = BusyWait(REQUEST_SPIN_S), CoreSharing()
+        self.lock, self.stopped = threading.Lock(), threading.Event()
+        self.outdated = self.has_lost_share = False
+        self.last_error = ""
+        self.leader_changes: deque[tuple[float, int]] = deque(maxlen=MAX_LEADER_CHANGES)
+        self._yielded_slots: deque[int] = deque(maxlen=MAX_REMEMBERED_YIELDS)
+        self.reports = FollowerReports(self.spec.origin, self._current_report, lambda: self.log_dir, self.stopped)
+        # If the class cannot be loaded, raise here, before a process id is claimed. A pool loads no class yet.
+        machine = build_machine(spec, modules, on_main_thread)
+        self.incarnation = self._create_incarnation(None if isinstance(machine, Pool) else machine)
+        self.thread = threading.Thread(target=self._run, name="replica", daemon=True)
+
+    def start(self) -> None:
+        """Start the thread that drives the replica."""
+        self.thread.start()
+        forks.register(self)
+
+    def stop(self) -> None:
+        """Stop the replica permanently, and wait until its thread has exited."""
+        with self.lock:
+            # Only a running incarnation is woken, because any other may have closed its socket.
+            running = not self.stopped.is_set() and self.incarnation.running
+            self.stopped.set()
+            if running:
+                self.incarnation.socket.ring()
+        self.thread.join()
+
+    def forked(self) -> None:
+        """Mark the replica as stopped in a forked child. It keeps running in the parent."""
+        self.lock, self.stopped = threading.Lock(), threading.Event()
+        self.stopped.set()
+        self.incarnation.forked()
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this replica is running and is the leader."""
+        incarnation = self.incarnation
+        return incarnation.running and incarnation.replica.leader is not None
+
+    def running_incarnation(self) -> Incarnation | None:
+        """Return the current incarnation, or None if it restarts or has lost its share. The caller must hold `lock`.
+
+        Raises:
+            EnvironmentProblem: this replica has left the actor.
+        """
+        if self.stopped.is_set():
+            if self.check_share_lost():
+                return None
+            self.log_dir.check_available()
+            raise EnvironmentProblem("this process has left the actor; join it again to make more calls")
+        return self.incarnation if self.incarnation.running else None
+
+    def restart_cause(self) -> str:
+        """Return why the replica is restarting, or why its last restart has failed."""
+        error = self.incarnation.error
+        return background_failures.failures(self.spec.origin).get(RESTART_JOB) or str(error or "its log has moved")
+
+    def step(self) -> None:
+        """Run the incarnation's ready tasks and timers. Any thread may call this method, but must not hold `lock`."""
+        with self.lock:
+            incarnation = self.incarnation
+            try:
+                if incarnation.running:
+                    incarnation.clock.tick()
+                    incarnation.process.step()
+                    self.on_progress(incarnation)
+                    if incarnation.replica.leader is None:
+                        self.reports.wake_if_due(incarnation.executor)
+            except BaseException as error:
+                incarnation.fail(error)
+
+    def _create_incarnation(self, machine: ActorMachine | None = None) -> Incarnation:
+        self.log_dir = log_dir = self.log_dir.reload()
+        with log_dir.explain_errors():
+            replica_id, storage = self._claim_id(), self.spec.storage
+            create_wal_writer = (
+                None if storage is None else partial(self._create_wal_writer, log_dir, replica_id.process, storage)
+            )
+            on_leader_change = self._record_leader_change
+            return Incarnation(
+                log_dir,
+                self.spec,
+                self._modules,
+                replica_id,
+                on_leader_change,
+                create_wal_writer,
+                self._yield_once,
+                machine,
+            )
+
+    def _yield_once(self, difference: Difference) -> None:
+        """Restart this leader once for a call that it has not reproduced, so that a replica that has can repair it."""
+        if difference.slot not in self._yielded_slots:
+            self._yielded_slots.append(difference.slot)
+            self.reports.send_once(self.incarnation.executor)
+            self.incarnation.fail(
+                error := Diverged(f"{difference.text}, so this replica restarted to let another one repair it")
+            )
+            raise error
+
+    def _create_wal_writer(
+        self, log_dir: LogDirectory, process: int, storage: Storage, outbox: LocalSocket
+    ) -> WalWriter:
+        return WalWriter(
+            storage,
+            outbox,
+            self._snapshot_for_storage,
+            lambda: log_dir.membership.highest_alive() == process,
+            log_dir.mark_taken_over,
+            self.spec.origin,
+            lambda: log_dir.has_share,
+        )
+
+    def _snapshot_for_storage(self) -> tuple[int, bytes] | None:
+        """Return the last applied slot and the serialized state after it, or None if the incarnation has ended."""
+
+        def encode(state: ReplicaState) -> bytes:
+            return encode_stored_snapshot(self.spec, state.sessions.snapshot())
+
+        def begin(state: ReplicaState) -> tuple[int, BackgroundCall | bytes]:
+            return state.applied, state.sessions.in_background(lambda: [encode(state)]) or encode(state)
+
+        if (begun := self.copy_committed(begin)) is None:
+            return None
+        slot, call = begun
+        if isinstance(call, bytes):
+            return slot, call
+        while (size := call.poll()) is None:
+            if self.stopped.wait(BACKGROUND_POLL_S):
+                return None
+        if size:
+            return slot, call.read(0, size)
+        return self.copy_committed(lambda state: (state.applied, encode(state)))
+
+    def copy_committed(self, copy: Callable[[ReplicaState], T]) -> T | None:
+        """Return ``copy(state)`` for a state without uncommitted calls, or None if the incarnation has ended.
+
+        Raises:
+            EnvironmentProblem: the calls that this replica has executed are not committed in time.
+        """
+        copies: SimpleQueue[tuple[T] | Exception] = SimpleQueue()
+        deadline = monotonic() + COMMIT_WAIT_S
+
+        def take_copy() -> None:
+            try:
+                copies.put((copy(state),) if monotonic() < deadline else TimeoutError())
+            except Exception as error:
+                copies.put(error)
+
+        with self.lock:
+            if not (incarnation := self.incarnation).running:  # its state may contain a partly applied call
+                return None
+            if (state := incarnation.replica.state).uncommitted is None:
+                return copy(state)
+            state.when_committed(take_copy)
+        while incarnation.running:
+            with contextlib.suppress(Empty):
+                if isinstance(found := copies.get(timeout=MIN_FOLLOWER_POLL_S), Exception):
+                    raise found
+                return found[0]
+            with self.lock:  # a copy that has begun holds the lock until it is complete
+                if copies.empty() and monotonic() > deadline:
+                    raise EnvironmentProblem("the state cannot be copied now, because the log commits no calls")
+        return None
+
+    def _current_report(self, previous: Report) -> Report | None:
+        with self.lock:
+            incarnation = self.incarnation
+            is_follower = incarnation.running and incarnation.replica.leader is None
+            return incarnation.executor.report(previous) if is_follower else None
+
+    def _record_leader_change(self, leader: int, had_leader: bool) -> None:
+        if had_leader:  # the first leader that a new incarnation sees is not a change
+            self.leader_changes.append((time.time(), leader))
+        with background_failures.attempt(self.spec.origin, "on_leader_change callback"):
+            self._on_leader_change(leader)
+
+    def _run(self) -> None:
+        """Run one incarnation after another, until this replica stops permanently."""
+        try:
+            while True:
+                incarnation = self.incarnation
+                try:
+                    self._drive(incarnation)
+                except Exception as error:
+                    incarnation.fail(error)
+                with self.lock, background_failures.attempt(self.spec.origin, "replica shutdown"):
+                    incarnation.close()
+                if incarnation.error is not None:
+                    self._report(incarnation.error)
+                if not self._restart():
+                    return
+        finally:
+            self.stopped.set()
+            if not self.outdated:
+                for job in RUN_JOB, RESTART_JOB:
+                    background_failures.resolve(self.spec.origin, job)
+
+    def _drive(self, incarnation: Incarnation) -> None:
+        """Step an incarnation until it fails, its log moves to other memories, or this replica stops."""
+        next_check, sleep_s, stable_at = 0.0, MIN_FOLLOWER_POLL_S, monotonic() + STABLE_AFTER_S
+        while not self.stopped.is_set() and incarnation.error is None:
+            was_idle = incarnation.omega.idle
+            self.step()
+            if (now := monotonic()) > next_check and incarnation.error is None:
+                if self.check_share_lost():
+                    self.stopped.set()
+                elif self.log_dir.moved:
+                    return
+                else:
+                    self._check_threads(incarnation)
+                    incarnation.memories.check()
+                if now > stable_at:
+                    background_failures.resolve(self.spec.origin, RUN_JOB)
+                next_check = monotonic() + HEALTH_CHECK_INTERVAL_S
+            if incarnation.error is None and (idle_s := incarnation.process.idle_seconds):
+                sleep_s = (
+                    MIN_FOLLOWER_POLL_S
+                    if incarnation.wait_for_work(min(idle_s, sleep_s))
+                    else min(2 * sleep_s, MAX_FOLLOWER_POLL_S)
+                )
+                # The replica has just become active. Its polls were scheduled at the long idle interval, so poll now.
+                if was_idle and not incarnation.omega.idle:
+                    incarnation.process.poll_now()
+                # Poll after every sleep only if all memories are local, because a remote poll costs a message.
+                if self.log_dir.segments.single_node:
+                    self._serve_burst(incarnation)
+                    incarnation.process.poll_now()
+
+    def _check_threads(self, incarnation: Incarnation) -> None:
+        """Raise EnvironmentProblem if a thread that an incarnation needs has died."""
+        for part in incarnation.omega, incarnation.wal_writer:
+            # The storage thread ends on purpose when another cluster takes the actor over.
+            if part is not None and not (thread := part.thread).is_alive() and not self.log_dir.taken_over:
+                raise EnvironmentProblem(f"thread {thread.name!r} has died; its traceback is in the process's log")
+
+    def _report(self, error: Exception) -> None:
+        """Report the error that ended an incarnation, and pause so that a persistent one does not cause a busy loop."""
+        if isinstance(error, ExecutionLost):  # an ordinary part of a change of leader
+            return
+        self.last_error = str(error)
+        # Neither case is a background failure: an interrupted caller gets its own exception, and a missing directory
+        # is handled by the manager.
+        if isinstance(error, Interrupted) or not self.log_dir.has_share:
+            return
+        background_failures.report(self.spec.origin, RUN_JOB, error)
+        if isinstance(error, CodeUnavailable) and self._modules is USER_PROCESS_MODULES:
+            self.outdated = True  # the program cannot import the new version, so other replicas serve its calls
+            self.stopped.set()
+        self.stopped.wait(RESTART_DELAY_S)
+
+    def _restart(self) -> bool:
+        """Start the next incarnation, retrying until that succeeds. Return False if this replica stops first."""
+        while True:
+            with self.lock, background_failures.attempt(self.spec.origin, RESTART_JOB):
+                if self.stopped.is_set() or self.check_share_lost():
+                    return False
+                self.incarnation = self._create_incarnation()
+                return True
+            self.stopped.wait(RESTART_DELAY_S)
+
+    def check_share_lost(self) -> bool:
+        """Update and return `has_lost_share`: the actor was stopped or has moved, or /dev/shm was emptied."""
+        self.has_lost_share = self.has_lost_share or not self.log_dir.has_share
+        return self.has_lost_share
+
+    def _serve_burst(self, incarnation: Incarnation) -> None:
+        """If this replica is the leader, serve back-to-back requests and skip all other work.
+
+        The burst ends after `MAX_SERVE_BURST_S`, or when the log's ring buffer is nearly full and the leader must poll
+        for snapshots.
+        """
+        replica, deadline = incarnation.replica, time.perf_counter() + MAX_SERVE_BURST_S
+        while (leader := replica.leader) is not None and not leader.needs_snapshot:
+            with self.lock:
+                try:
+                    if not (incarnation.running and incarnation.serve()):
+                        return
+                except Exception as error:
+                    incarnation.fail(error)
+                    return
+            if time.perf_counter() > deadline:
+                return
+            if self._spin.until(incarnation.socket.is_ready):
+                self._core.on_served()
+            elif not self._linger(incarnation):
+                return
+
+    def _linger(self, incarnation: Incarnation) -> bool:
+        """Sleep briefly unless a timer is about to be due, and return whether a request may have arrived."""
+        with self.lock:
+            if not incarnation.running or incarnation.process.idle_seconds < REQUEST_LINGER_S:
+                return False
+            self.on_progress(incarnation)
+        return bool(incarnation.socket.is_ready(REQUEST_LINGER_S))

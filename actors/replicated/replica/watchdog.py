@@ -1,0 +1,334 @@
+"""Finds the call that crashes or hangs a replica's process, so that it is not run again.
+
+1. Before a process runs a user's code, it sets its *marker* (see ``markers.py``). It clears the marker afterwards.
+2. In a pool, the `PoolWatchdog` of another process kills the process if one marker stays set for too long.
+3. The marker of a dead process becomes a *strike*. A kill by the watchdog counts as two strikes. Any other death counts
+   as one, because something unrelated may have killed the process, and as less during a committed call. A single strike
+   is withdrawn if the same call later completes.
+4. A call with two strikes is *fatal*. The next leader refuses it until the strikes expire.
+5. In a pool, the member with two strikes is a *suspect*, and the next leader has it moved out to its own processes
+   (rule N1 in ``pool_machine.py``). If it has failed only in a first execution or a read, its committed calls are still
+   executed, so their callers get the results.
+
+Threads and locks: a marker is written by the thread that holds the replica's lock. Each `PoolWatchdog` and
+`StrikeForwarder` is a background job.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import mmap
+import os
+import signal
+from collections import defaultdict
+from collections.abc import Callable
+from pathlib import Path
+from zlib import crc32
+
+from rayrdma.actors.process.omega import is_process_running
+from rayrdma.actors.replicated.common.scheduler import NEVER, Job
+from rayrdma.actors.replicated.replica.markers import (
+    MARKER_LAYOUT,
+    NESTED_CALL_LAYOUT,
+    OUTER_CALL_LAYOUT,
+    CallKey,
+    CallMarker,
+    Strike,
+    add_strike,
+    marker_path,
+    marker_text,
+    read_markers,
+    read_strikes,
+    reap_if_dead,
+    record_strike,
+)
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.pools.markers import ExecutionMarkers
+from rayrdma.steady_clock import monotonic
+
+SINGLE_NODE_CHECK_INTERVAL_S = 0.1
+"""The interval between two checks by the watchdog of a single-node pool."""
+MULTI_NODE_CHECK_INTERVAL_S = 0.02
+"""The check interval for a multi-node pool. It is short, so that a strike reaches other nodes before they take over."""
+IDLE_CHECK_INTERVAL_S = 0.25
+"""The check interval while the pool is idle."""
+POOL_IDLE_AFTER_S = 10.0
+"""The watchdog considers the pool idle when no other process on this node has set a marker for this long."""
+STRIKE_RECHECK_INTERVAL_S = 1.0
+"""How often a leader that refuses a call checks whether the call's strikes have expired."""
+FORWARD_RETRY_DELAY_S = 1.0
+"""The pause before a stand-alone actor's strikes are forwarded again after an error."""
+REMOTE_STRIKE_SUFFIX = ".far"
+"""The file-name suffix of a strike that was received from another node. Such strikes are not forwarded again."""
+COMMITTED_CALL_WEIGHT = 0.3
+"""What a death counts during a committed call, which has completed on the leader and which all followers replay.
+
+Three replicas can be killed twice before the member is blamed, and the call's result is lost.
+"""
+_pack_marker = MARKER_LAYOUT.pack_into
+
+
+class SharedMarkers(ExecutionMarkers):
+    """The writer of this process's marker, and the reader of the strikes that other processes have left."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__()
+        self._directory, self._marker_count, self._nested_count = directory, 0, 0
+        self._unsafe: set[str] = set()  # the suspects that have failed outside a first execution or a read
+        # The strike files of each call that has too few strikes to be fatal, by the call and whether it was committed.
+        self._calls_with_one_strike: dict[tuple[CallKey, bool], list[Path]] = {}
+        self._running_call: tuple[CallKey, bool] | None = None  # set only if the running call has one strike
+        self._fatal_calls: dict[tuple[str, str, int], Strike] = {}  # by actor id, method and checksum
+        self._suspected_for_calls: set[str] = set()  # the members that are suspects only because of fatal calls
+        self._pardoned: set[tuple[str, str, int]] = set()  # the fatal calls that make no suspect
+        self._recheck_at = 0.0
+        self._watches_gc = False
+        with open(marker_path(directory, os.getpid()), "a+b") as file:
+            # Allocate now, because touching a sparse page on a full /dev/shm raises SIGBUS.
+            os.posix_fallocate(file.fileno(), 0, MARKER_LAYOUT.size)
+            self._marker = mmap.mmap(file.fileno(), MARKER_LAYOUT.size)
+        # Leave a stand-alone leader's marker to the next term. Its strike could expire while a large state is loaded.
+        self._refresh(lambda marker: not marker.is_stand_alone_attempt)
+
+    def _watch_gc(self) -> None:
+        self._watches_gc = True
+        gc.callbacks[:] = [
+            *(each for each in gc.callbacks if getattr(each, "__func__", None) is not SharedMarkers._on_gc),
+            self._on_gc,
+        ]
+
+    def _on_gc(self, phase: str, info: dict[str, int]) -> None:
+        """Record in the marker whether the garbage collector is running. This is a `gc.callbacks` entry."""
+        self._marker[1] = phase == "start"
+
+    def start_call(
+        self, origin: str, method: str, seconds: float, arguments: bytes = b"", is_committed: bool = False
+    ) -> None:
+        self._marker_count = number = self._marker_count + 1
+        checksum, name, is_retry = crc32(arguments), method.encode(), False
+        if seconds and not self._watches_gc:
+            self._watch_gc()
+        if self._calls_with_one_strike:
+            call = (origin, marker_text(name), seconds, checksum), is_committed
+            self._running_call = call if call in self._calls_with_one_strike else None
+            is_retry = self._running_call is not None and not is_committed
+        _pack_marker(
+            self._marker, 0, False, False, number, seconds, checksum, origin.encode(), name, 0, b"", b"",
+            is_committed, is_retry,
+        )  # fmt: skip
+        self._marker[0] = True  # set the flag last, so that no other process trusts a half-written marker
+
+    def set_nested_call(self, origin: str = "", method: str = "") -> None:
+        self._nested_count += 1
+        NESTED_CALL_LAYOUT.pack_into(
+            self._marker, OUTER_CALL_LAYOUT.size, self._nested_count if origin else 0, origin.encode(), method.encode()
+        )
+
+    def end_call(self, has_completed: bool = True) -> None:
+        self._marker[0] = False
+        if self._running_call is not None:
+            for path in self._calls_with_one_strike.pop(self._running_call, ()) if has_completed else ():
+                path.unlink(missing_ok=True)
+            self._running_call = None
+
+    def refresh_suspects(self) -> None:
+        self._refresh(lambda marker: True)
+
+    def _refresh(self, may_reap: Callable[[CallMarker], bool]) -> None:
+        """Turn the selected markers of dead processes into strikes, and judge all strikes again."""
+        self._recheck_at = monotonic() + STRIKE_RECHECK_INTERVAL_S
+        strikes = defaultdict[tuple[CallKey, bool], dict[Path, Strike]](dict)
+        with contextlib.suppress(FileNotFoundError):  # the directory is gone if the actor was stopped
+            for pid, marker in read_markers(self._directory):
+                if may_reap(marker):
+                    with contextlib.suppress(OSError):  # a full /dev/shm must not prevent a failover
+                        reap_if_dead(self._directory, pid, marker)
+            for path, strike in read_strikes(self._directory):
+                strikes[strike.call, strike.is_committed][path] = strike
+        for origin in self._suspected_for_calls:
+            self.suspects.pop(origin, None)
+        self._calls_with_one_strike, self._fatal_calls, self._suspected_for_calls = {}, {}, set()
+        for key, files in strikes.items():
+            if (decisive := _decisive_strike([*files.values()])) is None:
+                self._calls_with_one_strike[key] = [*files]
+            else:
+                self._convict(decisive)
+        self._pardoned &= self._fatal_calls.keys()
+        self.has_strikes = bool(self._fatal_calls)
+
+    def _convict(self, strike: Strike) -> None:
+        """Record that a strike has made its call fatal, or its member a suspect, or both."""
+        called, method, _, checksum = strike.call
+        if checksum and not strike.is_committed:  # loading and pickling have no arguments, and so no checksum
+            self._fatal_calls[called, method, checksum] = strike
+            is_new = strike.origin and strike.origin not in self.suspects
+            if is_new and (called, method, checksum) not in self._pardoned:
+                self.suspects[strike.origin] = strike.why
+                self._suspected_for_calls.add(strike.origin)
+        elif strike.origin:
+            self.suspects.setdefault(strike.origin, strike.why)
+            self._suspected_for_calls.discard(strike.origin)
+            if method:
+                self._unsafe.add(strike.origin)
+
+    def fatal_call(self, method: str, arguments: bytes) -> str:
+        if monotonic() > self._recheck_at:
+            self.refresh_suspects()
+        method, _, origin = method.partition("@")
+        strike = self._fatal_calls.get((origin, marker_text(method.encode()), crc32(arguments)))
+        return "" if strike is None else strike.reason
+
+    def pardon(self, origin: str) -> None:
+        if origin in self._suspected_for_calls:
+            self._suspected_for_calls.remove(origin)
+            self._pardoned |= {call for call, strike in self._fatal_calls.items() if strike.origin == origin}
+            super().pardon(origin)
+
+    def may_execute(self, origin: str) -> bool:
+        return origin not in self._unsafe
+
+    def mark_suspect(self, origin: str, why: str) -> None:
+        super().mark_suspect(origin, why)
+        self._suspected_for_calls.discard(origin)
+        add_strike(self._directory, f"strike-{origin}", ENCODE(Strike(origin, (origin, "", 0.0, 0), 2, why)))
+
+
+def _decisive_strike(strikes: list[Strike]) -> Strike | None:
+    """Return the strike with which those of one call add up to two, or None if they do not."""
+    total = 0.0
+    for strike in strikes:
+        if strike.origin:
+            total += COMMITTED_CALL_WEIGHT if strike.is_committed and strike.count == 1 else strike.count
+        else:
+            # A withdrawal does not reach the other nodes, so two single strikes may have a completed call between them.
+            total = strike.count
+        if total >= 2:
+            return strike
+    return None
+
+
+class StrikeForwarder:
+    """Sends the strikes of this node to an actor's other nodes. It does nothing until it is called.
+
+    Args:
+        send: called with the file name and content of each new strike.
+        actor_id: the id under which background failures are reported.
+    """
+
+    def __init__(self, directory: Path, send: Callable[[str, bytes], None], actor_id: str) -> None:
+        self._directory, self._send = directory, send
+        self._forwarded: set[Path] = set()
+        self._job = Job(actor_id, "forwarding of strikes", self._reap_and_forward, FORWARD_RETRY_DELAY_S)
+
+    def check_soon(self) -> None:
+        """Look for processes that have died in a call, and forward their strikes, in the background."""
+        self._job.run_in(0)
+
+    def _reap_and_forward(self) -> float:
+        with contextlib.suppress(FileNotFoundError):  # the directory is gone if the actor was stopped
+            for pid, marker in read_markers(self._directory):
+                reap_if_dead(self._directory, pid, marker)
+            self.forward()
+        return NEVER
+
+    def forward(self) -> None:
+        """Forward the strikes that are new, and that did not come from another node."""
+        strikes = dict(read_strikes(self._directory))
+        for path in sorted(strikes.keys() - self._forwarded):
+            if not path.name.endswith(REMOTE_STRIKE_SUFFIX):
+                self._send(f"{path.name}-{self._directory.name}{REMOTE_STRIKE_SUFFIX}", ENCODE(strikes[path]))
+        self._forwarded = set(strikes)
+
+
+class PoolWatchdog:
+    """A job that kills any other process of the pool on this node whose call exceeds its time limit.
+
+    The job starts at once, and runs until it is cancelled or the pool's directory is removed.
+
+    Args:
+        directory: the pool's shared-memory directory on this node.
+        forward_strike: called with the file name and content of each new strike, to send it to the pool's other nodes;
+            None for a single-node pool.
+        actor_id: the pool's id, under which background failures are reported.
+    """
+
+    def __init__(
+        self, directory: Path, forward_strike: Callable[[str, bytes], None] | None = None, actor_id: str = ""
+    ) -> None:
+        self._directory = directory
+        self._forwarder = None if forward_strike is None else StrikeForwarder(directory, forward_strike, actor_id)
+        self._interval_s = SINGLE_NODE_CHECK_INTERVAL_S if forward_strike is None else MULTI_NODE_CHECK_INTERVAL_S
+        # By pid: the last marker seen, the seconds charged to it so far, and the last result of `_run_queue_waits_ns`.
+        self._running_calls: dict[int, tuple[CallMarker, float, dict[str, int]]] = {}
+        # The sum of all markers' counters changes with every call, which shows whether the pool is idle.
+        self._counter_sum, self._last_activity_at = 0, monotonic()
+        self._checked_at = monotonic()
+        self.job = Job(actor_id, "pool watchdog", self._check, self._interval_s)
+        self.job.run_in(self._interval_s)
+
+    def _check(self) -> float:
+        """Check the markers, and return the seconds until the next check."""
+        # Files disappear when the pool stops or one of its processes exits, which is not a failure.
+        with contextlib.suppress(FileNotFoundError):
+            # Cap the elapsed time, because the whole host may have been paused.
+            self._check_markers(min(monotonic() - self._checked_at, 2 * self._interval_s))
+        self._checked_at = now = monotonic()
+        if not self._directory.exists():
+            return NEVER
+        return IDLE_CHECK_INTERVAL_S if now > self._last_activity_at + POOL_IDLE_AFTER_S else self._interval_s
+
+    def _check_markers(self, elapsed_s: float) -> None:
+        """Charge the elapsed time to each call that is still running, and kill the processes that exceed the limit."""
+        seen, self._running_calls = self._running_calls, {}
+        markers = dict(read_markers(self._directory))
+        counter_sum = sum(marker.number for marker in markers.values())
+        if counter_sum != self._counter_sum or any(marker.stands for marker in markers.values()):
+            self._counter_sum, self._last_activity_at = counter_sum, monotonic()
+        elif monotonic() > self._last_activity_at + POOL_IDLE_AFTER_S:
+            return
+        for pid, marker in markers.items():
+            if (
+                not (marker.stands and marker.seconds)
+                or reap_if_dead(self._directory, pid, marker)
+                or not is_process_running(pid)
+            ):
+                continue
+            last, seconds, previous_waits = seen.get(pid, (None, 0.0, {}))
+            # This call has started since the last check. Most finish before the next one, so do not read /proc yet.
+            if last is None or last.number != marker.number:
+                self._running_calls[pid] = marker, 0.0, {}
+                continue
+            # Do not charge the call for the time that its process spent waiting for a CPU.
+            waits = _run_queue_waits_ns(pid)
+            threads = waits.keys() & previous_waits.keys()
+            waited = max((waits[thread] - previous_waits[thread] for thread in threads), default=0) / 1e9
+            seconds += 0.0 if marker.collects else max(0.0, elapsed_s - waited)
+            self._running_calls[pid] = marker, seconds, waits
+            if seconds >= marker.seconds:
+                # Blame a nested call's member only if that same nested call was running at the previous check. If the
+                # outer method calls it repeatedly in a loop, blame the outer member.
+                record_strike(
+                    self._directory,
+                    pid,
+                    marker if marker.inner == last.inner else marker._replace(inner=0),
+                    2,
+                    f"did not return within {marker.seconds:g} s",
+                )
+                self._forward_new_strikes()
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+        self._forward_new_strikes()
+
+    def _forward_new_strikes(self) -> None:
+        if self._forwarder is not None:
+            self._forwarder.forward()
+
+
+def _run_queue_waits_ns(pid: int) -> dict[str, int]:
+    """Return the nanoseconds that each thread of a process has spent waiting for a CPU, if the kernel reports that."""
+    waits = {}
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with contextlib.suppress(OSError):
+            waits[thread.name] = int((thread / "schedstat").read_text().split()[1])
+    return waits

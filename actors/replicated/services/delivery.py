@@ -1,0 +1,171 @@
+"""One attempt to deliver a route's messages. A *route* is a pair of a sender and a receiver.
+
+`Delivery` wraps the protocol in ``replication/state_machine/delivery_attempt.py``: it addresses the commands, and
+interprets their results and errors. A `DeliveryBatch` sends the commands.
+
+Threads and locks: one thread at a time uses a delivery. Lanes pass it from thread to thread.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Generator, Sequence
+from functools import partial
+from typing import Any, TypeAlias
+
+import msgspec
+
+from rayrdma.actors.replicated.code.reference_check import check_no_transient_refs
+from rayrdma.actors.replicated.replica.outbox_view import OutboxView
+from rayrdma.actors.replicated.services.destinations import Address, Destination, Request
+from rayrdma.actors.replicated.services.ray_delivery import Undelivered, deliver_to_ray
+from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.replication.consensus.interface import REFUSE, StateTooLarge
+from rayrdma.replication.coroutines.protocol import StateNotCopyable
+from rayrdma.replication.pools.member_table import NotHere
+from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, may_import, pack, pack_exception
+from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.delivery_attempt import Outcome, attempt_commands
+from rayrdma.replication.state_machine.outbox_records import (
+    ITSELF,
+    Collect,
+    Forget,
+    Message,
+    Receipt,
+    Receive,
+    Receiver,
+    failure_receipt,
+)
+from rayrdma.steady_clock import monotonic
+
+ROUTE_TIME_SLICE_S = 1.0
+"""How long a route with a continuous backlog keeps its place in a batch before it yields to other routes."""
+
+Route: TypeAlias = tuple[str, Receiver]
+"""A sender (a pooled actor's id, or an empty string for a stand-alone actor) and a receiver of its messages."""
+
+_decode_messages = msgspec.msgpack.Decoder(list[Message] | None).decode
+_decode_receipts = msgspec.msgpack.Decoder(list[Receipt]).decode
+
+
+class Delivery:
+    """One attempt to deliver a route's messages. It ends when the route is empty, its time slice is over, or it fails.
+
+    Args:
+        source: the sender's destination.
+    Attributes:
+        address: the receiver's key in the `ReceiverCache`; None if the receiver needs no lookup.
+        target: the receiver's destination, or the error that is the result of every message. None for a Ray task or
+            actor, and before the lookup.
+        request: the request to send next. None before the first `advance`, and once the attempt has ended.
+        error: the error that has ended the attempt, if any.
+        has_delivered: whether the attempt has obtained any receipt.
+    """
+
+    def __init__(self, route: Route, source: Destination, outboxes: OutboxView) -> None:
+        self.route, self._source, self._outboxes = route, source, outboxes
+        self.address: Address | None = None
+        self.target: Destination | Exception | None = None
+        self.request: Request | None = None
+        self.error: Exception | None = None
+        self.has_delivered, self._was_quick = False, True
+        self._steps: Generator[Request, Any, None] | None = None
+
+    def advance(self, outcome: Any = None, was_quick: bool = True) -> None:
+        """Take the result or the exception of `request`, and compute the next request. The first call takes nothing.
+
+        If the receiver is a Ray task or actor, this method calls it, and blocks meanwhile.
+
+        Args:
+            was_quick: whether the receiver has responded soon enough to be sent more messages at once.
+        """
+        steps = self._steps = self._steps or self._run()
+        self._was_quick = was_quick
+        try:
+            self.request = steps.throw(outcome) if isinstance(outcome, Exception) else steps.send(outcome)
+        except StopIteration:
+            self.request = self._steps = None
+        except (Exception, SystemExit) as error:
+            self.fail(error)
+
+    def fail(self, error: BaseException) -> None:
+        """End the attempt with an error. A retry is always safe, because the sender still has the messages."""
+        self.request = self._steps = None
+        self.error = error if isinstance(error, Exception) else EnvironmentProblem(repr(error))
+
+    def _run(self) -> Generator[Request, Any, None]:
+        (sender, receiver), outboxes = self.route, self._outboxes
+        limits: dict[str, int] = {}
+        attempt = 1 + secrets.randbits(62)
+        commands = attempt_commands(outboxes.sender_name(sender), receiver, attempt, limits, outboxes.is_stored)
+        slice_end = monotonic() + ROUTE_TIME_SLICE_S
+        response: Any = None
+        undelivered = None
+        while True:
+            try:
+                command = commands.send(response)
+            except StopIteration:
+                break
+            if isinstance(command, Collect):
+                response = _decode_messages((yield Request(self._source, command)))
+            elif isinstance(command, Forget):
+                response = (yield Request(self.target, command)) if isinstance(self.target, Destination) else None
+            else:
+                messages = command.messages
+                try:
+                    receipts = yield from self._deliver(command)
+                except Undelivered as error:
+                    # Record that nothing was delivered, so that the messages can be cancelled again.
+                    response, undelivered = Outcome((), last=True), error
+                    continue
+                limits[messages[0].method] = 2 * len(messages) if self._was_quick else max(1, len(messages) // 2)
+                is_last = monotonic() > slice_end or not outboxes.is_leader
+                response, self.has_delivered = Outcome([*map(self._storable, messages, receipts)], is_last), True
+        if undelivered is not None:
+            raise undelivered
+
+    def _deliver(self, command: Receive) -> Generator[Request, Any, Sequence[Receipt]]:
+        """Deliver messages, and return their receipts.
+
+        Raises:
+            Undelivered: no message was executed to completion. After any other exception, the outcome is unknown.
+        """
+        target, (first, *others) = self.target, command.messages
+        if isinstance(target, Exception):
+            return [failure_receipt(message, target) for message in command.messages]
+        if target is None:
+            return [deliver_to_ray(first, partial(self._outboxes.is_cancelled, *self.route, first.number))]
+        try:
+            return _decode_receipts((yield Request(target, command, first.method)))
+        except NotHere as moved:
+            raise Undelivered(str(moved)) from moved
+        except (UsageError, *MISSING_CODE_ERRORS) as refusal:
+            is_full = isinstance(refusal, StateTooLarge)
+            if others or isinstance(refusal, StateNotCopyable) or (is_full and self._may_wait_for_space()):
+                # Retry later. After several messages, the next attempt starts with a single one, which isolates the
+                # refused one. A receiver that is full may have space by then, and a suspended call may have finished.
+                raise Undelivered(str(refusal)) from refusal
+            # The refusal is final. Deliver it in the message's place and under the message's number, so that no other
+            # dispatcher can still execute the message.
+            replacement = Message(
+                REFUSE, pack((pack_exception(refusal),)), first.then, number=first.number, in_doubt=first.in_doubt
+            )
+        return _decode_receipts((yield Request(target, Receive(command.sender, [replacement]))))
+
+    def _may_wait_for_space(self) -> bool:
+        """Return whether a message for a receiver whose state is at its size limit is retried instead of failing."""
+        sender, receiver = self.route
+        # A message to itself would block an actor at its own `state_bytes` forever. A lack of memory may pass.
+        return receiver != ITSELF or self._outboxes.sender_spec(sender).shape.limit >= shape_for(NO_LIMIT).limit
+
+    def _storable(self, message: Message, receipt: Receipt) -> Receipt:
+        """Return the receipt, or a failure receipt if its result cannot be stored in the sender's state."""
+        try:
+            if may_import(receipt.answer):
+                check_no_transient_refs(load(receipt.answer), receipt.answer, "it", self._outboxes.is_stored)
+        except Exception as error:
+            return failure_receipt(
+                message, UsageError(f"the message was executed, but its result cannot be stored: {error}")
+            )
+        return receipt

@@ -1,0 +1,1 @@
+"""Plain data that describes an actor: its specification, size limits, name and status."""

@@ -1,0 +1,39 @@
+"""The transport option and its status on nodes without an RDMA device."""
+
+import pytest
+
+import rayrdma
+from rayrdma.actors.replicated.hosting import status_collection
+from rayrdma.actors.replicated.spec.actor_spec import VerbsUnavailable
+from rayrdma.actors.replicated.spec.status import Failure
+from rayrdma.testing import SimulatedCluster
+
+pytestmark = pytest.mark.world
+
+
+class Box(list):
+    pass
+
+
+def test_verbs_is_refused_in_one_line():
+    with SimulatedCluster(), pytest.raises(VerbsUnavailable, match=r'^[^\n]*or use transport="auto"$'):
+        rayrdma.replicated(transport="verbs")(Box).remote()
+
+
+def test_a_running_actor_with_another_transport_gives_a_warning(caplog):
+    with SimulatedCluster():
+        named = rayrdma.replicated()(Box).options(name="box", get_if_exists=True)
+        assert named.remote() == named.remote()
+        assert "has no effect" not in caplog.text
+        named.options(name="box", get_if_exists=True, transport="tcp").remote()
+        assert 'transport="tcp" has no effect' in caplog.text
+
+
+def test_a_broken_device_does_not_degrade_an_actor_that_does_not_use_it(monkeypatch):
+    with SimulatedCluster() as cluster:
+        box = rayrdma.replicated()(Box).remote()
+        monkeypatch.setattr(
+            status_collection, "collect_failures", lambda actors: (Failure("RDMA device", "it is down", 1, ""),)
+        )
+        cluster.advance(5)
+        assert (box.status().whole, box.status().failures) == (True, ())

@@ -1,0 +1,78 @@
+"""An upgrade survives a move of its actor. If its dry run loses a process, it says that nothing was upgraded."""
+
+import time
+from functools import partial
+from unittest.mock import Mock
+
+import pytest
+import ray
+
+import rayrdma
+from rayrdma.actors.replicated.api import upgrade
+from rayrdma.actors.replicated.node.errors import ActorStopped
+from rayrdma.actors.replicated.replica.runner import LocalReplica
+from tests.simulation.actors import ledger_class
+
+
+@pytest.mark.slow
+@pytest.mark.world(nodes=3)
+def test_an_upgrade_can_be_repeated_after_a_node_was_lost(world):
+    ledger = rayrdma.replicated(ledger_class(0)).remote()
+    time.sleep(1)
+    world.lose_node(world.kernel.nodes[2])
+    with pytest.raises(rayrdma.EnvironmentProblem, match="nothing was upgraded"):
+        ledger.upgrade(ledger_class(1))
+    ledger.upgrade(ledger_class(1))
+    assert ledger.class_version() == 1
+
+
+def test_an_upgrade_is_refused_while_no_replica_has_a_snapshot(world, monkeypatch):
+    ledger = rayrdma.replicated(ledger_class(0)).remote()
+    monkeypatch.setattr(LocalReplica, "snapshot", lambda replica: None)
+    with pytest.raises(rayrdma.EnvironmentProblem, match="nothing was upgraded, because no replica is running"):
+        ledger.upgrade(ledger_class(1))
+
+
+@pytest.mark.world(nodes=3)
+@pytest.mark.parametrize("fault", ["stopped gateway", "stopped replica"])
+def test_an_upgrade_whose_dry_run_loses_a_gateway_fails_in_one_line(world, monkeypatch, fault):
+    def list_and_fail(name):
+        gateways = gateways_of(name)
+        if fault == "stopped replica":
+            monkeypatch.setattr(LocalReplica, "snapshot", Mock(side_effect=ActorStopped))
+        else:
+            ray.kill([*gateways.values()][-1])  # as the manager does when the log leaves a node
+        return gateways
+
+    ledger, gateways_of = rayrdma.replicated(ledger_class(0)).remote(), upgrade.gateways_of
+    monkeypatch.setattr(upgrade, "gateways_of", list_and_fail)
+    with pytest.raises(rayrdma.EnvironmentProblem, match=r"^nothing was upgraded, .*; try again\Z"):
+        ledger.upgrade(ledger_class(1))
+
+
+def test_an_upgrade_follows_a_move_that_another_thread_has_followed_first(world, monkeypatch):
+    def move_and_bundle(*args):
+        with ledger.join():
+            return bundle_upgrade(*args)
+
+    ledger, bundle_upgrade = rayrdma.replicated(ledger_class(0)).options(pool="pool").remote(), upgrade.bundle_upgrade
+    monkeypatch.setattr(upgrade, "bundle_upgrade", move_and_bundle)
+    ledger.upgrade(ledger_class(1))
+    assert ledger.class_version() == 1
+
+
+@pytest.mark.parametrize("timeout", [60, 3], ids=["shorter than the timeout", "longer than the timeout"])
+def test_a_return_to_the_first_version_waits_for_a_paused_actor(world, timeout):
+    ledger = rayrdma.replicated(ledger_class(0)).remote()
+    ledger.upgrade(ledger_class(1))
+
+    def pause_and_attempt(*args):
+        for process in world.ray.actor_processes().values():
+            world.kernel.pause(process)
+            world.kernel.call_later(4, partial(world.kernel.resume, process))
+        return attempt(*args)
+
+    attempt = upgrade._upgrade_class
+    world.linker.patch(upgrade, "_upgrade_class", pause_and_attempt)
+    ledger.upgrade(ledger_class(0), timeout=timeout)
+    assert ledger.class_version() == 0

@@ -1,0 +1,88 @@
+"""Programs outside of the cluster, which reach it by Ray Client."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+import ray
+
+import rayrdma
+from rayrdma.benchmarks.ports import free_port
+from tests.actors.leftovers import wait_for
+
+PROGRAM = """
+import sys
+import ray
+if sys.argv[2] == "before":  # Ray replaces its functions when a client connects
+    from rayrdma import Counter
+options = {"allow_multiple": True} if sys.argv[2] == "after" else {}
+with ray.init(sys.argv[1], log_to_driver=False, **options) as client:
+    import enum
+    import rayrdma
+    from rayrdma.actors.replicated.caller.sessions import placement_dialers
+    from rayrdma.actors.replicated.caller.refs import actor_ref
+
+    print(rayrdma.Counter("outside").add())
+
+    def refuse(*args):
+        raise PermissionError
+
+    if sys.argv[2] == "before":  # this client shares the cluster's node, but acts as if a firewall were between them
+        actor_ref.local_session_pool = refuse
+        placement_dialers.probe_address = lambda *args: ConnectionRefusedError()
+
+    class Color(enum.Enum):
+        RED = 1
+
+    @rayrdma.replicated
+    class Journal:
+        def __init__(self):
+            self.lines = []
+
+        def add(self, line):
+            self.lines.append(line)
+            return self.lines
+
+        def echo(self, value):
+            return value
+
+    journal = Journal.options(name="journal", namespace="clients", get_if_exists=True).remote()
+    assert ray.get(journal.echo.remote(Color.RED), timeout=60) is Color.RED
+    if sys.argv[2] == "before":
+        assert type(ray.get(journal.echo.remote(ray.put(KeyError())))) is KeyError
+    for number in range(20):  # these are still unfinished when the client disconnects
+        journal.add.remote(ray.put(number) if number % 2 else number)
+client.disconnect()
+"""
+
+
+def run_client(imported: str) -> int:
+    """Run the program against a server of its own, which leaves the cluster when its client does."""
+    port = free_port()
+    address = ray.get_runtime_context().gcs_address
+    server = [sys.executable, "-m", "ray.util.client.server", f"--address={address}", "--host=127.0.0.1"]
+    program = [sys.executable, "-c", PROGRAM, f"ray://127.0.0.1:{port}", imported]
+    environment = {name: value for name, value in os.environ.items() if name != "RAY_ADDRESS"}
+    with subprocess.Popen(
+        [*server, f"--port={port}", "--mode=specific-server"], stderr=subprocess.PIPE, text=True
+    ) as run:
+        try:
+            wait_for(lambda: "Starting Ray Client server" in run.stderr.readline(), "the server")
+            return int(subprocess.check_output(program, env=environment, timeout=120))
+        finally:
+            run.terminate()
+
+
+@pytest.mark.slow
+@pytest.mark.live
+@pytest.mark.versions
+def test_a_ray_client_creates_finds_and_calls_actors(on_ray: str) -> None:
+    assert [run_client("after"), run_client("before")] == [1, 2]
+    journal = rayrdma.get_actor("journal", namespace="clients")
+    lines = journal.add("end")
+    journal.stop()
+    rayrdma.Counter("outside").stop()
+    assert lines == [*range(20), *range(20), "end"]

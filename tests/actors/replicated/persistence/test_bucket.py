@@ -1,0 +1,99 @@
+"""Objects in a bucket, of an S3 server that is slow, and dies, meanwhile."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+import urllib.request
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from ray.exceptions import GetTimeoutError
+
+import rayrdma
+from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
+from rayrdma.actors.replicated.directory.namespaces import running_actor_names
+from rayrdma.benchmarks.ports import free_port
+from tests.actors.leftovers import wait_for
+from tests.actors.replicated.persistence.test_storing import Shop, lose
+
+pytestmark = [pytest.mark.live, pytest.mark.skipif(not shutil.which("minio"), reason="needs minio, an S3 server")]
+USER = {"MINIO_ROOT_USER": "shopkeeper", "MINIO_ROOT_PASSWORD": "shop-key"}
+
+
+class Server:
+    """An S3 server that keeps its files in a folder. Each folder in that is a bucket."""
+
+    def __init__(self, folder: Path) -> None:
+        self._address = f"127.0.0.1:{free_port()}"
+        self._folder = folder
+        (folder / "objects").mkdir()
+        user = ":".join(USER.values())
+        self.uri = f"s3://{user}@objects/shops?scheme=http&region=here&endpoint_override={self._address}"
+        self.start()
+
+    def start(self, password: str = USER["MINIO_ROOT_PASSWORD"]) -> None:
+        command = ["minio", "server", "--quiet", "--address", self._address, self._folder]
+        environment = os.environ | USER | {"MINIO_BROWSER": "off", "MINIO_UPDATE": "off", "HOME": str(self._folder)}
+        environment["MINIO_ROOT_PASSWORD"] = password
+        self._process = subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL)
+        wait_for(self._answers, "the S3 server")
+
+    def _answers(self) -> bool:
+        with suppress(OSError), urllib.request.urlopen(f"http://{self._address}/minio/health/ready", timeout=1):
+            return True
+        return False
+
+    def signal(self, number: signal.Signals) -> None:
+        self._process.send_signal(number)
+
+    def kill(self) -> None:
+        self._process.kill()
+        self._process.wait()
+
+
+@pytest.fixture
+def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    server = Server(tmp_path)
+    yield server
+    server.kill()
+
+
+def test_calls_wait_for_a_bucket_and_nothing_is_lost(on_ray: str, server: Server) -> None:
+    shop = rayrdma.replicated(storage_path=server.uri, flush_seconds=0)(Shop).options(name="shop").remote()
+    assert shop.sell(1) == 1
+    server.signal(signal.SIGSTOP)
+    with pytest.raises(GetTimeoutError):
+        shop.sell.options(timeout=0.5)(2)
+    server.signal(signal.SIGCONT)
+    assert shop.sell(4) == 7
+    server.kill()
+    with pytest.raises(GetTimeoutError):
+        shop.sell.options(timeout=0.5)(8)
+    wait_for(
+        lambda: "calls are waiting for the storage" in str(shop.status()), "the status to say why nobody is answered"
+    )
+    server.start()
+    assert shop.sell(16) == 31
+    lose("shop", find_running_actor("shop").status().leader.pid)
+    shop = rayrdma.replicated(storage_path=server.uri)(Shop).options(name="shop", get_if_exists=True).remote()
+    assert shop.sell(32) == 63
+    shop.stop()
+
+
+@pytest.mark.slow
+def test_a_pool_is_found_in_a_bucket_by_the_name_of_one_of_its_objects(on_ray: str, server: Server) -> None:
+    uri = server.uri
+    pooled = rayrdma.replicated(storage_path=uri, flush_seconds=0, shares="shops")(Shop)
+    shop = pooled.options(name="shop").remote()
+    assert shop.sell(1) == 1
+    lose((status := shop.status()).pool, status.leader.pid)
+    shop = rayrdma.get_actor("shop", storage_path=uri)
+    assert shop.sell(2) == 3
+    shop.stop()
+    wait_for(lambda: not running_actor_names(), "the pool to end, which takes its storage")

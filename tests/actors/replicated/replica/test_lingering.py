@@ -1,0 +1,20 @@
+"""A leader that sleeps between the requests of a burst delays neither its timers nor its messages."""
+
+from unittest.mock import MagicMock
+
+import pytest
+
+from rayrdma.actors.replicated.replica.supervisor import REQUEST_LINGER_S, ReplicaSupervisor
+
+
+@pytest.mark.parametrize(("running", "idle_s"), [(True, REQUEST_LINGER_S / 2), (False, 1.0)], ids=["timer", "failed"])
+def test_a_leader_with_other_work_does_not_sleep(running, idle_s):
+    incarnation = MagicMock(running=running, **{"process.idle_seconds": idle_s})
+    assert not ReplicaSupervisor._linger(MagicMock(), incarnation)
+    assert not incarnation.socket.is_ready.called
+
+
+def test_a_leader_reports_its_progress_and_releases_its_lock_before_it_sleeps():
+    supervisor, incarnation = MagicMock(), MagicMock(**{"process.idle_seconds": 1.0})
+    incarnation.socket.is_ready = lambda seconds: supervisor.on_progress.called and supervisor.lock.__exit__.called
+    assert ReplicaSupervisor._linger(supervisor, incarnation)
