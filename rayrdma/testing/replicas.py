@@ -148,7 +148,7 @@ def _digests(replica: ReplicaSupervisor) -> Iterator[tuple[str, int]]:
         if is_settled(""):
             yield spec.kind if spec.storage is None else f"{spec.storage.name!r} ({spec.kind})", machine.digest()
         return
-    for origin, member in list(machine.loaded.items()):
+    for actor_id, member in list(machine.loaded.items()):
         record = member.record
-        if record.watched and not record.leaves and origin not in machine.markers.suspects and is_settled(origin):
+        if record.watched and not record.leaves and actor_id not in machine.markers.suspects and is_settled(actor_id):
             yield f"{record.name!r} ({record.kind})", member.digest()

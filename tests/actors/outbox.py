@@ -23,7 +23,7 @@ class Alone(Led):
     """The leader of a stand-alone actor."""
 
     def __init__(self, machine):
-        self.sessions = create_sessions(machine, 9, MemorySet(0, (0,)), room=1 << 20, tidy=1 << 20)
+        self.sessions = create_sessions(machine, 9, MemorySet(0, (0,)), cache_bytes=1 << 20, eviction_slots=1 << 20)
         self.log, self.time, self.most, self.number = [], SECOND, ROOMY, 0
         self.session = self.decide(Open("caller"))[0].session
 

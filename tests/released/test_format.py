@@ -92,7 +92,7 @@ def effects(kind: type) -> Iterator[int]:
         result = load(machine.call(*call))
         yield digest((result.text.partition(":")[0] if isinstance(result, Raised) else result, machine.value))
     machine = ObjectMachine(kind(*initial))
-    sessions, opened = Sessions(machine, 2, MemorySet(0, (0,)), room=100, tidy=3), [0]
+    sessions, opened = Sessions(machine, 2, MemorySet(0, (0,)), cache_bytes=100, eviction_slots=3), [0]
     for slot, (name, packed, _) in enumerate(calls, 1):
         command = Command(random.choice(opened[-3:]), random.randrange(1, 4), 1, name, packed)
         answers = sessions.apply(slot, Batch(slot, 0, (Open(random.randrange(9)), command)))

@@ -46,7 +46,9 @@ def making(value, name="", ready_made=False, atomic=False, state_bytes=ROOMY, tt
 
 
 def replica(load=lambda code, alone: cloudpickle.loads(code), **options):
-    return create_sessions(Pool(load, lambda: False, **options), 9, MemorySet(0, (0,)), room=1 << 20, tidy=1 << 20)
+    return create_sessions(
+        Pool(load, lambda: False, **options), 9, MemorySet(0, (0,)), cache_bytes=1 << 20, eviction_slots=1 << 20
+    )
 
 
 class Led:

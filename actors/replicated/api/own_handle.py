@@ -24,9 +24,9 @@ from rayrdma.replication.state_machine.outbox_records import Receiver
 class OwnHandle(Handle):
     """A handle that knows only its actor's name and id, and finds the actor on first use. Stored pickles name it."""
 
-    def __init__(self, name: str, origin: str, storage_path: str) -> None:
+    def __init__(self, name: str, actor_id: str, storage_path: str) -> None:
         hook_ray_kill()
-        self._origin, self._address = origin, (name, origin, storage_path)
+        self._origin, self._address = actor_id, (name, actor_id, storage_path)
 
     def __reduce__(self) -> Any:
         return OwnHandle, self._address
@@ -46,14 +46,14 @@ class OwnHandle(Handle):
     @cached_property
     def _router(self) -> CallRouter:
         forbid_call_in_method()
-        name, origin, storage_path = self._address
+        name, actor_id, storage_path = self._address
         if (new_handle := NEW_ACTOR.get(None)) is not None and new_handle() is self:
             raise UsageError(
                 "__init__ cannot call its own actor, which does not exist yet; call the method on self, or start it "
                 "with asyncio.create_task"
             )
         with suppress(ValueError):
-            if (ref := find_or_restore(name, "", storage_path or None)).spec.origin == origin:
+            if (ref := find_or_restore(name, "", storage_path or None)).spec.origin == actor_id:
                 return router_for(ref)
         raise ActorStopped(f"{name!r} was stopped")
 
@@ -61,8 +61,8 @@ class OwnHandle(Handle):
 class NewActor:
     """The identity of an actor that is being created: its full name, its actor id and its storage path."""
 
-    def __init__(self, name: str, origin: str, storage_path: str) -> None:
-        self._address = name, origin, storage_path
+    def __init__(self, name: str, actor_id: str, storage_path: str) -> None:
+        self._address = name, actor_id, storage_path
         self._handle: OwnHandle | None = None
 
     def _own_handle(self) -> OwnHandle:

@@ -266,14 +266,16 @@ class ReplicatedClass(ClassStandIn[T_co]):
         if self._settings.ray.is_detached and name and not self._shares:
             check_ray_name_is_free(full_name(space or "", name), space)
         args, kwargs = tuple(map(_resolved, args)), {key: _resolved(each) for key, each in kwargs.items()}
-        origin = secrets.token_hex(POOLED_ACTOR_ID_DIGITS // 2) if self._shares else uuid.uuid4().hex
-        name = name or f"{self._kind.__name__}-{origin if self._shares else origin[:8]}"
-        new = NewActor(full_name(space or "", name), origin, "" if storage is None else storage_path_of(storage.place))
+        actor_id = secrets.token_hex(POOLED_ACTOR_ID_DIGITS // 2) if self._shares else uuid.uuid4().hex
+        name = name or f"{self._kind.__name__}-{actor_id if self._shares else actor_id[:8]}"
+        new = NewActor(
+            full_name(space or "", name), actor_id, "" if storage is None else storage_path_of(storage.place)
+        )
         with construction_loop(self._kind, self._settings.atomic) as loop:
             with new.constructing():
                 value = construct(self._kind, args, kwargs, self._settings.ray.env_vars, loop)
             new.give_handle_to(value)
-            handle = self._create_in_pool(self._shares, value, space, name, origin, storage) if self._shares else None
+            handle = self._create_in_pool(self._shares, value, space, name, actor_id, storage) if self._shares else None
             if handle is not None:
                 return handle
             check_copyable(value, is_strict=True)
@@ -281,7 +283,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
             first = dump_with_code(value) if loop is None else loop.first_snapshot(value, limits)
         first = self._validated_state(value, first, storage)
         code = bundle_class(self._kind, self._reads, value)
-        ref = self._create_stand_alone(name, replace(self._build_spec(first, code, storage, space), origin=origin))
+        ref = self._create_stand_alone(name, replace(self._build_spec(first, code, storage, space), origin=actor_id))
         return self._make_handle(ref, code.version)
 
     def _create_stand_alone(self, name: str, spec: ActorSpec) -> ActorRef:
@@ -333,7 +335,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
         return first
 
     def _create_in_pool(
-        self, pool: str, value: Any, space: str | None, name: str, origin: str, storage: Storage | None
+        self, pool: str, value: Any, space: str | None, name: str, actor_id: str, storage: Storage | None
     ) -> Handle | None:
         """Create an actor with the initial state ``value`` in a pool, and return its handle.
 
@@ -346,7 +348,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
         key, pooled, version = _describe_for_pool(self._kind, state, self.ready_made)
         record = MemberRecord(
             name=full_name(space or "", name),
-            origin=origin,
+            origin=actor_id,
             kind=self.label,
             namespace=space,
             atomic=settings.atomic,

@@ -271,7 +271,7 @@ class LogMemoryHost:
         with self._intact_directory() as log_directory:
             log_directory.mark_majority_lost()
 
-    def tidy(self) -> None:
+    def collect_garbage(self) -> None:
         """Remove the local memories of sets that the log no longer uses."""
         with self._intact_directory() as log_directory:
             for memory in log_directory.segments.remove_obsolete():

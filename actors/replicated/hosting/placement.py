@@ -328,7 +328,7 @@ class MemoryPlacement:
             # One repair round has passed since the move, so every process has seen it and the old memories can go.
             if self._needs_cleanup or draining():
                 self._call_memory_actors(kept, "settle", self.memories)  # an earlier manager may have missed a node
-                self._call_memory_actors(kept, "tidy")
+                self._call_memory_actors(kept, "collect_garbage")
                 self._stop_vacated_actors()
                 self._needs_cleanup = False
             return

@@ -161,12 +161,12 @@ def member_classes(pool: Pool) -> dict[str, str]:
 def member_load_errors(pool: Pool) -> dict[str, tuple[str, str]]:
     """Try to load each actor of a pool. Return its class name and its load error (empty if none), by actor name."""
     found = {}
-    for origin, record in pool.records.items():
+    for actor_id, record in pool.records.items():
         load_error = ""
         if record.watched:
             begin_step(f"loading the state of {record.name!r}", STEP_TIMEOUT_S)
             try:
-                pool.load_member(origin)
+                pool.load_member(actor_id)
             except CodeUnavailable as error:
                 load_error = str(error)
         found[record.name] = record.kind, load_error
@@ -224,10 +224,10 @@ def replay_pool(
     if packs:  # pickle the states, or the replayed calls would run again later, perhaps under other libraries
         begin_step(PICKLING_STEP, STEP_TIMEOUT_S)
         pool.may_pickle = True
-        unpacked = (origin for origin, record in pool.records.items() if record.since or record.deferred)
-        for origin in [*pool.loaded, *unpacked]:
+        unpacked = (actor_id for actor_id, record in pool.records.items() if record.since or record.deferred)
+        for actor_id in [*pool.loaded, *unpacked]:
             with suppress(CodeUnavailable):  # skip an actor that cannot be loaded; calls to it will report why
-                if (member := pool.load_member(origin)) is not None:
+                if (member := pool.load_member(actor_id)) is not None:
                     pool.pack(member)
     return Snapshot(POOL_KIND, NO_CODE, pool.snapshot(), b"", replayed.time, origin=read_snapshot(stored.state).origin)
 
@@ -252,10 +252,14 @@ def _replay_and_verify(
         except ReplayDiffers as error:  # an actor whose calls are withheld was called by another, so both are affected
             raise SystemExit(f"{error.difference}; {replay_remedy(name)}") from error
         differences = replayed.differences()
-        refused = {origin: each for origin, each in differences.items() if not is_accepted(pool.records.get(origin))}
+        refused = {
+            actor_id: each for actor_id, each in differences.items() if not is_accepted(pool.records.get(actor_id))
+        }
         if not refused:
             break
-        if shared := [each for origin, each in refused.items() if origin in withheld or origin not in pool.records]:
+        if shared := [
+            each for actor_id, each in refused.items() if actor_id in withheld or actor_id not in pool.records
+        ]:
             raise SystemExit(f"{shared[0]}; {replay_remedy(name)}")
         withheld |= refused.keys()
     for difference in differences.values() if accept else ():
@@ -300,9 +304,9 @@ def _replay_batches(
     # The next snapshot is labelled with this Python version, so it must not contain the old version's bytecode.
     if other_python:
         begin_step(LOADING_STEP, STEP_TIMEOUT_S)
-        for origin, record in pool.records.items():
+        for actor_id, record in pool.records.items():
             leaves, record.leaves = record.leaves, ""
-            if record.watched and (member := pool.load_member(origin)) is not None:
+            if record.watched and (member := pool.load_member(actor_id)) is not None:
                 member.set_checkpoint(check_no_foreign_code(member.pickled()))
             record.leaves = leaves
         for key, pooled in pool.classes.items():

@@ -118,7 +118,7 @@ def _initial_machine(modules: BundleImporter, snapshot: Snapshot) -> ActorMachin
 
 def start_replay(machine: ActorMachine | Pool, shape: LogShape, snapshot: Snapshot) -> Replay:
     """Advance a state machine from its initial state to a stored snapshot, and return a `Replay` for later batches."""
-    sessions = create_sessions(machine, shape.sessions, MemorySet(0, ()), room=1 << 60, tidy=1 << 60)
+    sessions = create_sessions(machine, shape.sessions, MemorySet(0, ()), cache_bytes=1 << 60, eviction_slots=1 << 60)
     sessions.time = snapshot.time
     if snapshot.state:
         sessions.restore(snapshot.state)

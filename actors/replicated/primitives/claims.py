@@ -142,7 +142,7 @@ class Claim:
             decode that result, it receives a placeholder that is valid only as an argument of a call to the actor.
         took: given a call's result, returns whether the call took something.
         repeatable: whether a call may be repeated if a stored actor is restored while the call is in flight.
-        with_birth: if True, each call gets an additional first argument: the instance id of the actor's log, which
+        with_instance_id: if True, each call gets another first argument: the instance id of the actor's log, which
             changes when the actor is restored or moved.
     Attributes:
         decode_error: why the last result could not be decoded; empty if it could.
@@ -154,10 +154,10 @@ class Claim:
         undo: Callable[[Any], object] = lambda _: None,
         took: Callable[[Any], object] = lambda _: True,
         repeatable: bool = False,
-        with_birth: bool = False,
+        with_instance_id: bool = False,
     ) -> None:
         self._actor, self._undo, self._took = actor, undo, took
-        self._repeatable, self._with_birth = repeatable, with_birth
+        self._repeatable, self._with_instance_id = repeatable, with_instance_id
         # The response that a rollback must undo. None if nothing was taken.
         self._response: Any = None
         self._in_flight: _InFlight | None = None
@@ -217,7 +217,7 @@ class Claim:
         self, method: str, args: tuple[Any, ...], event: WaitCall | None, until: float, router: CallRouter
     ) -> Any:
         info = router.ref
-        if self._with_birth:
+        if self._with_instance_id:
             args = info.spec.birth, *args
         if event is not None:
             until = _before_ttl(info, until)
@@ -238,7 +238,7 @@ class Claim:
         self, method: str, args: tuple[Any, ...], event: WaitCall | None, until: float, router: CallRouter, again: bool
     ) -> Any:
         info = router.ref
-        if self._with_birth:
+        if self._with_instance_id:
             args = info.spec.birth, *args
         if event is not None:
             until = _before_ttl(info, until)

@@ -39,8 +39,8 @@ class Renewal(NamedTuple):
 
 
 @per_process_cache(maxsize=1024)
-def shared_lease_renewer(birth: str, kind: type) -> LeaseRenewer:
-    """Return the renewer shared by all primitives with the state class ``kind`` in the log with instance id ``birth``.
+def shared_lease_renewer(instance_id: str, kind: type) -> LeaseRenewer:
+    """Return the renewer shared by all primitives with the state class ``kind`` in the log with this instance id.
 
     Sharing keeps the number of threads low, because a pool may have thousands of locks.
     """

@@ -169,7 +169,11 @@ class LeasedPrimitive(Primitive):
 
     def _claim_permit(self, permit: Permit) -> Claim:
         return Claim(
-            self._actor, lambda _: self._call("release", permit.holder), itemgetter(0), repeatable=True, with_birth=True
+            self._actor,
+            lambda _: self._call("release", permit.holder),
+            itemgetter(0),
+            repeatable=True,
+            with_instance_id=True,
         )
 
     def _hold_permit(self, permit: Permit) -> None:

@@ -156,9 +156,11 @@ def marker_text(field: bytes) -> str:
 
 def record_strike(directory: Path, pid: int, marker: CallMarker, count: int, reason: str) -> None:
     """Publish a strike against the member that a marker names: that of the nested call, if one was running."""
-    origin, method, *inner = map(marker_text, (marker.origin, marker.method, marker.inner_origin, marker.inner_method))
-    blamed, blamed_method = inner if marker.inner else (origin, method)
-    call = origin, method, marker.seconds, marker.checksum
+    actor_id, method, *inner = map(
+        marker_text, (marker.origin, marker.method, marker.inner_origin, marker.inner_method)
+    )
+    blamed, blamed_method = inner if marker.inner else (actor_id, method)
+    call = actor_id, method, marker.seconds, marker.checksum
     why = f"{blamed_method.removeprefix(OUTBOX_PREFIX)} {reason}"
     add_strike(directory, f"strike-{pid}", ENCODE(Strike(blamed, call, count, why, marker.is_committed, reason)))
 

@@ -161,7 +161,7 @@ class ReplicaProtocol(Protocol):
             self._fail_upgrade,
             lambda memories: None,
             life=self.life,
-            room=type(self).capacity,
+            capacity=type(self).capacity,
             from_snapshot=self.machine.version == NO_STATE,
             new_sessions=partial(create_sessions, host=host),
         )

@@ -120,7 +120,9 @@ class StatusReporter:
         """Return the background jobs of a pool's members that are failing in this process."""
         machine = self._supervisor.incarnation.machine
         records = machine.records.copy() if isinstance(machine, Pool) else {}
-        failures = [failure for origin, record in records.items() for failure in local_failures(origin, record.name)]
+        failures = [
+            failure for actor_id, record in records.items() for failure in local_failures(actor_id, record.name)
+        ]
         withheld = [record.name for record in records.values() if record.outcomes] if self._supervisor.is_leader else []
         cause = "its stored calls could not be replayed here, so it refuses calls; `rayrdma ls` shows why"
         return failures + [Failure("restore", cause, os.getpid(), name) for name in withheld]

@@ -103,26 +103,30 @@ class SharedMarkers(ExecutionMarkers):
         self._marker[1] = phase == "start"
 
     def start_call(
-        self, origin: str, method: str, seconds: float, arguments: bytes = b"", is_committed: bool = False
+        self, actor_id: str, method: str, seconds: float, arguments: bytes = b"", is_committed: bool = False
     ) -> None:
         self._marker_count = number = self._marker_count + 1
         checksum, name, is_retry = crc32(arguments), method.encode(), False
         if seconds and not self._watches_gc:
             self._watch_gc()
         if self._calls_with_one_strike:
-            call = (origin, marker_text(name), seconds, checksum), is_committed
+            call = (actor_id, marker_text(name), seconds, checksum), is_committed
             self._running_call = call if call in self._calls_with_one_strike else None
             is_retry = self._running_call is not None and not is_committed
         _pack_marker(
-            self._marker, 0, False, False, number, seconds, checksum, origin.encode(), name, 0, b"", b"",
+            self._marker, 0, False, False, number, seconds, checksum, actor_id.encode(), name, 0, b"", b"",
             is_committed, is_retry,
         )  # fmt: skip
         self._marker[0] = True  # set the flag last, so that no other process trusts a half-written marker
 
-    def set_nested_call(self, origin: str = "", method: str = "") -> None:
+    def set_nested_call(self, actor_id: str = "", method: str = "") -> None:
         self._nested_count += 1
         NESTED_CALL_LAYOUT.pack_into(
-            self._marker, OUTER_CALL_LAYOUT.size, self._nested_count if origin else 0, origin.encode(), method.encode()
+            self._marker,
+            OUTER_CALL_LAYOUT.size,
+            self._nested_count if actor_id else 0,
+            actor_id.encode(),
+            method.encode(),
         )
 
     def end_call(self, has_completed: bool = True) -> None:
@@ -146,8 +150,8 @@ class SharedMarkers(ExecutionMarkers):
                         reap_if_dead(self._directory, pid, marker)
             for path, strike in read_strikes(self._directory):
                 strikes[strike.call, strike.is_committed][path] = strike
-        for origin in self._suspected_for_calls:
-            self.suspects.pop(origin, None)
+        for actor_id in self._suspected_for_calls:
+            self.suspects.pop(actor_id, None)
         self._calls_with_one_strike, self._fatal_calls, self._suspected_for_calls = {}, {}, set()
         for key, files in strikes.items():
             if (decisive := _decisive_strike([*files.values()])) is None:
@@ -175,23 +179,23 @@ class SharedMarkers(ExecutionMarkers):
     def fatal_call(self, method: str, arguments: bytes) -> str:
         if monotonic() > self._recheck_at:
             self.refresh_suspects()
-        method, _, origin = method.partition("@")
-        strike = self._fatal_calls.get((origin, marker_text(method.encode()), crc32(arguments)))
+        method, _, actor_id = method.partition("@")
+        strike = self._fatal_calls.get((actor_id, marker_text(method.encode()), crc32(arguments)))
         return "" if strike is None else strike.reason
 
-    def pardon(self, origin: str) -> None:
-        if origin in self._suspected_for_calls:
-            self._suspected_for_calls.remove(origin)
-            self._pardoned |= {call for call, strike in self._fatal_calls.items() if strike.origin == origin}
-            super().pardon(origin)
+    def pardon(self, actor_id: str) -> None:
+        if actor_id in self._suspected_for_calls:
+            self._suspected_for_calls.remove(actor_id)
+            self._pardoned |= {call for call, strike in self._fatal_calls.items() if strike.origin == actor_id}
+            super().pardon(actor_id)
 
-    def may_execute(self, origin: str) -> bool:
-        return origin not in self._unsafe
+    def may_execute(self, actor_id: str) -> bool:
+        return actor_id not in self._unsafe
 
-    def mark_suspect(self, origin: str, why: str) -> None:
-        super().mark_suspect(origin, why)
-        self._suspected_for_calls.discard(origin)
-        add_strike(self._directory, f"strike-{origin}", ENCODE(Strike(origin, (origin, "", 0.0, 0), 2, why)))
+    def mark_suspect(self, actor_id: str, why: str) -> None:
+        super().mark_suspect(actor_id, why)
+        self._suspected_for_calls.discard(actor_id)
+        add_strike(self._directory, f"strike-{actor_id}", ENCODE(Strike(actor_id, (actor_id, "", 0.0, 0), 2, why)))
 
 
 def _decisive_strike(strikes: list[Strike]) -> Strike | None:

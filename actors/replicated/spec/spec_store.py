@@ -27,7 +27,7 @@ CHUNK_BYTES = 1 << 23
 class SpecKey(NamedTuple):
     """The location of a large spec in Ray's key-value store: the actor's instance id and the number of chunks."""
 
-    birth: str
+    instance_id: str
     chunks: int
 
 
@@ -47,7 +47,7 @@ def load_spec(spec_or_key: ActorSpec | SpecKey) -> ActorSpec:
         return spec_or_key
     data = bytearray()
     for index in range(spec_or_key.chunks):
-        if (chunk := _internal_kv_get(_key(spec_or_key.birth, index), namespace=NAMESPACE)) is None:
+        if (chunk := _internal_kv_get(_key(spec_or_key.instance_id, index), namespace=NAMESPACE)) is None:
             raise ActorStopped
         data += chunk
     return pickle.loads(data)  # type: ignore[no-any-return]

@@ -82,7 +82,7 @@ class Replica:
         from_snapshot: whether the state machine has no state yet, and must first install a snapshot.
         life: the incarnation number. It is 0 at first. A process that returns without its state must pass a number
             higher than any process has used.
-        room: takes the state's current size, and returns the maximum size in bytes that this node's free memory allows.
+        capacity: takes the state's size, and returns the maximum size in bytes that this node's free memory allows.
             The limit in ``shape`` applies as well.
         new_sessions: creates the sessions that wrap the state machine. A pool needs its own subclass.
 
@@ -102,7 +102,7 @@ class Replica:
         diverged: DivergenceCallback,
         tell: Callable[[MemorySet], None],
         life: int = 0,
-        room: Callable[[int], int] = lambda size: UNLIMITED_BYTES,
+        capacity: Callable[[int], int] = lambda size: UNLIMITED_BYTES,
         from_snapshot: bool = False,
         new_sessions: SessionsFactory = Sessions,
     ) -> None:
@@ -115,7 +115,9 @@ class Replica:
         if from_snapshot:  # a replica without state needs a snapshot even on the first set
             first = MemorySet(-1, ())
         clock = clock if isinstance(clock, LogClock) else LogClock(clock, clock)
-        self.state = ReplicaState(process, machine, self.snapshots, shape, clock, diverged, first, room, new_sessions)
+        self.state = ReplicaState(
+            process, machine, self.snapshots, shape, clock, diverged, first, capacity, new_sessions
+        )
         sessions = self.state.sessions
         self.requests = RequestQueue(
             shape, sessions.is_alone, lambda each: sessions.cached_result(each) is not None, sessions.substitute

@@ -136,9 +136,9 @@ class Sessions:
     """A state machine together with its session table, which deduplicates and orders the commands.
 
     Args:
-        most: the maximum number of sessions. Opening one more expires the least recently used session.
-        room: the capacity of the result cache in bytes. Results of the least recently used sessions are evicted first.
-        tidy: the number of slots between evictions from the result cache.
+        max_sessions: the maximum number of sessions. Opening one more expires the least recently used session.
+        cache_bytes: the capacity of the result cache. Results of the least recently used sessions are evicted first.
+        eviction_slots: the number of slots between evictions from the result cache.
 
     Attributes:
         memories: the set of memories that will hold the next slot.
@@ -168,7 +168,9 @@ class Sessions:
     is_held: Callable[[Any], bool] | None = None
     """Returns whether the leader must make the sender of a request retry it later. None if that is never so."""
 
-    def __init__(self, machine: StateMachine, most: int, memories: MemorySet, room: int, tidy: int) -> None:
+    def __init__(
+        self, machine: StateMachine, max_sessions: int, memories: MemorySet, cache_bytes: int, eviction_slots: int
+    ) -> None:
         self.machine = machine
         self.memories = memories
         self.time = 0
@@ -179,9 +181,9 @@ class Sessions:
         self.size = self._measured_size = self._measurements = 0
         self.clock_ns, self.is_snapshot_due = 0, False
         self.unverified: dict[int, Sequence[str]] = {}
-        self._max_sessions = most
-        self._result_cache_bytes = room
-        self._eviction_interval_slots = tidy
+        self._max_sessions = max_sessions
+        self._result_cache_bytes = cache_bytes
+        self._eviction_interval_slots = eviction_slots
         self._open: dict[int, Session] = {}
 
     def batch_key(self, slot: int) -> bytes:

@@ -48,7 +48,9 @@ class Uncommitted(NamedTuple):
 class SessionsFactory(Protocol):
     """A constructor of `Sessions` or of a subclass, such as the one that a pool needs."""
 
-    def __call__(self, machine: StateMachine, most: int, memories: MemorySet, room: int, tidy: int) -> Sessions:
+    def __call__(
+        self, machine: StateMachine, max_sessions: int, memories: MemorySet, cache_bytes: int, eviction_slots: int
+    ) -> Sessions:
         """Return new sessions for a state machine. The parameters are those of `Sessions`."""
 
 
@@ -78,7 +80,7 @@ class ReplicaState:
         clock: LogClock,
         diverged: DivergenceCallback,
         memories: MemorySet,
-        room: Callable[[int], int],
+        capacity: Callable[[int], int],
         new_sessions: SessionsFactory,
     ) -> None:
         self.process = process
@@ -93,15 +95,15 @@ class ReplicaState:
             machine,
             shape.sessions,
             memories,
-            room=min(RESULT_CACHE_BYTES, shape.snapshot_bytes // 4),
-            tidy=max(1, shape.ring // 4),
+            cache_bytes=min(RESULT_CACHE_BYTES, shape.snapshot_bytes // 4),
+            eviction_slots=max(1, shape.ring // 4),
         )
         self.sessions.current_moment, self.sessions.current_time_ns = self.moment, clock.peek
         if self.sessions.size < shape.large_bytes:  # a large size is already known, and would be slow to measure
             self.sessions.measure()
         self.clock = clock
         self._diverged = diverged
-        self._memory_limit = room
+        self._memory_limit = capacity
         self._batches: deque[bytes] = deque(maxlen=shape.ring)  # the latest applied batches, for incremental snapshots
         self.limit = shape.limit
         self._next_limit_refresh_ns = 0  # the log time of the next check of free memory

@@ -109,8 +109,10 @@ class Auditor(Follower):
     audits_primitives = True
     """Whether a primitive gets an audit after `COMMANDS_PER_LARGE_AUDIT` commands, even outside transactions."""
 
-    def __init__(self, machine: Any, most: int, memories: MemorySet, room: int, tidy: int, host: Host) -> None:
-        super().__init__(machine, most, memories, room, tidy)
+    def __init__(
+        self, machine: Any, max_sessions: int, memories: MemorySet, cache_bytes: int, eviction_slots: int, host: Host
+    ) -> None:
+        super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots)
         self._host, self.key = host, host.key
         self.initial_state, self.copies_in_background = host.initial_state, host.fork is not None
         self._outcomes: list[Outcome | None] | None = None  # those of the batch that is being executed first

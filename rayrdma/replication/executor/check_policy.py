@@ -69,7 +69,7 @@ def _is_rising_key(info: MethodInfo, number: int, size: int, limit: int) -> bool
     return 8 * info.bytes_per_call < info.number and number <= size and size + number * info.bytes_per_call <= limit
 
 
-def require_room(result: bytes, size_before: int, size_after: int, limit: int) -> None:
+def require_capacity(result: bytes, size_before: int, size_after: int, limit: int) -> None:
     """Raise `Replaced` if a checked call has run out of memory, or has grown its state beyond the limit."""
     if raised_in(result, MemoryError):  # the call might succeed on a follower with more memory
         raise Replaced(REFUSE, pack((result,)))

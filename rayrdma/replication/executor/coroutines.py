@@ -53,9 +53,15 @@ class CoroutineExecutor(StandAloneExecutor):
     machine: CoroutineMachine
 
     def __init__(
-        self, machine: CoroutineMachine, most: int, memories: MemorySet, room: int, tidy: int, host: Host
+        self,
+        machine: CoroutineMachine,
+        max_sessions: int,
+        memories: MemorySet,
+        cache_bytes: int,
+        eviction_slots: int,
+        host: Host,
     ) -> None:
-        super().__init__(machine, most, memories, room, tidy, host)
+        super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots, host)
         self._finished: tuple[object, int] = None, 0  # the scheduler and its counter at the last call of `touched`
         self._ticks = 0
         self._on_new_state()

@@ -87,8 +87,10 @@ class Executor(Auditor):
     planner: Planner | None = None
     """The planner of the current term, if the actor has an event loop."""
 
-    def __init__(self, machine: Any, most: int, memories: MemorySet, room: int, tidy: int, host: Host) -> None:
-        super().__init__(machine, most, memories, room, tidy, host)
+    def __init__(
+        self, machine: Any, max_sessions: int, memories: MemorySet, cache_bytes: int, eviction_slots: int, host: Host
+    ) -> None:
+        super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots, host)
         self._limit = UNLIMITED_BYTES
         self._logs_large_states: set[str] = set()  # method names, without an actor id
         self._replacements: dict[int, Replaced] = {}  # by position in that batch

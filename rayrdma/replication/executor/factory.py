@@ -18,16 +18,16 @@ NO_HOST = Host()
 
 
 def create_sessions(
-    machine: Any, most: int, memories: MemorySet, room: int, tidy: int, host: Host = NO_HOST
+    machine: Any, max_sessions: int, memories: MemorySet, cache_bytes: int, eviction_slots: int, host: Host = NO_HOST
 ) -> Executor:
     """Return new sessions for a pool or for an `ActorMachine`. The other parameters are those of `Sessions`."""
     if isinstance(machine, Pool):
-        return PoolExecutor(machine, most, memories, room, tidy, host)
+        return PoolExecutor(machine, max_sessions, memories, cache_bytes, eviction_slots, host)
     if (fork := host.fork) is not None:
         machine.fork = lambda function, size: fork(function, BACKGROUND_TIMEOUT_S + size / BACKGROUND_BYTES_PER_S)
     if isinstance(machine, CoroutineMachine):
-        return CoroutineExecutor(machine, most, memories, room, tidy, host)
-    executor = StandAloneExecutor(machine, most, memories, room, tidy, host)
+        return CoroutineExecutor(machine, max_sessions, memories, cache_bytes, eviction_slots, host)
+    executor = StandAloneExecutor(machine, max_sessions, memories, cache_bytes, eviction_slots, host)
     if isinstance(machine, AtomicMachine):
         machine.clock = host.clock
         machine.has_unfit_methods = lambda: bool(executor.findings)

@@ -59,8 +59,10 @@ class Follower(Sessions, ABC):
         unchecked_errors: by call name, the first error of each method that raised in a batch without outcomes.
     """
 
-    def __init__(self, machine: Any, most: int, memories: MemorySet, room: int, tidy: int) -> None:
-        super().__init__(machine, most, memories, room, tidy)
+    def __init__(
+        self, machine: Any, max_sessions: int, memories: MemorySet, cache_bytes: int, eviction_slots: int
+    ) -> None:
+        super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots)
         self.verifier = Verifier()
         self.findings: dict[str, str] = {}
         self.unchecked_errors: dict[str, str] = {}

@@ -59,10 +59,10 @@ class MemberChecks:
         # The records of the members that the running command has reached, from before it; None if it is not checked.
         self._saved: dict[str, MemberRecord] | None = None
 
-    def must_stop_growing(self, origin: str, size: int, limit: int, arguments: bytes = b"") -> bool:
+    def must_stop_growing(self, actor_id: str, size: int, limit: int, arguments: bytes = b"") -> bool:
         """Request a member's move if it is too large. Return whether the call has to wait for that move."""
         if _must_move(size, limit):
-            self._pool.outgrown.add(origin)
+            self._pool.outgrown.add(actor_id)
         return is_oversized(size, limit, arguments)
 
     def check_create(self, full: StateTooLarge | None, data: bytes, given: bytes) -> None:
@@ -117,7 +117,7 @@ class MemberChecks:
         return member
 
     def savepoint(
-        self, info: MethodInfo, origin: str, command: Call, by_state: bool, full: StateTooLarge | None, limit: int
+        self, info: MethodInfo, actor_id: str, command: Call, by_state: bool, full: StateTooLarge | None, limit: int
     ) -> Savepoint | None:
         """Return a savepoint if a call is to be checked.
 
@@ -127,14 +127,14 @@ class MemberChecks:
         """
         pool = self._pool
         self._saved = None
-        record = pool.records[origin]
+        record = pool.records[actor_id]
         if not (record.watched or full or may_import(command[1])):
             return None
         # A transaction is checked when it commits. Outbox bookkeeping runs no user code, and a full member needs it to
         # drain its outbox. An upgrade converts a copy.
         if info.method in (TRANSACTION, OUTBOX_PREFIX, UPGRADE):
             return None
-        member = pool.loaded.get(origin) or pool.load_member(origin)
+        member = pool.loaded.get(actor_id) or pool.load_member(actor_id)
         assert member is not None
         info.count_call()
         decision = _decide(info, member, command)
@@ -156,7 +156,7 @@ class MemberChecks:
     ) -> Savepoint:
         pool = self._pool
         record = member.record
-        origin = record.origin
+        actor_id = record.origin
         _, arguments, moment = command
         saved: dict[str, MemberRecord] = {}
         self._saved = saved
@@ -165,24 +165,24 @@ class MemberChecks:
         def check(result: bytes) -> None:
             nonlocal member
             # The pool may have evicted this member as idle and reloaded it for the call, so use the current instance.
-            member = pool.loaded.get(origin, member)
+            member = pool.loaded.get(actor_id, member)
             self._saved = None
             try:
                 self._check_copy(info, member, check_class)
-                self._check_size(member, saved[origin], result, full, limit)
+                self._check_size(member, saved[actor_id], result, full, limit)
             except Replaced:
                 info.calls = 0  # so that the next call is checked too
                 for each in saved.values():
                     pool.replace_record(each)
                 raise
-            check_policy.record_check(info, command, result, record.size - saved[origin].size, member.cost)
+            check_policy.record_check(info, command, result, record.size - saved[actor_id].size, member.cost)
 
         def trial(expected: StateDigester) -> bool:
-            before = saved[origin]
+            before = saved[actor_id]
             if len(saved) > 1 or before.since or pool.participants or member.has_called_others:
                 return True  # a copy cannot call other members, so only followers can check this command
             # Besides the call itself, a trial loads and digests a copy of the state.
-            pool.markers.start_call(origin, f"the trial of {info.method}", pool.deadline(record) + EXECUTE_TIMEOUT_S)
+            pool.markers.start_call(actor_id, f"the trial of {info.method}", pool.deadline(record) + EXECUTE_TIMEOUT_S)
             try:
                 value = load_state(before.state, member.use_modules())
                 copy = copy_for_trial(member, value, before.mail, record.atomic)
@@ -214,7 +214,7 @@ class MemberChecks:
     ) -> None:
         """Raise `Replaced` if a call has run out of memory, or has made its member too large."""
         pool, record = self._pool, member.record
-        check_policy.require_room(result, before.size, record.size, record.state_bytes)
+        check_policy.require_capacity(result, before.size, record.size, record.state_bytes)
         if full is not None and record.size > before.size:
             raise refusal(full)
         # A call with an outside effect is kept, rather than repeated after the move.

@@ -2,7 +2,6 @@
 
 `pool_machine` describes how calls address members, and `MemberRecord` the flags ``watched`` and ``social``. Instead of
 a call, the leader may log a *refusal*, which returns an error, or a *move*, which makes the member a stand-alone actor.
-``origin`` is a member's actor id.
 """
 
 from __future__ import annotations
@@ -78,8 +77,10 @@ class PoolExecutor(Executor):
 
     audits_primitives = False
 
-    def __init__(self, pool: Pool, most: int, memories: MemorySet, room: int, tidy: int, host: Host) -> None:
-        super().__init__(pool, most, memories, room, tidy, host)
+    def __init__(
+        self, pool: Pool, max_sessions: int, memories: MemorySet, cache_bytes: int, eviction_slots: int, host: Host
+    ) -> None:
+        super().__init__(pool, max_sessions, memories, cache_bytes, eviction_slots, host)
         self._pool, self._checks = pool, MemberChecks(pool)
         self._methods: dict[tuple[str, str], MethodInfo] = {}  # by class key and method
         self._limit = 0  # until the first batch brings the real limit, assume that there is no memory for a move
@@ -90,14 +91,14 @@ class PoolExecutor(Executor):
         pool.in_background = self._fork
         pool.commands[DIVERT_SESSION] = partial(replay_diversion, pool)
 
-    def _forget_member(self, origin: str) -> None:
-        self.verifier.reset((origin,))
-        self._unchecked.discard(origin)
-        self._slow_to_digest.discard(origin)
-        if self._is_digesting(origin):
+    def _forget_member(self, actor_id: str) -> None:
+        self.verifier.reset((actor_id,))
+        self._unchecked.discard(actor_id)
+        self._slow_to_digest.discard(actor_id)
+        if self._is_digesting(actor_id):
             self._deferred_digest = None
         for table in self._unaudited, self._probation, self._repaired_at:
-            table.pop(origin, None)
+            table.pop(actor_id, None)
 
     def begin_term(self) -> None:
         super().begin_term()
@@ -134,14 +135,14 @@ class PoolExecutor(Executor):
     # Access to the members
 
     def describe(self, method: str, arguments: bytes) -> tuple[MethodInfo, Actors] | None:
-        called, addressed, origin = method.rpartition("@")
+        called, addressed, actor_id = method.rpartition("@")
         if addressed:
-            record = self._pool.records.get(origin)
+            record = self._pool.records.get(actor_id)
             # A member that has diverged cannot finish its move until its state is accepted.
-            is_accepted = called == ACCEPT_STATE and origin in self.verifier.differences
+            is_accepted = called == ACCEPT_STATE and actor_id in self.verifier.differences
             if record is None or (record.leaves and not is_accepted):
                 return None
-            return self._methods.get((record.key, called)) or self._method_info(record, called), (origin,)
+            return self._methods.get((record.key, called)) or self._method_info(record, called), (actor_id,)
         if method != TRANSACTION:
             return None
         calls = [(record, name) for record, name, _ in self._transaction_calls(arguments)]
@@ -153,7 +154,7 @@ class PoolExecutor(Executor):
 
     def _transaction_calls(self, arguments: bytes) -> list[tuple[MemberRecord, str, bytes]]:
         calls = (
-            (self._pool.records.get(origin), method, packed) for _, origin, method, packed in load(arguments)[0][0]
+            (self._pool.records.get(actor_id), method, packed) for _, actor_id, method, packed in load(arguments)[0][0]
         )
         return [(record, method, packed) for record, method, packed in calls if record and not record.leaves]
 
@@ -167,7 +168,7 @@ class PoolExecutor(Executor):
         return info
 
     def call_label(self, info: MethodInfo, actors: Actors) -> str:
-        records = [self._pool.records[origin] for origin in actors[:3] if origin in self._pool.records]
+        records = [self._pool.records[actor_id] for actor_id in actors[:3] if actor_id in self._pool.records]
         if info.method != TRANSACTION:
             return f"{call_name(records[0].kind, info.method)} of {records[0].name!r}"
         return f"the transaction with {', '.join(info.names[:3])} of {', '.join(repr(each.name) for each in records)}"
@@ -253,8 +254,8 @@ class PoolExecutor(Executor):
 
     def sent_digest(self, actors: Actors) -> int:
         total = 0
-        for origin in actors:
-            if (member := self._pool.loaded.get(origin)) is not None:
+        for actor_id in actors:
+            if (member := self._pool.loaded.get(actor_id)) is not None:
                 total = (31 * total + member.outbox.digest()) % (1 << 63)
         return total
 
@@ -276,23 +277,28 @@ class PoolExecutor(Executor):
             self._on_upgraded(method.rpartition("@")[2])
         return result
 
-    def _on_upgraded(self, origin: str) -> None:
+    def _on_upgraded(self, actor_id: str) -> None:
         self._methods.clear()  # members that keep the old version lose its findings too, and so need new trials
-        for record in self._records((origin,)):
+        for record in self._records((actor_id,)):
             self.forget_findings(call_name(record.kind, ""))
 
     # First execution
 
     def substitute(self, command: Command) -> Command | None:
         """Replace an oversized call as `admit` would, but before its arguments have passed through the pool's log."""
-        pool, arguments, origin = self._pool, command.arguments, command.method.rpartition("@")[2]
-        record = pool.records.get(origin)
-        if record is None or record.leaves or origin in self.verifier.differences or origin in pool.markers.suspects:
+        pool, arguments, actor_id = self._pool, command.arguments, command.method.rpartition("@")[2]
+        record = pool.records.get(actor_id)
+        if (
+            record is None
+            or record.leaves
+            or actor_id in self.verifier.differences
+            or actor_id in pool.markers.suspects
+        ):
             return None
         if record.ttl and pool.is_expired(record, self.current_moment()):
             return None
         must_wait = is_oversized(record.size + len(arguments), self._limit, arguments)
-        return replaced(command, START_MOVE, pack((origin, TOO_LARGE_REASON))) if must_wait else None
+        return replaced(command, START_MOVE, pack((actor_id, TOO_LARGE_REASON))) if must_wait else None
 
     def admit(self, call: tuple[MethodInfo, Actors] | None, command: Call) -> bool:
         method, arguments, moment = command
@@ -352,8 +358,8 @@ class PoolExecutor(Executor):
         if command[0].startswith(UPGRADE):
             if error_in(result):  # nothing has changed, and the same upgrade might succeed on another replica
                 raise Replaced(REFUSE, pack((result,)))
-            self._on_upgraded(origin := command[0].rpartition("@")[2])
-            self._unaudited[origin] = 1
+            self._on_upgraded(actor_id := command[0].rpartition("@")[2])
+            self._unaudited[actor_id] = 1
         return result
 
     def _accept_state(self, actors: Actors, has_changed: bool = False) -> tuple[bytes, Outcome | None]:
@@ -368,22 +374,22 @@ class PoolExecutor(Executor):
         record.trouble = ""  # a move that has failed because of the difference can succeed now
         return super()._accept_state(actors, has_changed)
 
-    def before_nested_call(self, origin: str, method: str, is_read: bool) -> None:
+    def before_nested_call(self, actor_id: str, method: str, is_read: bool) -> None:
         """Raise an error if the leader must not let the running command or read reach a member."""
         pool = self._pool
-        if is_read and self.verifier.differences and (error := self.divergence_error((origin,))):
+        if is_read and self.verifier.differences and (error := self.divergence_error((actor_id,))):
             raise error
-        if not is_read and origin not in pool.transaction:
-            self._forget_calls(pool.loaded.get(origin), pool.pack)  # a commit pickles the member anyway
-        if self._outcomes is None or (record := pool.records.get(origin)) is None or record.leaves:
+        if not is_read and actor_id not in pool.transaction:
+            self._forget_calls(pool.loaded.get(actor_id), pool.pack)  # a commit pickles the member anyway
+        if self._outcomes is None or (record := pool.records.get(actor_id)) is None or record.leaves:
             return
         needed_state, self._needs_state = self._needs_state, True  # followers cannot foresee the errors below
         if pool.markers.suspects and pool.suspicion(record):
             raise not_in_pool_error(record.name)
-        if self.verifier.differences and (error := self.divergence_error((origin,))):
+        if self.verifier.differences and (error := self.divergence_error((actor_id,))):
             raise error
         try:
-            member = pool.load_member(origin)
+            member = pool.load_member(actor_id)
         except CodeUnavailable as unavailable:
             raise EnvironmentProblem(f"the transaction was not executed, because {unavailable}") from None
         assert member is not None
@@ -407,10 +413,10 @@ class PoolExecutor(Executor):
 
     def read(self, method: str, arguments: bytes) -> bytes:
         pool = self._pool
-        called, _, origin = method.rpartition("@")
+        called, _, actor_id = method.rpartition("@")
         if self.verifier.differences and called != CLASS_VERSION and (error := self._read_error(method, arguments)):
             return pack_exception(error)
-        record = pool.records.get(origin)
+        record = pool.records.get(actor_id)
         if record is None and method == GET_MAINTENANCE:
             return pool.pending_maintenance(self.current_moment())
         if record is None or not record.watched:
@@ -434,8 +440,8 @@ class PoolExecutor(Executor):
         return result
 
     def _read_error(self, method: str, arguments: bytes) -> Exception | None:
-        origin = load(arguments)[0][0] if method == EXPORT_MEMBER else method.rpartition("@")[2]
-        return self.divergence_error((origin,))
+        actor_id = load(arguments)[0][0] if method == EXPORT_MEMBER else method.rpartition("@")[2]
+        return self.divergence_error((actor_id,))
 
     def reads_anywhere(self, method: str) -> bool:
         # Only the leader serves reads that run user code, so that a read that hangs cannot block every replica.
@@ -446,10 +452,10 @@ class PoolExecutor(Executor):
         touched, self._pool.touched = self._pool.touched, set()
 
         def may_differ(method: str) -> bool:
-            origin = method.rpartition("@")[2]
-            if touched is None or origin in touched:
+            actor_id = method.rpartition("@")[2]
+            if touched is None or actor_id in touched:
                 return True
-            record = self._pool.records.get(origin)
+            record = self._pool.records.get(actor_id)
             return record is not None and record.social  # its reads may depend on other members that have changed
 
         return may_differ

@@ -96,8 +96,16 @@ class StandAloneExecutor(Executor):
 
     machine: ActorMachine
 
-    def __init__(self, machine: ActorMachine, most: int, memories: MemorySet, room: int, tidy: int, host: Host) -> None:
-        super().__init__(machine, most, memories, room, tidy, host)
+    def __init__(
+        self,
+        machine: ActorMachine,
+        max_sessions: int,
+        memories: MemorySet,
+        cache_bytes: int,
+        eviction_slots: int,
+        host: Host,
+    ) -> None:
+        super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots, host)
         self._markers, self.may_verify = host.markers or ExecutionMarkers(), host.verify
         self.size = len(host.initial_state)
         self._methods: dict[str, tuple[MethodInfo, Actors]] = {}
@@ -350,7 +358,7 @@ class StandAloneExecutor(Executor):
                 after = self._save()
             except UsageError as error:
                 raise refusal(not_executed(type(self.machine.value), method, error)) from None
-            check_policy.require_room(result, before.size, after.size, limit)
+            check_policy.require_capacity(result, before.size, after.size, limit)
             if info.is_declared and after.size >= MAX_LOGGED_STATE_BYTES:
                 raise refusal(too_large_for_state(info))
         except Replaced:

@@ -1,6 +1,6 @@
 """The interface through which a replica records whose code it is running, for the processes that outlive it.
 
-``origin`` is a member's actor id. A *suspect* is a member that is due to be moved out of the pool, for example because
+A *suspect* is a member that is due to be moved out of the pool, for example because
 its code has hung a process. Rule N1 is defined in `rayrdma.replication.pools.pool_machine`.
 """
 
@@ -22,16 +22,16 @@ class ExecutionMarkers:
         self.has_strikes = False
 
     def start_call(
-        self, origin: str, method: str, seconds: float, arguments: bytes = b"", is_committed: bool = False
+        self, actor_id: str, method: str, seconds: float, arguments: bytes = b"", is_committed: bool = False
     ) -> None:
         """Record that a method starts. If it runs for longer than ``seconds``, unless 0, this process may be killed.
 
         Args:
-            origin: the member's actor id; empty for a stand-alone actor.
+            actor_id: the member's actor id; empty for a stand-alone actor.
             is_committed: whether the call is replayed from the log, as opposed to a first execution or a read.
         """
 
-    def set_nested_call(self, origin: str = "", method: str = "") -> None:
+    def set_nested_call(self, actor_id: str = "", method: str = "") -> None:
         """Record that the running method calls another member's method. Empty arguments record that call's return."""
 
     def end_call(self, has_completed: bool = True) -> None:
@@ -47,14 +47,14 @@ class ExecutionMarkers:
         """
         return ""
 
-    def pardon(self, origin: str) -> None:
+    def pardon(self, actor_id: str) -> None:
         """Keep a member in the pool if it is a suspect only because of fatal calls. Those calls stay fatal."""
-        self.suspects.pop(origin, None)
+        self.suspects.pop(actor_id, None)
 
-    def may_execute(self, origin: str) -> bool:
+    def may_execute(self, actor_id: str) -> bool:
         """Return whether this process may still execute a member's committed commands."""
-        return origin not in self.suspects
+        return actor_id not in self.suspects
 
-    def mark_suspect(self, origin: str, why: str) -> None:
+    def mark_suspect(self, actor_id: str, why: str) -> None:
         """Mark a member as a suspect, with a reason, so that this or any later leader moves it out of the pool."""
-        self.suspects[origin] = why
+        self.suspects[actor_id] = why

@@ -1,6 +1,6 @@
 """Executes the commands, transactions and reads of a pool's members, under the watchdog if they may run user code.
 
-``origin`` is a member's actor id. `member_table` defines records and suspects, and `pool_machine` the pool's rules.
+`member_table` defines records and suspects, and `pool_machine` the pool's rules.
 """
 
 from __future__ import annotations
@@ -152,14 +152,14 @@ class MemberCalls(MemberTable):
             reason = f"{method.removeprefix(OUTBOX_PREFIX)} takes {took_ns / 1e9:.2f} s"
             self.markers.mark_suspect(member.record.origin, reason)
 
-    def read_member(self, origin: str, called: str, arguments: bytes, dry_run: bool) -> bytes:
+    def read_member(self, actor_id: str, called: str, arguments: bytes, dry_run: bool) -> bytes:
         """Execute a read on a member, and return the packed result or exception.
 
         Args:
             called: the name of the read-only method.
             dry_run: whether to check first, on a copy, that the method does not change the state.
         """
-        record = self.records.get(origin)
+        record = self.records.get(actor_id)
         if record is None or record.leaves or (self.markers.suspects and self.suspicion(record)):
             return pack_exception(NotHere())
         pooled = self.classes[record.key]
@@ -168,11 +168,11 @@ class MemberCalls(MemberTable):
         if len(self.loaded) > MAX_LOADED_MEMBERS:
             self._maintain_next_member(0)
         if not (record.watched or may_import(arguments)):
-            return (self.loaded.get(origin) or self._load_member(record)).call(called, arguments, READ_MOMENT)
+            return (self.loaded.get(actor_id) or self._load_member(record)).call(called, arguments, READ_MOMENT)
         if not (pooled.ready_made or pooled.methods.get(called)):
             return pack_exception(NoLongerReadOnly(called))
         try:
-            member = self.loaded.get(origin) or self._load_member(record)
+            member = self.loaded.get(actor_id) or self._load_member(record)
             self.mark_call(record, called, arguments)
             member.use_modules()
             if dry_run and not pooled.ready_made and (refusal := member.try_read(called, arguments)):

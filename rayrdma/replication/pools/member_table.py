@@ -1,7 +1,7 @@
 """One replica's table of a pool's members. It loads, pickles and unloads them.
 
-Every member has a serialized *record*, and is *loaded* while its Python instance is also in memory. ``origin`` is a
-member's actor id. A *suspect* is a member whose code has hung or killed a process, or is otherwise due to be moved out
+Every member has a serialized *record*, and is *loaded* while its Python instance is also in memory.
+A *suspect* is a member whose code has hung or killed a process, or is otherwise due to be moved out
 of the pool. The pool's claims and rules are in `pool_machine`.
 """
 
@@ -98,7 +98,7 @@ class MemberTable(MemberGroup):
         super().__init__(load, signalled, notes, clock)
         self.may_pickle = True
         self.in_background: Callable[[Callable[[], Sequence[Piece]]], BackgroundCall | None] = lambda function: None
-        self.on_removed: Callable[[str], None] = lambda origin: None
+        self.on_removed: Callable[[str], None] = lambda actor_id: None
         self._marked: tuple[MemberRecord, str, bytes] | None = None  # the call that the execution marker names
         self.outbox_changes = 0
         self.replace_members([], {})
@@ -150,23 +150,23 @@ class MemberTable(MemberGroup):
         if not self._class_refcounts[key]:
             del self._class_refcounts[key], self.classes[key]
 
-    def remove(self, origin: str) -> None:
+    def remove(self, actor_id: str) -> None:
         """Remove a member and everything that is kept for it."""
-        record = self.records.pop(origin)
+        record = self.records.pop(actor_id)
         del self._ids_by_name[record.name]
         self._release_class(record.key)
         self.size -= record.size
-        self.outgrown.discard(origin)
-        self._unload(origin)
-        self.on_removed(origin)
+        self.outgrown.discard(actor_id)
+        self._unload(actor_id)
+        self.on_removed(actor_id)
 
-    def _unload(self, origin: str) -> None:
-        self._touch(origin)
-        self._index_outbox(origin, None)
-        if origin in self.loaded:
-            self.loaded[origin].history.pending = None  # this ends its fork
+    def _unload(self, actor_id: str) -> None:
+        self._touch(actor_id)
+        self._index_outbox(actor_id, None)
+        if actor_id in self.loaded:
+            self.loaded[actor_id].history.pending = None  # this ends its fork
         for table in self.loaded, self._seen_outbox_changes, self._replay_differences:
-            table.pop(origin, None)
+            table.pop(actor_id, None)
 
     def replace_record(self, record: MemberRecord) -> None:
         """Replace a member's record with an earlier one or with the leader's, and discard its loaded instance.
@@ -174,13 +174,13 @@ class MemberTable(MemberGroup):
         Raises:
             CodeUnavailable: this replica lacks the member or its class, because it has diverged.
         """
-        origin = record.origin
-        if (old := self.records.get(origin)) is None or old.key != record.key:
+        actor_id = record.origin
+        if (old := self.records.get(actor_id)) is None or old.key != record.key:
             raise CodeUnavailable(f"this replica of the pool has diverged in the class or existence of {record.name!r}")
-        self._unload(origin)
-        self.records[origin], self.size = record, self.size + record.size - old.size
+        self._unload(actor_id)
+        self.records[actor_id], self.size = record, self.size + record.size - old.size
         if record.mail and not record.leaves:
-            self._index_outbox(origin, Outbox(record.mail))
+            self._index_outbox(actor_id, Outbox(record.mail))
             self.outbox_changes += 1
 
     def deadline(self, record: MemberRecord, method: str = "") -> float:
@@ -239,19 +239,19 @@ class MemberTable(MemberGroup):
             self._seen_outbox_changes[record.origin] = outbox.change_count
             self._index_outbox(record.origin, outbox)
 
-    def _touch(self, origin: str) -> None:
+    def _touch(self, actor_id: str) -> None:
         if self.touched is not None:
-            self.touched.add(origin)
+            self.touched.add(actor_id)
             if len(self.touched) > MAX_TRACKED_CHANGES:  # nothing is resetting the set, so stop it from growing
                 self.touched = None
 
-    def _index_outbox(self, origin: str, outbox: Outbox | None) -> None:
+    def _index_outbox(self, actor_id: str, outbox: Outbox | None) -> None:
         if outbox is not None and (outbox.pending_count or outbox.failed):
-            self.outboxes[origin] = outbox
-        elif self.outboxes.pop(origin, None) is None:
+            self.outboxes[actor_id] = outbox
+        elif self.outboxes.pop(actor_id, None) is None:
             return
         if (changed := self._changed_outboxes) is not None:
-            changed[origin] = None
+            changed[actor_id] = None
             if len(changed) > MAX_TRACKED_CHANGES + len(self.records):  # nothing is taking them, so stop tracking
                 self._changed_outboxes = None
 
@@ -260,11 +260,11 @@ class MemberTable(MemberGroup):
         changed, self._changed_outboxes = self._changed_outboxes, {}
         return changed
 
-    def load_member(self, origin: str) -> Member | None:
-        record = self.records.get(origin)
+    def load_member(self, actor_id: str) -> Member | None:
+        record = self.records.get(actor_id)
         if record is None or record.leaves:
             return None
-        if (member := self.loaded.get(origin)) is not None:
+        if (member := self.loaded.get(actor_id)) is not None:
             return member
         try:
             return self._load_member(record)
@@ -274,13 +274,13 @@ class MemberTable(MemberGroup):
                 self.mark_call(*self._marked)
 
     def _load_member(self, record: MemberRecord) -> Member:
-        origin, pooled = record.origin, self.classes[record.key]
-        if origin in self._replay_differences:
-            raise ReplayDiffers(record.name, self._replay_differences[origin])
+        actor_id, pooled = record.origin, self.classes[record.key]
+        if actor_id in self._replay_differences:
+            raise ReplayDiffers(record.name, self._replay_differences[actor_id])
         if record.watched:
-            self.markers.start_call(origin, "the loading of its state", LOAD_MEMBER_TIMEOUT_S)
+            self.markers.start_call(actor_id, "the loading of its state", LOAD_MEMBER_TIMEOUT_S)
         # When verifying deferred commands, start from the record's outbox, so that a failed replay changes nothing.
-        outbox = None if record.outcomes else self.outboxes.get(origin)
+        outbox = None if record.outcomes else self.outboxes.get(actor_id)
         member = Member(self, record, pooled, outbox or Outbox(record.mail))
         if any(member.try_arguments(method, arguments) for method, arguments, _ in record.deferred):
             raise CodeUnavailable(f"the pool cannot load the arguments of earlier calls to {record.name!r}")
@@ -289,15 +289,15 @@ class MemberTable(MemberGroup):
             if deferred:
                 run_deferred(member)
         except ReplayDiffers as error:
-            self._replay_differences[origin] = error.reason
+            self._replay_differences[actor_id] = error.reason
             raise
         finally:
             self.transaction = transaction
         member.unsaved_bytes += deferred
         self.outbox_changes += deferred
-        self.loaded[origin] = member
-        self._index_outbox(origin, member.outbox)
-        self._maintenance_queue[origin] = None
+        self.loaded[actor_id] = member
+        self._index_outbox(actor_id, member.outbox)
+        self._maintenance_queue[actor_id] = None
         return member
 
     def accept_replay(self, record: MemberRecord) -> None:
@@ -313,8 +313,8 @@ class MemberTable(MemberGroup):
         Raises:
             UsageError: the state cannot be pickled, and ``must_pickle`` is set.
         """
-        origin, is_watched = member.record.origin, member.record.watched
-        if is_watched and not must_pickle and (origin in self.markers.suspects or not self.may_pickle):
+        actor_id, is_watched = member.record.origin, member.record.watched
+        if is_watched and not must_pickle and (actor_id in self.markers.suspects or not self.may_pickle):
             return member.save_without_pickling()
         try:
             with self.pickling(member) if is_watched else nullcontext():
@@ -374,17 +374,17 @@ class MemberTable(MemberGroup):
         """Maintain the next loaded member in turn: pickle it if calls have piled up, and unload it if it is idle."""
         if not self._maintenance_queue:
             return
-        if (member := self.loaded.get(origin := self._maintenance_queue.popitem(last=False)[0])) is None:
+        if (member := self.loaded.get(actor_id := self._maintenance_queue.popitem(last=False)[0])) is None:
             return
         idle = time > member.record.used + UNLOAD_AFTER_IDLE_NS or len(self.loaded) > MAX_LOADED_MEMBERS
         is_busy = not (idle or member.rolls_back) and 0 <= time - member.record.used < BUSY_MEMBER_NS
         if member.unsaved_bytes and (idle or member.history.weight > member.cost) and not is_busy:
             self.pack_soon(member)
         if idle and not member.unsaved_bytes:
-            del self.loaded[origin]
-            self._seen_outbox_changes.pop(origin, None)
+            del self.loaded[actor_id]
+            self._seen_outbox_changes.pop(actor_id, None)
         else:
-            self._maintenance_queue[origin] = None
+            self._maintenance_queue[actor_id] = None
 
     def is_expired(self, record: MemberRecord, moment: Moment) -> bool:
         """Return whether a member's ttl has expired. Pending messages, held leases and deferred calls keep it alive."""

@@ -3,7 +3,7 @@
 A member's *record* holds a pickle of its state, and the calls that it has executed since then are kept too. That is
 enough to roll back a transaction, and to snapshot the pool even if one member holds a value that cannot be pickled.
 
-``origin`` is a member's actor id. The rules N1 to N3 are defined in `rayrdma.replication.pools.pool_machine`.
+The rules N1 to N3 are defined in `rayrdma.replication.pools.pool_machine`.
 """
 
 from __future__ import annotations
@@ -201,7 +201,7 @@ class Member(ExecutionUnit):
         finally:
             self.running = False
 
-    def call_pool_member(self, name: str, origin: str, method: str, arguments: bytes) -> bytes:
+    def call_pool_member(self, name: str, actor_id: str, method: str, arguments: bytes) -> bytes:
         """Call another member from a method of this one. Unless the call is a read, both join one transaction."""
         self.has_called_others = True
         if self.moment is not READ_MOMENT:
@@ -212,7 +212,7 @@ class Member(ExecutionUnit):
                 raise not_in_pool_error(name)
             self.group.transaction.setdefault(self.record.origin, self)
         try:
-            return self.group.run(name, origin, method, arguments, self.moment)
+            return self.group.run(name, actor_id, method, arguments, self.moment)
         finally:
             self.use_modules()
 
@@ -232,7 +232,7 @@ class Member(ExecutionUnit):
 class TransactionGuard(Protocol):
     """The checks of a pool's leader. An error that one of them raises aborts the transaction."""
 
-    def before_nested_call(self, origin: str, method: str, is_read: bool) -> None:
+    def before_nested_call(self, actor_id: str, method: str, is_read: bool) -> None:
         """Check a member that the running command or read is about to reach."""
 
     def before_commit(self, member: Member, state: bytes) -> None:
@@ -275,7 +275,7 @@ class MemberGroup(ABC):
         self._calls_started = 0  # the number of nested calls started so far
 
     @abstractmethod
-    def load_member(self, origin: str) -> Member | None:
+    def load_member(self, actor_id: str) -> Member | None:
         """Return the member with this actor id, loading it if necessary; None if it cannot take calls in this pool."""
 
     @property
@@ -293,20 +293,20 @@ class MemberGroup(ABC):
         member.record.used = time
         member.record.changes += 1
 
-    def run(self, name: str, origin: str, method: str, arguments: bytes, moment: Moment) -> bytes:
+    def run(self, name: str, actor_id: str, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Call a member's method within the current transaction or read, and return its packed result."""
-        if origin in self.tickets:  # this call could overtake a rejected one of the same thread
+        if actor_id in self.tickets:  # this call could overtake a rejected one of the same thread
             raise not_in_pool_error(name)
         try:
             if self.guard is not None:
-                self.guard.before_nested_call(origin, method, moment is READ_MOMENT)
+                self.guard.before_nested_call(actor_id, method, moment is READ_MOMENT)
         except Exception as error:
             self._abort_error = error if self.transaction else None
             raise
         try:
             # Replicas may know different suspects, so a command must ignore them or the replicas would diverge. A read
             # changes nothing, so it may safely avoid a suspect.
-            member = None if moment is READ_MOMENT and origin in self.markers.suspects else self.load_member(origin)
+            member = None if moment is READ_MOMENT and actor_id in self.markers.suspects else self.load_member(actor_id)
             if member is None:
                 raise not_in_pool_error(name)
             if member.running:
@@ -315,15 +315,15 @@ class MemberGroup(ABC):
                     "actor itself, or rayrdma.send from another one"
                 )
             if moment is not READ_MOMENT:
-                self.transaction.setdefault(origin, member)
-                moment = replace(moment, seed=moment.seed + (1 + [*self.transaction].index(origin) << 80))
+                self.transaction.setdefault(actor_id, member)
+                moment = replace(moment, seed=moment.seed + (1 + [*self.transaction].index(actor_id) << 80))
             elif not member.pooled.methods.get(method):
                 raise UsageError(
                     f"a read-only method cannot call {method}, which may change {name!r}; remove @rayrdma.read from "
                     "the calling method"
                 )
             elif member.record.ttl:
-                self.recently_read.add(origin)
+                self.recently_read.add(actor_id)
             return self._run(member, method, arguments, moment)
         except CodeUnavailable as error:
             self._abort_error = error if self.transaction else None

@@ -1,7 +1,7 @@
 """A *pool*: one state machine, and so one log, whose state is many actors, its *members*.
 
 Commands create, call and stop members. Each member has its own class and outbox, and all share the pool's processes,
-sessions and storage. A call to a member has a method name such as ``add@origin``, where ``origin`` is the member's
+sessions and storage. A call to a member has a method name such as ``add@id``, where ``id`` is the member's
 actor id. A method name without ``@`` addresses the pool itself. A member that is too large, too slow or harmful is
 *moved* out, and becomes a stand-alone actor. The *pool controller* performs moves and removes expired members.
 
@@ -166,12 +166,12 @@ class Pool(MemberCalls):
 
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Execute a command of the pool or of a member, and return its packed result or exception."""
-        called, addressed, origin = method.rpartition("@")
+        called, addressed, actor_id = method.rpartition("@")
         if not addressed:
             return self._dispatch(self.commands, method, arguments, moment)
-        record = self.records.get(origin)
+        record = self.records.get(actor_id)
         if record is None or record.leaves:
-            return pack_exception(self.reject_call(origin))
+            return pack_exception(self.reject_call(actor_id))
         return self.call_member(record, called, arguments, moment)
 
     def read(self, method: str, arguments: bytes, dry_run: bool) -> bytes:
@@ -180,9 +180,9 @@ class Pool(MemberCalls):
         Args:
             dry_run: whether to check first, on a copy, that a member's method does not change its state.
         """
-        called, addressed, origin = method.rpartition("@")
+        called, addressed, actor_id = method.rpartition("@")
         if addressed:
-            return self.read_member(origin, called, arguments, dry_run)
+            return self.read_member(actor_id, called, arguments, dry_run)
         return self._dispatch(self._reads, method, arguments)
 
     def _dispatch(self, methods: dict[str, Callable[..., Any]], method: str, arguments: bytes, *first: Any) -> bytes:
@@ -214,72 +214,72 @@ class Pool(MemberCalls):
             self._no_expiry_before_ns = min(self._no_expiry_before_ns, record.used + (record.ttl or math.inf) * 1e9)
         return ENCODE(self.facts(self.records[self._ids_by_name[record.name]]))
 
-    def _stop(self, moment: Moment, origin: str) -> None:
+    def _stop(self, moment: Moment, actor_id: str) -> None:
         """Remove a member.
 
         Raise `NotHere` if it is unknown, or is being moved and the move has not failed. The client must then stop it at
         its new location.
         """
-        record = self.records.get(origin)
+        record = self.records.get(actor_id)
         if record is None or (record.leaves and not record.trouble):
             raise NotHere
-        self.remove(origin)
-        self.tickets.pop(origin, None)
+        self.remove(actor_id)
+        self.tickets.pop(actor_id, None)
 
-    def _expire(self, moment: Moment, origin: str) -> None:
+    def _expire(self, moment: Moment, actor_id: str) -> None:
         """Remove a member and raise `NotHere`. The leader proposes this in place of a call after the ttl expired."""
-        if origin in self.records and not self.records[origin].leaves:
-            self.remove(origin)
-        raise self.reject_call(origin)
+        if actor_id in self.records and not self.records[actor_id].leaves:
+            self.remove(actor_id)
+        raise self.reject_call(actor_id)
 
-    def _locate(self, moment: Moment, origin: str) -> bool | str | bytes:
+    def _locate(self, moment: Moment, actor_id: str) -> bool | str | bytes:
         """Return where a member is, and renew its ttl.
 
         Returns:
             True if it is in the pool, and False if it no longer exists. While it is being moved, a string: the move's
             last error, or empty. After the move, bytes: the pickled reference to the stand-alone actor.
         """
-        if (record := self.records.get(origin)) is None:
-            return origin in self.moved and self.moved[origin].home
+        if (record := self.records.get(actor_id)) is None:
+            return actor_id in self.moved and self.moved[actor_id].home
         record.used = moment.time_ns
-        self.recently_read.discard(origin)
-        return record.trouble if origin in self.tickets else True
+        self.recently_read.discard(actor_id)
+        return record.trouble if actor_id in self.tickets else True
 
-    def _start_move(self, moment: Moment, origin: str, why: str) -> None:
+    def _start_move(self, moment: Moment, actor_id: str, why: str) -> None:
         """Stop a member from taking calls in the pool (N2), and raise `NotHere`.
 
         The leader proposes this command in place of a client's call, so the exception is that call's result.
         """
-        if (record := self.records.get(origin)) is not None and not record.leaves:
+        if (record := self.records.get(actor_id)) is not None and not record.leaves:
             self.freeze(record, why)
-            self.tickets.setdefault(origin, {})
-        raise self.reject_call(origin)
+            self.tickets.setdefault(actor_id, {})
+        raise self.reject_call(actor_id)
 
-    def reject_call(self, origin: str) -> NotHere:
+    def reject_call(self, actor_id: str) -> NotHere:
         """Return the error for a command to a member that is leaving or gone, with the session's next ticket."""
-        if (tickets := self.tickets.get(origin)) is None:
+        if (tickets := self.tickets.get(actor_id)) is None:
             return NotHere()
         tickets[self.caller] = tickets.pop(self.caller, 0) + 1
         if len(tickets) > MAX_TICKET_SESSIONS:
             del tickets[next(iter(tickets))]
         return NotHere(tickets[self.caller])
 
-    def _finish_move(self, moment: Moment, origin: str, home: bytes) -> bool:
+    def _finish_move(self, moment: Moment, actor_id: str, home: bytes) -> bool:
         """Record that a member is now a stand-alone actor. Return False if the member was stopped meanwhile.
 
         Args:
             home: the pickled reference to the stand-alone actor.
         """
-        if (record := self.records.get(origin)) is not None:
-            self.moved[origin] = Departure(record.name, record.leaves, home)
-            self.remove(origin)
-        return origin in self.moved
+        if (record := self.records.get(actor_id)) is not None:
+            self.moved[actor_id] = Departure(record.name, record.leaves, home)
+            self.remove(actor_id)
+        return actor_id in self.moved
 
-    def _report_move_error(self, moment: Moment, origin: str, error: str) -> None:
+    def _report_move_error(self, moment: Moment, actor_id: str, error: str) -> None:
         """Record the error that has kept a member from being moved out so far, for its callers to see."""
         # A member that is not frozen yet has no waiting callers, and the error must not reach those of a later attempt.
-        if origin in self.records and origin in self.tickets:
-            self.records[origin].trouble = error
+        if actor_id in self.records and actor_id in self.tickets:
+            self.records[actor_id].trouble = error
 
     def _remove_expired(self, moment: Moment, expired: list[str], ended: list[str]) -> int:
         """Remove expired members, unless they have been called since, and return how many were removed.
@@ -292,9 +292,9 @@ class Pool(MemberCalls):
         for record in filter(None, map(self.records.get, expired)):
             if not record.leaves and record.ttl * 1e9 <= moment.service_ns(record.used):
                 self.remove(record.origin)
-        for origin in ended:
-            if self.moved.pop(origin, None) is not None:
-                del self.tickets[origin]
+        for actor_id in ended:
+            if self.moved.pop(actor_id, None) is not None:
+                del self.tickets[actor_id]
         return before - len(self.records)
 
     def _close(self, moment: Moment) -> bool:
@@ -322,13 +322,13 @@ class Pool(MemberCalls):
         """Return the encoded `MemberFacts` of up to ``limit`` members."""
         return ENCODE([*map(self.facts, islice(self.records.values(), limit))])
 
-    def _export(self, origin: str, with_state: bool = True) -> bytes | None:
+    def _export(self, actor_id: str, with_state: bool = True) -> bytes | None:
         """Return a member's up-to-date record and its class, encoded for a move; None if there is no such member."""
-        if (record := self.records.get(origin)) is None:
+        if (record := self.records.get(actor_id)) is None:
             return None
         if not with_state:
             record = msgspec.structs.replace(record, state=b"", mail=b"", since=b"", deferred=(), outcomes=b"")
-        elif (member := self.loaded.get(origin)) is not None:
+        elif (member := self.loaded.get(actor_id)) is not None:
             self.pack(member)
         return ENCODE((record, self.classes[record.key]))
 
@@ -346,9 +346,11 @@ class Pool(MemberCalls):
                 *islice((record.origin for record in due if self.is_expired(record, moment)), MAX_EXPIRED_PER_COMMAND)
             ]
         self.recently_read &= self.records.keys()
-        needs_command = [origin for origin in (*self.markers.suspects, *self.recently_read) if origin in self.records]
-        leaving = [origin for origin in self.tickets if origin in self.records]
-        moved = {origin: departure.name for origin, departure in self.moved.items()}
+        needs_command = [
+            actor_id for actor_id in (*self.markers.suspects, *self.recently_read) if actor_id in self.records
+        ]
+        leaving = [actor_id for actor_id in self.tickets if actor_id in self.records]
+        moved = {actor_id: departure.name for actor_id, departure in self.moved.items()}
         needs_command, seconds = sorted({*needs_command} - {*leaving}), (self._no_expiry_before_ns - time) / 1e9
         outgrown = tuple(sorted(self.outgrown - {*leaving}))
         return ENCODE(Chores(len(self.records), expired, needs_command, leaving, moved, seconds, outgrown))

@@ -186,14 +186,14 @@ class ActorMachine:
             if moment is not READ_MOMENT:
                 self._record_cached_properties()
 
-    def call_pool_member(self, name: str, origin: str, method: str, arguments: bytes) -> bytes:
+    def call_pool_member(self, name: str, actor_id: str, method: str, arguments: bytes) -> bytes:
         """Raise UsageError, because only pooled actors can call other actors from inside a method.
 
         Args:
             name: the called actor's full name.
-            origin: the called actor's id if it is pooled, and otherwise empty.
+            actor_id: the called actor's id if it is pooled, and otherwise empty.
         """
-        if origin:
+        if actor_id:
             raise UsageError(
                 f"this {type(self.value).__name__} cannot call the pooled actor {name!r}, because it was created "
                 "without pool= or has been moved out of its pool (see status()); use rayrdma.send(other.method, ...)"

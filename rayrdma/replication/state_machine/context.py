@@ -42,7 +42,7 @@ class MethodContext(Protocol):
     generator: Random | None
     seeded_at: Moment | None
 
-    def call_pool_member(self, name: str, origin: str, method: str, arguments: bytes) -> bytes:
+    def call_pool_member(self, name: str, actor_id: str, method: str, arguments: bytes) -> bytes:
         """Call another actor of the same pool, given its full name and actor id, and return the packed result."""
 
 
@@ -131,19 +131,19 @@ def in_released_command() -> bool:
     return context is not None and context.moment is not READ_MOMENT and not context.moment.key
 
 
-def call_within_pool(name: str, origin: str, method: str, arguments: bytes) -> bytes:
+def call_within_pool(name: str, actor_id: str, method: str, arguments: bytes) -> bytes:
     """Call another actor from the running replicated method, and return the packed result.
 
     Both actors must be in the same pool (``pool=``), so that they share one log.
 
     Args:
         name: the called actor's full name.
-        origin: the called actor's id; empty if it is a stand-alone actor.
+        actor_id: the called actor's id; empty if it is a stand-alone actor.
 
     Raises:
         UsageError: the two actors are not in the same pool.
     """
-    return _CONTEXT.get().call_pool_member(name, origin, method, arguments)
+    return _CONTEXT.get().call_pool_member(name, actor_id, method, arguments)
 
 
 def forbid_call_in_method(what: str = "replicated actors") -> None:

@@ -366,7 +366,7 @@ def test_a_replica_that_is_cut_off_does_not_expire_an_actor_in_use():
 
 
 def new_sessions():
-    return Sessions(ActorMachine(OneLease()), 9, MemorySet(0, (0,)), room=1000, tidy=1000)
+    return Sessions(ActorMachine(OneLease()), 9, MemorySet(0, (0,)), cache_bytes=1000, eviction_slots=1000)
 
 
 def test_expire_does_nothing_if_a_request_was_decided_after_the_leader_checked():

@@ -51,7 +51,7 @@ class Slots:
 
     def __init__(self, most: int = 9) -> None:
         self.machine = Adding()
-        self.sessions = Sessions(self.machine, most, MemorySet(0, (0,)), room=100, tidy=4)
+        self.sessions = Sessions(self.machine, most, MemorySet(0, (0,)), cache_bytes=100, eviction_slots=4)
         self.slot = 0
 
     def __call__(self, *requests: Request) -> list[Any]:

@@ -125,7 +125,7 @@ class ActorRef:
         gateways = self.gateways
         dialer = remote_dialer(self.name, self.spec.birth, gateways.query("shares"), gateways.known_gateways)
         dialer.source = gateways.position
-        return SessionPool(self.name, dialer, birth=self.spec.birth)
+        return SessionPool(self.name, dialer, instance_id=self.spec.birth)
 
     @property
     def gateways(self) -> GatewaySelector:

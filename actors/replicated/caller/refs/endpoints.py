@@ -22,7 +22,7 @@ def local_session_pool(name: str, instance_id: str, directory_name: str) -> Sess
     if (callers := _session_pools.pop(directory_name, None)) is None:
         close_sessions_of_stopped_actors()
         callers = SessionPool(
-            name, RelocatingDialer(LogDirectory(directory_name), name, instance_id), birth=instance_id
+            name, RelocatingDialer(LogDirectory(directory_name), name, instance_id), instance_id=instance_id
         )
     callers = _session_pools.setdefault(directory_name, callers)
     for oldest in list(_session_pools)[:-MAX_CACHED_SESSION_POOLS]:

@@ -39,13 +39,15 @@ class SessionPool:
         name: the actor's full name, under which its manager is registered in Ray.
         dialer: chooses replicas and connects to them.
         replica: the actor's replica in this process, or None if there is none.
-        birth: the instance id of the actor's log, which changes when the actor is restored or leaves its pool of
+        instance_id: identifies the actor's log, which changes when the actor is restored or leaves its pool of
             actors. All session pools with the same id settle each other's abandoned commands.
     """
 
-    def __init__(self, name: str, dialer: Dialer, replica: InProcessReplica | None = None, birth: str = "") -> None:
+    def __init__(
+        self, name: str, dialer: Dialer, replica: InProcessReplica | None = None, instance_id: str = ""
+    ) -> None:
         self._name, self._dialer = name, dialer
-        self._abandoned = abandoned_commands(birth)
+        self._abandoned = abandoned_commands(instance_id)
         self.forked()
         self.replica = replica
         forks.register(self)

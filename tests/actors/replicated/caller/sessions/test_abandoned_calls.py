@@ -35,7 +35,7 @@ def handle_of(double: LogDouble, birth: str) -> Any:
         reads=READS, is_read_only=READS.get, skips_log=READS.get, pack=pack_checked_arguments, storage=None
     )
     spec.origin, spec.returns, spec.is_property = birth, (), lambda name: False
-    callers = SessionPool("journal", double, birth=birth)
+    callers = SessionPool("journal", double, instance_id=birth)
     ref = SimpleNamespace(name="journal", method_suffix="", async_calls_in_flight=0, spec=spec, callers=callers)
     return Handle(ref)
 
