@@ -120,7 +120,9 @@ class CallRouter:
             deadline = None if timeout is None else monotonic() + timeout
             args, kwargs = fetch_arguments(args, kwargs, deadline)
             timeout = seconds_until(deadline)
-        router, failed, first_ref = self, None, self.ref
+        router = self
+        failed = None
+        first_ref = self.ref
         if sender.channels and not stale:
             timeout = self.wait_for_remote_calls(timeout)
         while True:
@@ -133,7 +135,8 @@ class CallRouter:
             try:
                 return router.call_once(method, args, kwargs, timeout, stale, ref is failed)
             except RECOVERABLE_ERRORS as error:
-                router, failed = router.recover(ref, error, repeatable or spec.is_read_only(method), timeout), ref
+                router = router.recover(ref, error, repeatable or spec.is_read_only(method), timeout)
+                failed = ref
 
     def call_once(
         self,
@@ -151,7 +154,8 @@ class CallRouter:
                 pool's leader could not load the actor, and only a command loads it or raises the reason.
         """
         ref = self.ref
-        callers, spec = ref.callers, ref.spec
+        callers = ref.callers
+        spec = ref.spec
         deadline = None if timeout is None else monotonic() + timeout
         try:
             reads = (stale or spec.skips_log(method)) and not logged

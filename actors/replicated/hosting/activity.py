@@ -29,7 +29,8 @@ class ActivityMonitor:
 
     def is_active(self) -> bool:
         """Poll the change counter, and return whether it has changed within the last `ACTIVITY_WINDOW_S` seconds."""
-        previous, self._last_value = self._last_value, self._read_counter()
+        previous = self._last_value
+        self._last_value = self._read_counter()
         if previous is None or previous != self._last_value:
             self._last_change_at = monotonic()
         return monotonic() < self._last_change_at + ACTIVITY_WINDOW_S

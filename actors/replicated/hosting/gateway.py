@@ -74,7 +74,10 @@ class Gateway:
     """
 
     def __init__(self, name: str, spec: ActorSpec, log_directory: LogDirectory, directory: Directory) -> None:
-        self._name, self._spec, self._log_directory, self._directory = name, spec, log_directory, directory
+        self._name = name
+        self._spec = spec
+        self._log_directory = log_directory
+        self._directory = directory
         self._replica: LocalReplica | None = None
         # Successive replicas share the modules, because cloudpickle reuses a class that it has loaded with them.
         self._modules = BundleImporter()
@@ -146,7 +149,8 @@ class Gateway:
         if not log_directory.segments.single_node:
             return log_directory.segments.shares
         if self._server is None:  # a single-node actor starts its TCP server only for its first remote caller
-            secret, endpoint = secrets.token_hex(16), f"tcp://{ray.util.get_node_ip_address()}:*"
+            secret = secrets.token_hex(16)
+            endpoint = f"tcp://{ray.util.get_node_ip_address()}:*"
             self._server = TcpServer(
                 endpoint,
                 lambda process: secret,

@@ -250,7 +250,9 @@ class ActorManager(Gateway):
 
     def _create_memories(self) -> None:
         """Create the log's memories, on this node or on several. After a restart, find the existing ones."""
-        name, spec, log_directory = self._name, self._spec, self._log_directory
+        name = self._name
+        spec = self._spec
+        log_directory = self._log_directory
         self._placement = (
             MemoryPlacement(name, spec, not self._restarted, self._jobs.creating) if spec.has_memory_actors else None
         )
@@ -277,7 +279,8 @@ class ActorManager(Gateway):
     def _start_own_replica(self) -> None:
         """Start the manager's replica as the preferred leader, if it is missing and this node hosts the log."""
         with self._replica_lock:
-            log_directory, spec = self._log_directory, self._spec
+            log_directory = self._log_directory
+            spec = self._spec
             if (
                 self._replica is None
                 and not self._exclusion_reason

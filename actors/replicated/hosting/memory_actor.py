@@ -68,7 +68,8 @@ class HeartbeatService(MemoryService):
         response = super().carry_out(request)
         if request.kind != READ_REGION or not isinstance(response, tuple):
             return response
-        executing, report = self._find_executing(), msgspec.Raw(ENCODE(EXECUTING))
+        executing = self._find_executing()
+        report = msgspec.Raw(ENCODE(EXECUTING))
         return tuple(report if process in executing else count for process, count in enumerate(response))
 
 
@@ -93,7 +94,8 @@ class LogMemoryHost:
         pool: str,
         stand_alone: str = "",
     ) -> None:
-        self._log_directory, self._runs_calls = LogDirectory(name), bool(pool or stand_alone)
+        self._log_directory = LogDirectory(name)
+        self._runs_calls = bool(pool or stand_alone)
         send_strike = partial(_broadcast_strike, stand_alone)
         self._forwarder = StrikeForwarder(self._log_directory.path, send_strike, name) if stand_alone else None
         self._start_error: MajorityLost | SharedMemoryFull | None = None
@@ -116,12 +118,15 @@ class LogMemoryHost:
         log_directory.create(shape, processes, owner_pid=raylet())
         self._extra_regions = extra_regions
         self._regions = [*shape.regions(processes), *extra_regions]
-        self._log_regions, self._heartbeat_regions = as_bytes(self._regions), as_bytes([heartbeat_region(processes)])
+        self._log_regions = as_bytes(self._regions)
+        self._heartbeat_regions = as_bytes([heartbeat_region(processes)])
         address_file = log_directory.path / "address"
         if has_address := address_file.exists():
             endpoint, key, secret = address_file.read_text().split("|")
         else:
-            endpoint, key, secret = f"tcp://{ray.util.get_node_ip_address()}:*", new_key(), secrets.token_hex(16)
+            endpoint = f"tcp://{ray.util.get_node_ip_address()}:*"
+            key = new_key()
+            secret = secrets.token_hex(16)
         report = partial(background_failures.update, name)
         self._server = TcpServer(
             endpoint, lambda process: secret, self._serve, log_directory.membership.live_socket_path, key, report
@@ -185,7 +190,8 @@ class LogMemoryHost:
         if self._forwarder is not None:
             self._forwarder.check_soon()
         with contextlib.suppress(OSError):  # the directory is being removed
-            path, membership = self._log_directory.path, self._log_directory.reload().membership
+            path = self._log_directory.path
+            membership = self._log_directory.reload().membership
             return [process for process in membership.registered() if is_executing(path, membership.pid(process))]
         return []
 

@@ -90,7 +90,8 @@ def choose_nodes(memories: int, machines: int | None, needs: Needs = ANY) -> tup
 
 def _without_gpus_first(nodes: Iterable[str]) -> Iterator[str]:
     """Yield the nodes, those with GPUs last. The autoscaler cannot remove a node while an actor has a part there."""
-    with_gpus, postponed = nodes_with_gpus(), []
+    with_gpus = nodes_with_gpus()
+    postponed = []
     for node in nodes:
         if node in with_gpus:
             postponed.append(node)
@@ -114,7 +115,9 @@ class MemoryPlacement:
     def __init__(
         self, name: str, spec: ActorSpec, is_new: bool, creating: Callable[[], contextlib.AbstractContextManager[None]]
     ) -> None:
-        self._name, self._spec, self._creating = name, spec, creating
+        self._name = name
+        self._spec = spec
+        self._creating = creating
         # Whether a move may be unfinished, or may have left old memories or Ray actors behind.
         self._needs_cleanup = True
         self._has_device_problem = False
@@ -175,7 +178,8 @@ class MemoryPlacement:
             kept: the current shares whose nodes stay. They keep their memory actors and process ids.
             new_nodes: the ids of the nodes to add.
         """
-        spec, used_ids = self._spec, [share.ids for share in kept]
+        spec = self._spec
+        used_ids = [share.ids for share in kept]
         bounds = [position * spec.processes // len(spec.machines) for position in range(len(spec.machines) + 1)]
         free = [ids for ids in pairwise(bounds) if ids not in used_ids]
         # A node that returns gets its old host number, and so its gateways, which callers may still be using.
@@ -217,7 +221,8 @@ class MemoryPlacement:
 
     def _must_leave_verbs(self, shares: Sequence[MachineShare]) -> bool:
         """Return whether the log should fall back to TCP, because a device was down in this round and the last."""
-        had_problem, self._has_device_problem = self._has_device_problem, False
+        had_problem = self._has_device_problem
+        self._has_device_problem = False
         if self._spec.transport == AUTO and shares[0].verbs_server:
             calls = [self._memory_actor(share.host, share.machine).device_problem.remote() for share in shares]
             with contextlib.suppress(RayActorError, ActorUnschedulableError):
@@ -237,7 +242,8 @@ class MemoryPlacement:
     def _memory_actor(self, host: int, node: str) -> Any:
         """Return the memory actor with this host number, and create it on the given node if it does not exist."""
         spec = self._spec
-        directory_name, pool = spec.shared_memory_name(self._name, node), self._name * spec.is_pool
+        directory_name = spec.shared_memory_name(self._name, node)
+        pool = self._name * spec.is_pool
         stand_alone = self._name if spec.replicas and not spec.is_pool else ""
         actor = ObjectMemoryActor.options(name=f"{self._name}/memory-{host}", **pinned_actor_options(node))
         with self._creating():
@@ -316,7 +322,8 @@ class MemoryPlacement:
         node records the first such proposal for that set and accepts no other. If the move is interrupted, the next
         call, even in a restarted manager, reads the proposal back from the nodes and finishes the same move.
         """
-        alive, spec = self._live_shares(self.shares), self._spec
+        alive = self._live_shares(self.shares)
+        spec = self._spec
         kept, new_nodes = self._plan(alive, draining())
         first = self.memories.memories[-1] + 1
         unfinished = (
@@ -368,7 +375,8 @@ class MemoryPlacement:
             time.sleep(SNAPSHOT_POLL_INTERVAL_S)
         # A majority of the new memories has a snapshot, so a replica can start without the old memories.
         self._call_memory_actors(shares, "settle", memories)
-        self.memories, self.shares = memories, shares
+        self.memories = memories
+        self.shares = shares
         if new_nodes:
             background_failures.resolve(spec.origin, MOVE_JOB)
         self._stop_vacated_actors()
@@ -410,7 +418,8 @@ class MemoryPlacement:
 
     def _actors(self, role: str, without: MachineShares) -> list[tuple[int, Any]]:
         """Return the host number and handle of each "replica" or "memory" Ray actor that is not in these shares."""
-        per_node, hosts = self._spec.replicas if role == "replica" else 1, {share.host for share in without}
+        per_node = self._spec.replicas if role == "replica" else 1
+        hosts = {share.host for share in without}
         found = actors_of(self._name, rf"/{role}-\d+")
         numbered = [(int(name.rpartition("-")[2]) // per_node, actor) for name, actor in found.items()]
         return [(host, actor) for host, actor in numbered if host not in hosts]
@@ -421,7 +430,8 @@ class MemoryPlacement:
         Those on an emptied node stay, because stopping a gateway would fail the calls that it has received. The node of
         one that does not respond is unknown, and therefore empty.
         """
-        staying, leaving = {}, draining()
+        staying = {}
+        leaving = draining()
         for host, actor in self._actors("replica", without=self.shares):
             try:
                 if (node := ray.get(actor.node.remote(), timeout=MEMORY_CHECK_TIMEOUT_S)) not in leaving:
@@ -435,7 +445,8 @@ class MemoryPlacement:
 
     def _stop_vacated_actors(self) -> None:
         """Stop the Ray actors on the nodes that the log has left, so that Ray can shut down a draining node."""
-        memories, staying = [actor for _, actor in self._actors("memory", self.shares)], self._staying_gateways()
+        memories = [actor for _, actor in self._actors("memory", self.shares)]
+        staying = self._staying_gateways()
         replicas = [actor for host, actor in self._actors("replica", self.shares) if host not in staying]
         if calls := [host.vacate.remote(self.shares, self.memories) for host in memories]:
             ray.wait(calls, num_returns=len(calls), timeout=SHUTDOWN_TIMEOUT_S)

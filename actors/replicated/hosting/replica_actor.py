@@ -104,7 +104,8 @@ class ReplicaHost(Gateway):
     def hold(self, wanted: bool) -> None:
         """Start hosting a replica if ``wanted`` is true. Otherwise remove the replica and act only as a gateway."""
         with self._replica_lock:
-            replica, self._wanted = self._replica, wanted
+            replica = self._replica
+            self._wanted = wanted
             if replica is not None and not wanted:
                 self._replica = None
                 replica.leave()

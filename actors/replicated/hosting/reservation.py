@@ -53,7 +53,8 @@ def nodes_with_free_resources(spec: ActorSpec) -> tuple[str, ...]:
     """
     if not spec.ray.resources:
         return spec.machines
-    count, deadline = len(spec.machines), monotonic() + FREE_RESOURCES_TIMEOUT_S
+    count = len(spec.machines)
+    deadline = monotonic() + FREE_RESOURCES_TIMEOUT_S
     replicas_per_node = math.ceil(spec.replicas / count)
     on_each = {name: amount * replicas_per_node for name, amount in spec.ray.resources.items() if name != "CPU"}
     on_first = spec.ray.resources | on_each

@@ -35,7 +35,9 @@ class SpreadPlanner:
     """
 
     def __init__(self, name: str, spec: ActorSpec) -> None:
-        self._name, self._spec, self.is_possible = name, spec, True
+        self._name = name
+        self._spec = spec
+        self.is_possible = True
 
     def plan(self) -> tuple[str, ...]:
         """Return the actor's future nodes, with this one first; empty if it stays for now.
@@ -43,7 +45,8 @@ class SpreadPlanner:
         Raises:
             EnvironmentProblem: this node has more replicas than it could keep.
         """
-        spec, here = self._spec, this_node_id()
+        spec = self._spec
+        here = this_node_id()
         if not self.is_possible or here in draining():
             return ()
         if len(nodes := choose_nodes(spec.memories, None, spec.needs)) == 1:

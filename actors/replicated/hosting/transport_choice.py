@@ -34,7 +34,8 @@ def choose_transport(wanted: str, memory_actors: Mapping[str, Any], memories: in
     """
     if wanted == TCP:
         return Choice({}, 'the actor has transport="tcp"')
-    nodes, actors = list(memory_actors), list(memory_actors.values())
+    nodes = list(memory_actors)
+    actors = list(memory_actors.values())
     started = ray.get([actor.start_verbs.remote(wanted == VERBS) for actor in actors])
     for node, (_, problem) in zip(nodes, started, strict=True):
         if problem:

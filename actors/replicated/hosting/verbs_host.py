@@ -39,7 +39,9 @@ class VerbsHost:
     """
 
     def __init__(self, log_directory: LogDirectory, regions: Sequence[Region], n: int) -> None:
-        self._directory, self._regions, self._n = log_directory, regions, n
+        self._directory = log_directory
+        self._regions = regions
+        self._n = n
         self._address_file = log_directory.path / "agent"
         self._server: VerbsServer | None = None
         if self._address_file.exists():  # Ray has restarted this process, and replicas use its old address
@@ -68,7 +70,8 @@ class VerbsHost:
         if self._server is None:
             from rayrdma.transports.sockets import new_key
 
-            key, secret = new_key(), secrets.token_hex(16)
+            key = new_key()
+            secret = secrets.token_hex(16)
             endpoint = self._serve(f"tcp://{ray.util.get_node_ip_address()}:*", key, secret)
             draft = self._address_file.with_suffix(".new")
             draft.write_text(f"{endpoint}|{key}|{secret}")

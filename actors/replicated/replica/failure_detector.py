@@ -29,7 +29,8 @@ MULTI_NODE_MAX_MISSED_HEARTBEATS = 5
 
 def heartbeat_board(log_dir: LogDirectory, process: int, memories: MemoryConnections) -> MemoryBoard:
     """Return the board on which a replica shows its heartbeats, and reads those of the others."""
-    segments, connections = log_dir.segments, memories.open_heartbeats()
+    segments = log_dir.segments
+    connections = memories.open_heartbeats()
     if segments.single_node:
         return MemoryBoard(process, connections)
     ids = [range(*log_dir.locate_memory(memory).ids) for memory in segments.active_set.memories]

@@ -107,7 +107,8 @@ class Incarnation:
         machine: ActorMachine | None = None,
     ) -> None:
         self._loaded_machines = [] if machine is None else [machine]
-        self.running, self._on_diverged_leader = True, on_diverged_leader
+        self.running = True
+        self._on_diverged_leader = on_diverged_leader
         self.error: Exception | None = None
         with contextlib.ExitStack() as self._resources:
             self._resources.callback(os.close, replica_id.lock)
@@ -126,11 +127,14 @@ class Incarnation:
     ) -> None:
         on_close = self._resources.callback
         segments = log_dir.segments
-        id, n, shape = replica_id.process, segments.max_processes, segments.shape
+        id = replica_id.process
+        n = segments.max_processes
+        shape = segments.shape
         if not segments.single_node and id not in log_dir.reload().membership.ids:
             raise EnvironmentProblem(f"process id {id} no longer belongs to this node, because the actor has spread")
         regions = [*shape.regions(n), *spec.regions]
-        local, uses_verbs = segments.local(segments.active_set.memories), segments.transport == VERBS
+        local = segments.local(segments.active_set.memories)
+        uses_verbs = segments.transport == VERBS
         local_segments = [] if uses_verbs else [segments.attach(memory, id) for memory in local]
         direct_segments = local_segments if segments.single_node else []
         fans: dict[str, Any] = (
@@ -146,7 +150,8 @@ class Incarnation:
         elif local:
             log = next(region for region in regions if region.name == LOG)
             self._count_local_changes = (self._single_node_log or ShmFan(local_segments, log, id, 0)).changes
-        self._on_leader_change, self._closed = on_leader_change, False
+        self._on_leader_change = on_leader_change
+        self._closed = False
         self._changes_at_last_wait = 0  # the log's change counter at the end of the last `wait_for_work`
         # The log's change counter when this replica was last fully caught up.
         self._changes_when_caught_up: int | None = 0
@@ -180,7 +185,8 @@ class Incarnation:
             locked_copies=len(local) * uses_verbs,
             snapshot_bytes=partial(stored_bytes, log_dir.path, snapshot_regions) if local_segments else None,
         )
-        signer, markers = Signer(id), SharedMarkers(log_dir.path)
+        signer = Signer(id)
+        markers = SharedMarkers(log_dir.path)
         self.clock = log_clock(log_dir.path, spec.origin)
         if isinstance(board, MultiNodeBoard):
             self.clock.is_reachable = partial(getattr, board, "was_reachable")
@@ -205,7 +211,8 @@ class Incarnation:
             trace=False,
             pause=MAX_FOLLOWER_POLL_S if segments.single_node else MULTI_NODE_FOLLOWER_POLL_S,
         )
-        self.process.wal_writer, self.process.memory_connections = self.wal_writer, memories
+        self.process.wal_writer = self.wal_writer
+        self.process.memory_connections = memories
         self.process.begin(None)
         self._protocol = cast(ReplicaProtocol, self.process.protocol)
         if self.wal_writer is not None:
@@ -274,7 +281,8 @@ class Incarnation:
         Returns:
             True if there was a request and the client of the last one is waiting for a response.
         """
-        server, last = self._protocol.server, None
+        server = self._protocol.server
+        last = None
         for _ in range(MAX_MESSAGES_PER_STEP):
             if (message := self.socket.take()) is None:
                 break
@@ -284,7 +292,8 @@ class Incarnation:
                 continue
             if last is not None:
                 server.handle_request(last[0], last[1], True)
-            is_first, last = last is None, (message[0], request)
+            is_first = last is None
+            last = (message[0], request)
             # A lone blocking caller sends nothing more, so do not delay its response with another poll.
             command = request.request
             if is_first and type(command) is Command and command.done_below == command.number and self.socket.is_quiet:
@@ -302,7 +311,8 @@ class Incarnation:
         Returns:
             Whether the log's local memories have been written to since the previous call.
         """
-        deadline, seen = monotonic() + seconds, self._changes_at_last_wait
+        deadline = monotonic() + seconds
+        seen = self._changes_at_last_wait
         while (remaining_s := deadline - monotonic()) > 0:
             self.clock.alive()
             if self.socket.is_ready(min(remaining_s, LOG_CHANGE_POLL_S)) or self._count_local_changes() != seen:
@@ -339,5 +349,6 @@ class Incarnation:
 
     def close(self) -> None:
         """Stop the incarnation's threads, close its connections, and release its process id."""
-        self.running, self._closed = False, True
+        self.running = False
+        self._closed = True
         self._resources.close()

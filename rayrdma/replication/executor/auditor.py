@@ -113,8 +113,10 @@ class Auditor(Follower):
         self, machine: Any, max_sessions: int, memories: MemorySet, cache_bytes: int, eviction_slots: int, host: Host
     ) -> None:
         super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots)
-        self._host, self.key = host, host.key
-        self.initial_state, self.copies_in_background = host.initial_state, host.fork is not None
+        self._host = host
+        self.key = host.key
+        self.initial_state = host.initial_state
+        self.copies_in_background = host.fork is not None
         self._outcomes: list[Outcome | None] | None = None  # those of the batch that is being executed first
         meter = self._execution.digest_work
         self._call_digests = WorkBudget(meter, DIGEST_TIME_DIVISOR, CALL_DIGEST_BURST_NS)
@@ -235,7 +237,8 @@ class Auditor(Follower):
     def _await_follower(self, actors: Actors) -> None:
         """Hold back the results of the current slot until a follower has reproduced it."""
         if not self.unverified:
-            self._follower_deadline_ns, self._states_in_flight = 0, []
+            self._follower_deadline_ns = 0
+            self._states_in_flight = []
         self.unverified[self._slot] = (*self.unverified.get(self._slot, ()), *actors)
 
     def _log_state(self, actors: Actors) -> bytes:
@@ -253,7 +256,8 @@ class Auditor(Follower):
             self._deferred_digest = None
         if not needs_snapshot and (actors != ("",) or self.is_below(actors, MAX_LOGGED_STATE_BYTES, is_exact=True)):
             return self._log_state(actors) or None
-        self.is_snapshot_due, self._snapshot_slot = True, self._slot
+        self.is_snapshot_due = True
+        self._snapshot_slot = self._slot
         self._snapshot_deadline_ns = (
             self.time + REPAIR_BURST_NS + REPAIR_TIME_DIVISOR * self.size * SNAPSHOT_NS_PER_BYTE
         )
@@ -291,7 +295,8 @@ class Auditor(Follower):
 
     def _accept_state(self, actors: Actors, has_changed: bool = False) -> tuple[bytes, Outcome | None]:
         """Execute `accept_state`. ``has_changed`` says whether this command has already changed the state."""
-        result, difference = dump(None, "the result"), self.verifier.differences.get(actors[0])
+        result = dump(None, "the result")
+        difference = self.verifier.differences.get(actors[0])
         findings = NO_FINDINGS
         if difference is not None:
             self._host.on_diverged(difference)
@@ -307,7 +312,8 @@ class Auditor(Follower):
     def audit(self, request: Audit, slot: int) -> bytes:
         if self._outcomes is None:
             return super().audit(request, slot)
-        actor, outcome = request.actor_id, None
+        actor = request.actor_id
+        outcome = None
         if actor not in self.verifier.differences and self.is_user_actor(actor) is not None:
             if request.wants == DIGEST:
                 outcome = self._audit_digest(actor, self._audit_digests) if actor in self._unaudited else None
@@ -373,7 +379,8 @@ class Auditor(Follower):
         return Outcome(new_state=state or b"", findings=findings, snapshot_follows=state == b"")
 
     def due_audits(self, covered_slot: int = 0) -> Sequence[Audit] | None:
-        now, audits = self.current_moment().time_ns, []
+        now = self.current_moment().time_ns
+        audits = []
         for actor in self.verifier.take_undigested():  # the previous leader did not live to audit these
             self._unaudited.setdefault(actor, 1)
         if self.unverified and next(iter(self.unverified)) <= self._snapshot_slot <= covered_slot:
@@ -406,14 +413,16 @@ class Auditor(Follower):
         return audits if audits or deferred or has_postponed or self.unverified else None
 
     def receive_report(self, arguments: bytes) -> Sequence[Audit]:
-        report, audits = read_report(arguments), []
+        report = read_report(arguments)
+        audits = []
         self.verifier.varying |= dict.fromkeys(report.varying)
         self._may_vary = {names for each in report.differences.values() for names in each.varying}
         if not report.differences and report.slot:
             self._has_verifier = True
             self._confirm(report.slot)
         for actor, difference in report.differences.items():
-            repaired_at, is_small = self._repaired_at.get(actor, 0), self.is_below((actor,), MAX_AUTOMATIC_STATE_BYTES)
+            repaired_at = self._repaired_at.get(actor, 0)
+            is_small = self.is_below((actor,), MAX_AUTOMATIC_STATE_BYTES)
             if self.divergence_error((actor,)) or max(difference.slot - 1, report.paused_at) < repaired_at:
                 continue
             # A digest is cheaper than a repair, and may show that none is due.
@@ -429,7 +438,8 @@ class Auditor(Follower):
         self._follower_deadline_ns = 0
 
     def on_commit(self, slot: int) -> None:
-        logged, self._states_in_flight = self._states_in_flight, []
+        logged = self._states_in_flight
+        self._states_in_flight = []
         for earlier, actors in [*self.unverified.items()]:
             waiting = [actor for actor in actors if self.is_user_actor(actor) is not None]
             if earlier < slot:

@@ -76,7 +76,8 @@ class Replaced(Exception):
     """The leader logs another command in place of a call. The call has not been executed, or has been rolled back."""
 
     def __init__(self, method: str, arguments: bytes) -> None:
-        self.method, self.arguments = method, arguments
+        self.method = method
+        self.arguments = arguments
 
 
 def refusal(error: BaseException) -> Replaced:
@@ -112,7 +113,9 @@ def not_executed(cls: type, method: str, error: UsageError) -> UsageError:
 
 def watch_class(cls: type, info: MethodInfo) -> Callable[[], None]:
     """Return a function that warns if a global has changed since, and raises UsageError if a class attribute has."""
-    attributes, global_values, settings = copy_class_attributes(cls), read_globals(cls), read_settings()
+    attributes = copy_class_attributes(cls)
+    global_values = read_globals(cls)
+    settings = read_settings()
 
     def check() -> None:
         info.changes_globals = warn_if_globals_changed(cls, global_values)

@@ -73,7 +73,9 @@ class CoroutineExecutor(StandAloneExecutor):
         if differences and self.must_verify(("",)):
             self._lose_cached_results()
         if self.planner is None and self.machine.scheduler is not None:
-            self.planner, self.is_held, self.has_own_commands = Planner(self.machine), self._is_held, True
+            self.planner = Planner(self.machine)
+            self.is_held = self._is_held
+            self.has_own_commands = True
 
     def _lose_cached_results(self) -> None:
         """Keep a retry from acknowledging a call of a tail that this replica has not reproduced."""
@@ -85,7 +87,8 @@ class CoroutineExecutor(StandAloneExecutor):
     def take_rollback_differences(self) -> dict[str, Difference]:
         """Suspect every command of a tail that was not reproduced, because only its final digest is known."""
         if found := super().take_rollback_differences():
-            kind, commands = type(self.machine.value).__name__, self.machine.tail.commands
+            kind = type(self.machine.value).__name__
+            commands = self.machine.tail.commands
             if suspects := tuple(filter(None, dict.fromkeys(method_names(kind, method) for method, *_ in commands))):
                 listed = SUSPECT_SEPARATOR.join([name for names in suspects for name in names][:5])
                 text = f"replaying {listed} produces a different state than it did originally"
@@ -159,7 +162,8 @@ class CoroutineExecutor(StandAloneExecutor):
         return super().read(method, arguments)
 
     def touched(self) -> Callable[[str], bool]:
-        before, scheduler = self._finished, self.machine.scheduler
+        before = self._finished
+        scheduler = self.machine.scheduler
         self._finished = scheduler, 0 if scheduler is None else scheduler.finished
         return bool if self._finished != before else CALL_RESULTS.__ne__
 
@@ -180,7 +184,8 @@ class CoroutineExecutor(StandAloneExecutor):
 
     def _load(self, saved: SavedState) -> None:
         self.machine.install(saved.image, partial(load_state, saved.state, type(self.machine.value)), saved.outbox)
-        self.size, self._saved = saved.size, None
+        self.size = saved.size
+        self._saved = None
         self._on_new_state()
 
     def _reproduces(self, command: Call, before: SavedState, expected: StateDigester) -> bool:
@@ -255,7 +260,8 @@ class CoroutineExecutor(StandAloneExecutor):
     def _prepare_tick_for_logging(self, scheduler: Scheduler, moment: Moment) -> None:
         """Make a base possible after a tick that only the leader can run, or else roll it back, to be tried later."""
         assert self.planner is not None
-        families, acting = scheduler.roots(), scheduler.with_effect
+        families = scheduler.roots()
+        acting = scheduler.with_effect
         blocking = [task for blocker in self._blockers() for task in families[blocker.number]]
         if any(task in blocking for task in acting) or not acting:
             return self._force_base(moment, UNREPEATABLE_STEP, aborts_latest=True)
@@ -304,7 +310,8 @@ def _has_reproduced_tail(machine: CoroutineMachine, before: SavedState) -> bool:
         return True
     if before.image.digest != machine.digest_without_instance():
         return False
-    state, cls = pack_state(machine.value), type(machine.value)
+    state = pack_state(machine.value)
+    cls = type(machine.value)
     return state == before.state or _digest_of_pickle(state, cls) == _digest_of_pickle(before.state, cls)
 
 

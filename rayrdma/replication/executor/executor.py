@@ -154,15 +154,18 @@ class Executor(Auditor):
         requests = batch.requests
         if requests and self.needs_own_slot(requests[0]):
             return self.prepare_unexecuted(slot, batch, limit), None
-        self._slot, self._limit = slot, limit
+        self._slot = slot
+        self._limit = limit
         outcomes = self._outcomes = []
         self._execution.is_first = True
         try:
             answers = Sessions.apply(self, slot, batch)
         finally:
-            self._outcomes, self._execution.is_first = None, False
+            self._outcomes = None
+            self._execution.is_first = False
         if self._replacements:
-            changes, self._replacements = self._replacements, {}
+            changes = self._replacements
+            self._replacements = {}
             requests = tuple(
                 replaced(request, changes[index].method, changes[index].arguments) if index in changes else request  # type: ignore[arg-type]
                 for index, request in enumerate(requests)
@@ -177,7 +180,8 @@ class Executor(Auditor):
         except Replaced as replacement:
             self.take_participants()
             self._replacements[moment.seed % POSITIONS_PER_SLOT] = replacement.with_traceback(None)
-            result, outcome = self.machine.call(replacement.method, replacement.arguments, moment), None
+            result = self.machine.call(replacement.method, replacement.arguments, moment)
+            outcome = None
         if moment.clock_jumps and outcome is not None and not outcome.new_state:
             outcome = replace(outcome, clock_jumps=tuple(moment.clock_jumps))
         outcomes.append(outcome)
@@ -185,7 +189,8 @@ class Executor(Auditor):
 
     def execute_first(self, command: Call) -> tuple[bytes, Outcome | None]:
         """Execute a command as the leader, and return its result and outcome. Raise `Replaced` to log another one."""
-        call, execution = self.describe(command[0], command[1]), self._execution
+        call = self.describe(command[0], command[1])
+        execution = self._execution
         if call is not None:
             if call[0].method == ACCEPT_STATE:
                 return self._accept_state(call[1])
@@ -227,7 +232,8 @@ class Executor(Auditor):
             if info.is_user_code and not effect and is_power_of_two(info.checks):
                 is_sampled, digest, effect = self._sample(info, addressed, savepoint)
         participants = self.take_participants()
-        actors, findings = participants or addressed, NO_FINDINGS
+        actors = participants or addressed
+        findings = NO_FINDINGS
         if effect and not by_state and info.names:
             by_state = self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES)
             findings = self._record_findings([Finding(name, effect) for name in info.names], by_state)

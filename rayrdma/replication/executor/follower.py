@@ -114,7 +114,8 @@ class Follower(Sessions, ABC):
 
     def apply(self, slot: int, batch: Batch) -> list[Any]:
         """Replay a batch that another process has executed or that needs no verification."""
-        self._slot, self._expected = slot, iter(batch.outcomes) if batch.outcomes or batch.key else None
+        self._slot = slot
+        self._expected = iter(batch.outcomes) if batch.outcomes or batch.key else None
         self._execution.is_replay = True
         try:
             return Sessions.apply(self, slot, batch)
@@ -128,7 +129,8 @@ class Follower(Sessions, ABC):
     def replay(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Execute a command that the leader has executed, or install its state. Return the result to cache."""
         stored = self._next_outcome()
-        call, self._execution.clock_ns = self.describe(method, arguments), 0
+        call = self.describe(method, arguments)
+        self._execution.clock_ns = 0
         if stored is not None:
             self._adopt(stored)
             if call is not None and self.must_verify(call[1] + stored.actors):
@@ -166,7 +168,8 @@ class Follower(Sessions, ABC):
             if (session := self._open.get(session_id)) is not None and number in session.answers:
                 session.answers[number] = LOST_RESULT
         if accepted.snapshot_follows:
-            self.verifier.differences[""], self._needs_snapshot = Difference(LACKS_STATE, self._slot, ()), True
+            self.verifier.differences[""] = Difference(LACKS_STATE, self._slot, ())
+            self._needs_snapshot = True
 
     def _lost_results(self) -> tuple[tuple[int, int], ...]:
         """Return the session and number of each command for which this replica has cached `LOST_RESULT`."""
@@ -179,7 +182,8 @@ class Follower(Sessions, ABC):
 
     def take_rollback_differences(self) -> dict[str, Difference]:
         """Return the first earlier call of each actor that the last command's rollback has not reproduced."""
-        calls, self._execution.unreproduced = self._execution.unreproduced, []
+        calls = self._execution.unreproduced
+        self._execution.unreproduced = []
         found: dict[str, Difference] = {}
         for actor, method in calls:
             call = self.describe(f"{method}@{actor}" if actor else method, b"")
@@ -190,7 +194,8 @@ class Follower(Sessions, ABC):
 
     def _verify(self, info: MethodInfo, addressed: Actors, changed: Actors, stored: Outcome, result: bytes) -> bytes:
         """Compare a replay with its outcome, and return the result to cache for a client that retries."""
-        actors, verifier = stored.actors or addressed, self.verifier
+        actors = stored.actors or addressed
+        verifier = self.verifier
         sent = None if stored.sent is None else self.sent_digest(actors)
         is_identical = result == stored.result and sent == stored.sent and changed == stored.actors
         if is_identical and not (stored.state or stored.other_results):  # the common case
@@ -250,7 +255,8 @@ class Follower(Sessions, ABC):
 
     def _begin_background_digest(self, actor: str) -> bool:
         """Start a digest of an actor in the background. Return False if it must be computed here."""
-        has_failed, self._background_digest_failed = self._background_digest_failed, False
+        has_failed = self._background_digest_failed
+        self._background_digest_failed = False
         call = None if has_failed else self.digest_in_background(actor)
         if call is not None:
             self._deferred_digest = DeferredDigest(call, actor, self.verifier.differences.get(actor))
@@ -258,7 +264,8 @@ class Follower(Sessions, ABC):
 
     def _take_deferred_digest(self) -> int:
         """Wait for this replica's deferred digest and return it; 0 if there is none, or if it has failed."""
-        deferred, self._deferred_digest = self._deferred_digest, None
+        deferred = self._deferred_digest
+        self._deferred_digest = None
         if deferred is None:
             return 0
         self._background_digest_failed = not (digest := deferred.result())
@@ -303,20 +310,24 @@ class Follower(Sessions, ABC):
 
     def report(self, previous: Report) -> Report | None:
         """Return what the leader must learn from this replica, given its last report that had no differences."""
-        verifier, slot = self.verifier, previous.slot if self._unchecked else self._awaited_slot
+        verifier = self.verifier
+        slot = previous.slot if self._unchecked else self._awaited_slot
         if verifier.differences or slot > previous.slot or len(verifier.varying) > len(previous.varying):
             return Report(slot, dict(verifier.differences), (*verifier.varying,), self._slot * self.awaits_snapshot)
         return None
 
     def on_installed(self, slot: int) -> None:
-        self._slot, self._needs_snapshot = slot, None
+        self._slot = slot
+        self._needs_snapshot = None
 
     def extra_state(self) -> bytes:
         varying = [*self.verifier.varying, HAVE_DIGESTS] if self.verifier.varying else []
         return ENCODE((self.clock_ns, self.findings, self.verifier.differences, varying))
 
     def restore_extra_state(self, data: bytes) -> None:
-        self.verifier, self.unverified, self._unchecked = Verifier(), {}, set()
+        self.verifier = Verifier()
+        self.unverified = {}
+        self._unchecked = set()
         self._deferred_digest = None
         self.clock_ns, self.findings, self.verifier.differences, varying = _decode(data) if data else (0, {}, {}, [])
         self.verifier.varying = {names: None for names in varying if names != HAVE_DIGESTS}

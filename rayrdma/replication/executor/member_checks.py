@@ -67,7 +67,8 @@ class MemberChecks:
 
     def check_create(self, full: StateTooLarge | None, data: bytes, given: bytes) -> None:
         """Raise `Replaced` if a new member does not fit into the pool, and `CodeUnavailable` if it cannot be loaded."""
-        pool, record = self._pool, read_record(data)
+        pool = self._pool
+        record = read_record(data)
         pooled = read_class(given) if given else pool.classes.get(record.key)
         if full is not None and pool.find_by_name(record.name) is None:
             raise refusal(full)
@@ -213,7 +214,8 @@ class MemberChecks:
         self, member: Member, before: MemberRecord, result: bytes, full: StateTooLarge | None, limit: int
     ) -> None:
         """Raise `Replaced` if a call has run out of memory, or has made its member too large."""
-        pool, record = self._pool, member.record
+        pool = self._pool
+        record = member.record
         check_policy.require_capacity(result, before.size, record.size, record.state_bytes)
         if full is not None and record.size > before.size:
             raise refusal(full)

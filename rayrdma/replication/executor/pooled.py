@@ -81,7 +81,8 @@ class PoolExecutor(Executor):
         self, pool: Pool, max_sessions: int, memories: MemorySet, cache_bytes: int, eviction_slots: int, host: Host
     ) -> None:
         super().__init__(pool, max_sessions, memories, cache_bytes, eviction_slots, host)
-        self._pool, self._checks = pool, MemberChecks(pool)
+        self._pool = pool
+        self._checks = MemberChecks(pool)
         self._methods: dict[tuple[str, str], MethodInfo] = {}  # by class key and method
         self._limit = 0  # until the first batch brings the real limit, assume that there is no memory for a move
         self._read_counts: dict[str, int] = {}
@@ -108,7 +109,8 @@ class PoolExecutor(Executor):
 
     def _apply_command(self, request: Command, slot: int, moment: Moment) -> Any:
         pool = self._pool
-        pool.caller, self.may_verify = request.session, pool.may_verify
+        pool.caller = request.session
+        self.may_verify = pool.may_verify
         result = Executor._apply_command(self, request, slot, moment)
         self.size = pool.size
         return result
@@ -123,7 +125,8 @@ class PoolExecutor(Executor):
         pool = self._pool
 
         def without_markers() -> Sequence[Piece]:  # they are in shared memory, and describe the parent process
-            markers, pool.markers = pool.markers, ExecutionMarkers()
+            markers = pool.markers
+            pool.markers = ExecutionMarkers()
             pool.markers.suspects = markers.suspects
             try:
                 return function()
@@ -162,7 +165,8 @@ class PoolExecutor(Executor):
         if (info := self._methods.get((record.key, method))) is None:
             if len(self._methods) >= MAX_KNOWN_METHODS:
                 self._methods.clear()
-            pooled, names = self._pool.classes[record.key], method_names(record.kind, method)
+            pooled = self._pool.classes[record.key]
+            names = method_names(record.kind, method)
             info = MethodInfo(method, names, not pooled.ready_made, pooled.methods.get(method, False))
             self._methods[record.key, method] = info
         return info
@@ -203,7 +207,8 @@ class PoolExecutor(Executor):
         return True
 
     def state_digest(self, actors: Actors, with_primitives: bool) -> int:
-        pool, total = self._pool, 0
+        pool = self._pool
+        total = 0
         for record in self._records(actors):
             if record.leaves or (not self._execution.is_replay and record.origin in pool.markers.suspects):
                 return 0
@@ -286,7 +291,9 @@ class PoolExecutor(Executor):
 
     def substitute(self, command: Command) -> Command | None:
         """Replace an oversized call as `admit` would, but before its arguments have passed through the pool's log."""
-        pool, arguments, actor_id = self._pool, command.arguments, command.method.rpartition("@")[2]
+        pool = self._pool
+        arguments = command.arguments
+        actor_id = command.method.rpartition("@")[2]
         record = pool.records.get(actor_id)
         if (
             record is None
@@ -401,7 +408,8 @@ class PoolExecutor(Executor):
         """Raise an error that aborts the transaction if it has made a member too large."""
         if self._outcomes is None:
             return
-        record, size = member.record, len(state) + len(member.record.mail)
+        record = member.record
+        size = len(state) + len(member.record.mail)
         error = StateTooLarge(size, record.state_bytes) if size > record.state_bytes else self._full_error(b"")
         if error is not None and size > record.size + member.unsaved_bytes:
             self._needs_state = True
@@ -449,7 +457,8 @@ class PoolExecutor(Executor):
         return method not in POOL_READS and (record is None or not record.watched)
 
     def touched(self) -> Callable[[str], bool]:
-        touched, self._pool.touched = self._pool.touched, set()
+        touched = self._pool.touched
+        self._pool.touched = set()
 
         def may_differ(method: str) -> bool:
             actor_id = method.rpartition("@")[2]

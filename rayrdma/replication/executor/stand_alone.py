@@ -106,7 +106,8 @@ class StandAloneExecutor(Executor):
         host: Host,
     ) -> None:
         super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots, host)
-        self._markers, self.may_verify = host.markers or ExecutionMarkers(), host.verify
+        self._markers = host.markers or ExecutionMarkers()
+        self.may_verify = host.verify
         self.size = len(host.initial_state)
         self._methods: dict[str, tuple[MethodInfo, Actors]] = {}
         self._instance_cost = 0  # by how much the last savepoint's `copy_cost` exceeded its size
@@ -189,11 +190,13 @@ class StandAloneExecutor(Executor):
 
     def _load(self, saved: SavedState) -> None:
         self.machine.replace_state(load_state(saved.state, type(self.machine.value)), Outbox(saved.outbox))
-        self.size, self._saved = saved.size, None
+        self.size = saved.size
+        self._saved = None
 
     def _reproduces(self, command: Call, before: SavedState, expected: StateDigester) -> bool:
         """Return whether a command that has just run leaves the same state on a copy of the state before it."""
-        machine, value = self.machine, load_state(before.state, type(self.machine.value))
+        machine = self.machine
+        value = load_state(before.state, type(self.machine.value))
         copy = copy_for_trial(machine, value, before.outbox, isinstance(machine, AtomicMachine))
         return reproduces(machine, command, copy, expected)
 
@@ -213,7 +216,9 @@ class StandAloneExecutor(Executor):
 
     def restore_extra_state(self, data: bytes) -> None:
         super().restore_extra_state(data)
-        self._methods, self._saved, self._cost_expiry_ns = {}, None, 0
+        self._methods = {}
+        self._saved = None
+        self._cost_expiry_ns = 0
 
     @property
     def awaits_snapshot(self) -> bool:
@@ -277,7 +282,8 @@ class StandAloneExecutor(Executor):
             return replay_catch_up(self, self.machine, arguments, stored, self._slot)
         result = super().replay(method, arguments, moment)
         if method == UPGRADE:
-            self._methods, self.findings = {}, {}
+            self._methods = {}
+            self.findings = {}
         return result
 
     def admit(self, call: tuple[MethodInfo, Actors] | None, command: Call) -> bool:
@@ -291,7 +297,8 @@ class StandAloneExecutor(Executor):
         return call[0].is_declared
 
     def execute_first(self, command: Call) -> tuple[bytes, Outcome | None]:
-        markers, (method, arguments, _) = self._markers, command
+        markers = self._markers
+        method, arguments, _ = command
         if markers.has_strikes and (reason := markers.fatal_call(method, arguments)):
             raise fatal_call_refusal(call_name(type(self.machine.value).__name__, method), reason)
         markers.start_call("", method, 0.0, arguments)

@@ -54,7 +54,8 @@ def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine, expected: St
 
 
 def _sets_in(value: Any) -> list[set[Any]]:
-    seen, level = {id(value): value}, [value]
+    seen = {id(value): value}
+    level = [value]
     while level and len(seen) < MAX_SEARCHED_PARTS:
         inner = {id(each): each for each in filter(gc.is_tracked, gc.get_referents(*level))}
         skipped = {kind for kind in {*map(type, inner.values())} if issubclass(kind, _SHARED_TYPES)}

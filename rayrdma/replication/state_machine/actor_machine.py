@@ -112,9 +112,13 @@ class ActorMachine:
     ) -> None:
         if value is not None:
             check_copyable(value)
-        self.is_interruptible, self._version_loader = signalled, load or load_no_version
-        self.upgrade_error, self.arguments_checked = "", False
-        self.outbox, self.pending_at_start, self.execution = Outbox(), 0, Execution()
+        self.is_interruptible = signalled
+        self._version_loader = load or load_no_version
+        self.upgrade_error = ""
+        self.arguments_checked = False
+        self.outbox = Outbox()
+        self.pending_at_start = 0
+        self.execution = Execution()
         # Executes a command on an event loop, or returns None. It takes the arguments both packed and unpacked.
         self._run_on_loop: Callable[[str, bytes, Any, Any], bytes | None] | None = None
         self._set_state(value, version)
@@ -123,7 +127,8 @@ class ActorMachine:
         return self._version_loader(version)
 
     def _set_state(self, value: Any, version: bytes) -> None:
-        self.value, self.version = value, version
+        self.value = value
+        self.version = version
         self.decimals = ActorDecimals(value)
         # The class version and converted state of the last upgrade dry run, which the real upgrade reuses.
         self._prepared_upgrade: tuple[bytes, Any] | None = None
@@ -153,7 +158,9 @@ class ActorMachine:
         """Execute a command or read with packed arguments. Return its result or exception, packed for `unpack`."""
         if method.startswith(OUTBOX_PREFIX):
             return self._execute_outbox_command(arguments, moment)
-        self.moment, self.pending_at_start, self.execution.sources = moment, self.outbox.pending_count, None
+        self.moment = moment
+        self.pending_at_start = self.outbox.pending_count
+        self.execution.sources = None
         if self._prepared_upgrade is not None and method != UPGRADE and moment is not READ_MOMENT:
             self._prepared_upgrade = None
         if self._cached_property_names and moment is not READ_MOMENT:
@@ -273,7 +280,8 @@ class ActorMachine:
         if self.version and self.moment is READ_MOMENT:
             check_read_only(self.value, method)
         # An upgrade replaces both during the call.
-        value, decimals = self.value, self.decimals
+        value = self.value
+        decimals = self.decimals
         outer_context = decimals.enter()
         try:
             result = None if self._run_on_loop is None else self._run_on_loop(method, arguments, args, kwargs)
@@ -356,7 +364,8 @@ class ActorMachine:
 
     def try_upgrade(self, arguments: bytes, moment: Moment) -> int | bytes:
         """Dry-run an `UPGRADE` command. Return the digest of the converted state, or a refusal if conversion fails."""
-        self.moment, self.execution.sources = moment, None
+        self.moment = moment
+        self.execution.sources = None
         self.drop_values_cached_by_reads()
         token = enter_context(self)
         try:

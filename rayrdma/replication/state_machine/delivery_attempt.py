@@ -50,7 +50,8 @@ def attempt_commands(
     # An actor can be addressed by name and by handle. Messages sent to the two addresses may overtake each other, so
     # the receiver must filter duplicates under a separate key for each address.
     known_as = f"{sender} to {receiver.name} {receiver.origin} {receiver.storage_path}"
-    outcome, settled = Outcome(()), 0
+    outcome = Outcome(())
+    settled = 0
     while messages := (yield Collect(receiver, outcome.receipts, attempt, limits, outcome.last)):
         outcome = yield Receive("" if receiver == ITSELF else known_as, messages)
         settled = outcome.receipts[-1].number if outcome.receipts else settled

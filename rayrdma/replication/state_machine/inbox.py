@@ -35,7 +35,9 @@ class Inbox:
     """
 
     def __init__(self, receipts: dict[str, list[Receipt]], pinned: Iterable[str], idle: Iterable[str]) -> None:
-        self.receipts, self.pinned, self.idle = receipts, dict.fromkeys(pinned), dict.fromkeys(idle)
+        self.receipts = receipts
+        self.pinned = dict.fromkeys(pinned)
+        self.idle = dict.fromkeys(idle)
 
     def last_number(self, sender: str) -> int:
         """Return the number of the last message from a sender that was executed, or 0 if none is remembered."""
@@ -46,7 +48,8 @@ class Inbox:
         """Pass the messages that are not duplicates to ``execute``, and return a receipt for every message."""
         sender = command.sender
         # A sender numbers its messages in ascending order, so one with a number up to `last` is a duplicate (M2).
-        kept, last = self.receipts.get(sender, []), self.last_number(sender)
+        kept = self.receipts.get(sender, [])
+        last = self.last_number(sender)
         if any(message.in_doubt for message in command.messages):
             self.pinned[sender] = None  # a duplicate may arrive at any time, so never forget this sender (M7)
             self.idle.pop(sender, None)

@@ -105,8 +105,10 @@ class Outbox:
 
     def __init__(self, snapshot: bytes = b"") -> None:
         state = _decode(snapshot) if snapshot else _Snapshot()
-        self._last_number, self._sent_hash = state.last, state.sent
-        self.failed, self.failures = state.failed, state.failures
+        self._last_number = state.last
+        self._sent_hash = state.sent
+        self.failed = state.failed
+        self.failures = state.failures
         self._inbox = Inbox(state.heard, state.pinned, state.idle)
         self.due = {receiver: deque(messages) for receiver, messages in state.due}
         self.timers = {timer.name: timer for timer in state.timers}
@@ -132,7 +134,8 @@ class Outbox:
         self._rebuild_timer_heap()
 
     def _index_due_message(self, name: str, receiver: Receiver, number: int) -> None:
-        self._names[number], self._due_by_name[name] = name, (receiver, number)
+        self._names[number] = name
+        self._due_by_name[name] = (receiver, number)
 
     def _rebuild_timer_heap(self) -> None:
         # A heap of (due time, name). Entries of cancelled timers stay in it until they are popped or it is rebuilt.
@@ -265,7 +268,8 @@ class Outbox:
 
         A repeating timer skips missed periods, and enqueues nothing while its previous message is still undelivered.
         """
-        message, due = timer.message, self.due.get(timer.receiver)
+        message = timer.message
+        due = self.due.get(timer.receiver)
         if not due or due[0].number > message.number:
             message = self._enqueue(timer.receiver, message, time)
             self._index_due_message(timer.name, timer.receiver, message.number)
@@ -295,7 +299,8 @@ class Outbox:
                 self._drop_if_empty(receiver)
                 return None
             # A new attempt takes over, so the messages that the previous one held are now in doubt (M5).
-            checkout.attempt, checkout.in_doubt = command.attempt, max(checkout.in_doubt, checkout.held)
+            checkout.attempt = command.attempt
+            checkout.in_doubt = max(checkout.in_doubt, checkout.held)
         due = self.due.get(receiver, deque())
         for receipt in command.receipts:
             if due and due[0].number == receipt.number:  # else it was cancelled, or another dispatcher was quicker
@@ -356,7 +361,8 @@ class Outbox:
             self._last_number, self._sent_hash, due, [*self.timers.values()], receipts, self.failed, self.failures
         )
         state.checkouts, state.names = [*self._checkouts.items()], self._names
-        state.pinned, state.idle = [*self._inbox.pinned], [*self._inbox.idle]
+        state.pinned = [*self._inbox.pinned]
+        state.idle = [*self._inbox.idle]
         return ENCODE(state)
 
     def digest(self) -> int:

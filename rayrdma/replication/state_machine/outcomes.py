@@ -46,7 +46,8 @@ class ReplayDiffers(CodeUnavailable):
     """
 
     def __init__(self, name: str, reason: str) -> None:
-        self.reason, self.difference = reason, f"{name!r} was not restored: {reason}"
+        self.reason = reason
+        self.difference = f"{name!r} was not restored: {reason}"
         super().__init__(f"{self.difference}; {replay_remedy(name)}")
 
 
@@ -185,7 +186,8 @@ def is_reproduced(original: bytes | None, replayed: bytes | None) -> bool:
     if original == replayed or original is None or replayed is None:
         return original == replayed
     try:
-        first, second = load_own(original), load_own(replayed)
+        first = load_own(original)
+        second = load_own(replayed)
         if type(first) is type(second) and type(first) in (list, tuple):
             return sorted(map(digest, first)) == sorted(map(digest, second))
         return digest(first) == digest(second)

@@ -120,10 +120,12 @@ class Verifier:
         if has_returned and names in self.exempt:
             found = ""
         if is_comparable and stored.sent is not None and sent != stored.sent:
-            found, has_returned = found or "sends different messages than it did originally", False
+            found = found or "sends different messages than it did originally"
+            has_returned = False
         if is_comparable and stored.state:
             if not has_digest(state, stored.state):
-                found, has_returned = found or "produces a different state than it did originally", False
+                found = found or "produces a different state than it did originally"
+                has_returned = False
             else:
                 if found and has_returned:
                     self.varying[names] = None
@@ -153,7 +155,8 @@ class Verifier:
 
     def take_undigested(self) -> list[str]:
         """Return and forget the actors that have changed since they last matched a digest."""
-        undigested, self._undigested = self._undigested, {}
+        undigested = self._undigested
+        self._undigested = {}
         return [*undigested]
 
     def _add(

@@ -74,7 +74,10 @@ class ActorRef:
     def __init__(
         self, name: str, spec: ActorSpec, directory_name: str, gateways: GatewaySelector | None = None
     ) -> None:
-        self.name, self.spec, self._given_home, self._selector = name, spec, directory_name, gateways
+        self.name = name
+        self.spec = spec
+        self._given_home = directory_name
+        self._selector = gateways
         if gateways is not None:
             vars(self)["_home"] = directory_name
 

@@ -78,7 +78,8 @@ class GatewaySelector:
     spec: ActorSpec
 
     def __init__(self, name: str, manager: Any) -> None:
-        self.name, self.manager = name, manager
+        self.name = name
+        self.manager = manager
         self._next_check_at = 0.0
         self._replica_gateways: list[Any] = []
         self._is_dead = False
@@ -179,7 +180,8 @@ class GatewaySelector:
                     raise ActorStopped(NODE_LOST_MESSAGE) from error
                 raise
             if isinstance(description, ManagerUnavailable):  # the other gateways can serve calls without the manager
-                unavailable, deadline = description, deadline or monotonic() + WITHOUT_MANAGER_TIMEOUT_S
+                unavailable = description
+                deadline = deadline or monotonic() + WITHOUT_MANAGER_TIMEOUT_S
                 continue
             spec = spec_from_response(self.name, description)
             # Skip a gateway with another instance id: it belongs to a newer actor that has the same name.
@@ -189,7 +191,8 @@ class GatewaySelector:
             deadline = deadline or monotonic() + (
                 SINGLE_NODE_SELECTION_WINDOW_S if len(self.spec.machines) == 1 else MULTI_NODE_SELECTION_WINDOW_S
             )
-            is_local, is_manager = node == this_node_id(), actor is self.manager
+            is_local = node == this_node_id()
+            is_manager = actor is self.manager
             local_rank, remote_rank = (
                 (GatewayRank.LOCAL_MANAGER, GatewayRank.REMOTE_MANAGER)
                 if is_manager

@@ -98,7 +98,9 @@ class PooledRef(ActorRef):
     """A reference to a pooled actor. Like every `ActorRef`, it can be pickled and sent to any process."""
 
     def __init__(self, facts: MemberFacts, pool: bytes) -> None:
-        self.name, self.facts, self._pool = facts.name, facts, pool
+        self.name = facts.name
+        self.facts = facts
+        self._pool = pool
         self.method_suffix = f"@{facts.origin}"
 
     def __reduce__(self) -> Any:
