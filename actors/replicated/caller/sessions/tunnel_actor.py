@@ -1,6 +1,6 @@
 """The *tunnel*: a Ray actor that passes frames to the ports of its node, for callers that cannot reach those ports.
 
-It neither reads, orders nor repeats frames. To a caller, its death is a broken connection. All callers share a node's
+It neither reads nor orders the frames. To a caller, its death is a broken connection. All callers share a node's
 tunnel, which ends with the actors that it has served, or with the process that has started it. A caller that still
 needs it starts a new one.
 """

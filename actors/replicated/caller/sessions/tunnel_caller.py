@@ -5,6 +5,7 @@ Threads and locks: there are no locks. One thread at a time uses a connection. A
 
 from __future__ import annotations
 
+import logging
 import os
 import select
 import uuid
@@ -13,13 +14,14 @@ from concurrent.futures import Future
 from typing import Any, NamedTuple
 
 import ray
-from ray.exceptions import ActorUnschedulableError, RayActorError
+from ray.exceptions import ActorUnschedulableError, RayActorError, RuntimeEnvSetupError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.ray_support.head import head
 from rayrdma.actors.ray_support.nodes import connection
 from rayrdma.actors.ray_support.ray_private import is_worker_exiting
 from rayrdma.actors.replicated.caller.sessions.tunnel_actor import TunnelActor
+from rayrdma.actors.replicated.common.background_failures import describe
 from rayrdma.actors.replicated.common.fork_hooks import forks
 from rayrdma.actors.replicated.node.segments import MachineShare
 from rayrdma.model.regions import ENCODE, Record
@@ -31,6 +33,8 @@ TUNNEL_NAMESPACE = f"rayrdma-tunnels-{FORMAT}"
 RESTART_INTERVAL_S = 1.0
 """The minimum time between two attempts to start a node's tunnel. Each fails at once if the node is lost."""
 
+logger = logging.getLogger(__name__)
+
 
 class Tunnels:
     """This process's handles of tunnels."""
@@ -39,6 +43,7 @@ class Tunnels:
         self._ray_connection: tuple[str, str] | None = None
         self._by_node: dict[str, Any] = {}
         self._retry_at: dict[str, float] = {}
+        self._has_warned = False
 
     def on(self, node: str) -> Any:
         """Return the handle of a node's tunnel, and start it if necessary. Return None if Ray cannot do that now."""
@@ -58,10 +63,14 @@ class Tunnels:
         """Return whether a handle is still usable, and so are the ObjectRefs of its calls."""
         return self._is_connected() and self._by_node.get(node) is tunnel
 
-    def forget(self, node: str, tunnel: Any) -> None:
-        """Drop the handle of a tunnel that has died."""
+    def forget(self, node: str, tunnel: Any, cause: Exception) -> None:
+        """Drop the handle of a tunnel that has died, or could not start."""
         if self._by_node.get(node) is tunnel:
             self._by_node.pop(node, None)
+        cannot_start = isinstance(cause, RuntimeEnvSetupError) or getattr(cause, "actor_init_failed", False)
+        if cannot_start and not self._has_warned:
+            self._has_warned = True
+            logger.warning("calls wait, because a tunnel cannot start (%s); open the actor's ports", describe(cause))
 
     def _is_connected(self) -> bool:
         if not forks.has_ray() or is_worker_exiting():
@@ -153,8 +162,8 @@ class TunnelCaller:
             return None
         self._exchange = None
         error = exchange.reply.exception()
-        if isinstance(error, RayActorError | ActorUnschedulableError):
-            tunnels.forget(self._share.machine, exchange.tunnel)
+        if isinstance(error, RayActorError | ActorUnschedulableError | RuntimeEnvSetupError):
+            tunnels.forget(self._share.machine, exchange.tunnel, error)
         return exchange.reply.result() if error is None else b""
 
     def close(self) -> None:

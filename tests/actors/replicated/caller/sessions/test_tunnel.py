@@ -11,7 +11,7 @@ from ray.exceptions import ActorDiedError
 
 import rayrdma
 from rayrdma.actors.replicated.caller.remote.ray_hooks import SWITCH
-from rayrdma.actors.replicated.caller.sessions import tunnel_caller
+from rayrdma.actors.replicated.caller.sessions import tunnel_actor, tunnel_caller
 from tests.firewall import put_behind_firewall
 from tests.simulation.firewall import install_firewall
 from tests.tally import Tally
@@ -43,6 +43,19 @@ def test_calls_execute_once_and_in_order_although_the_tunnel_and_the_leader_die(
     assert tally.add() == 61
     assert asyncio.run(tally.add.call_async()) == 62
     assert ray.get(calls) == [*range(1, 61)]
+
+
+def test_a_tunnel_that_cannot_start_is_reported_once(world, tally, caplog):
+    def fail_twice(tunnel):
+        if errors:
+            raise errors.pop()
+        start(tunnel)
+
+    start, errors = tunnel_actor.Tunnel.__init__, [ImportError("no zmq")] * 2
+    world.linker.patch(tunnel_actor.Tunnel, "__init__", fail_twice)
+    world.kernel.kill(*tunnels(world))
+    assert tally.add() == 1
+    assert caplog.text.count("a tunnel cannot start") == 1
 
 
 def test_a_watch_outlives_the_tunnel(world, tally):
