@@ -47,6 +47,7 @@ class ResultForwarder:
     Attributes:
         relay: the handle of the relay; None if there is none. Ray stops the relay when its last handle is dropped.
         keeps_relay: whether the relay stays although it is idle.
+        client: the context of the Ray Client that the sender uses; None if there is none.
     """
 
     def __init__(self) -> None:
@@ -55,16 +56,16 @@ class ResultForwarder:
         self._waiting: dict[bytes, RelayedCall] = {}
         self._calls: dict[ray.ObjectRef, DirectCall] = {}  # by the ObjectRefs that are not resolved yet
         self._last_key = b""
-        self._client: object = None
+        self.client: Any = None
 
     def use_client(self, client: object) -> None:
         """Make the sender use this thread's Ray Client. Wait for the calls of another one, if the process has two."""
-        if client is not self._client:
+        if client is not self.client:
             for key, entry in self._waiting.copy().items():
                 wait_for(entry.call, None)
                 sender.post(self._give, key)  # the call's own callback might post this only after the switch
             self.relay = None
-            self._client = client
+            self.client = client
             sender.post(ray_client.set_context, client)
 
     def forward(self, call: DirectCall, index: int, count: int) -> ray.ObjectRef:

@@ -6,6 +6,7 @@ The calls travel as all others do. Only their results take a detour, through the
 from __future__ import annotations
 
 import atexit
+import logging
 from collections.abc import Callable
 from functools import cache, partial, wraps
 from typing import Any
@@ -19,8 +20,7 @@ from rayrdma.actors.replicated.caller.remote.forwarding import forwarder
 from rayrdma.actors.replicated.caller.remote.ray_hooks import disconnect
 from rayrdma.actors.replicated.caller.remote.sender import sender
 
-DISCONNECTS = "ray.shutdown", "ray.util.client.worker.Worker.close"
-"""The functions that end a driver's connection, and that of a Ray Client."""
+logger = logging.getLogger(__name__)
 
 
 def prepare_relaying() -> None:
@@ -46,11 +46,27 @@ def cancel(real: Callable[..., None], ray_waitable: Any, *, force: bool = False,
         sender.cancel(call)
 
 
+def _close_client(real: Callable[..., None], worker: object) -> None:
+    """End the connection of a Ray Client. Of several clients, only the one that was used last has unfinished calls."""
+    if forwarder.client is None or forwarder.client.client_worker is worker:
+        disconnect(real, worker)
+    else:
+        real(worker)
+
+
+DISCONNECTS: dict[str, Callable[..., Any]] = {
+    "ray.shutdown": disconnect,
+    "ray.util.client.worker.Worker.close": _close_client,
+}
+"""The hooks for the functions that end a driver's connection, and that of a Ray Client."""
+
+
 @cache
 def prepare_process() -> None:
     """Replace the public name ``ray.cancel``, and make a driver send its remaining calls before it disconnects."""
     ray_private.replace("ray.cancel", wraps(ray.cancel)(partial(cancel, ray.cancel)))
     if not ray_private.is_worker():  # Ray keeps a worker until the relay's tasks have finished
         atexit.register(sender.disconnect)  # a Ray Client exits without closing its connection
-        for path in DISCONNECTS:
-            ray_private.hook_in_place({path: disconnect})
+        for path, hook in DISCONNECTS.items():
+            if not ray_private.hook_in_place({path: hook}):
+                logger.warning("this Ray's %s drops unfinished .remote() calls; wait for them with ray.get()", path)
