@@ -64,7 +64,7 @@ REMOTE_DECORATOR = "ray._private.worker._make_remote"
 KILL = "ray._private.worker.kill"
 """If Ray lacks this name, ``ray.kill`` rejects a replicated actor's handle, and ends only the proxy of a named one."""
 HAS_WARNED_OF_BLOCKING = "ray._private.worker.blocking_get_inside_async_warned"
-"""If Ray lacks this name, it warns once that a waiter or a proxy blocks its event loop, when another thread waits."""
+"""If Ray lacks this name, it warns once that a proxy blocks its event loop, when another thread waits."""
 
 _in_background = ContextVar("whether this thread or task must not start a Ray", default=False)
 

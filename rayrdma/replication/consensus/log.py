@@ -244,11 +244,10 @@ class Replica:
         if self.leader is not None:
             self.leader.propose()
 
-    async def read(self, enough: Callable[[], bool] = lambda: False) -> bool:
+    async def read(self) -> bool:
         """Wait until the local state reflects every result that any client received before this call.
 
-        Return True once it does, or on a follower once ``enough()`` is true. Return False if this process was the
-        leader and its term ended first.
+        Return True once it does. Return False if this process was the leader and its term ended first.
 
         A follower may wait for a slot that is never decided. The caller must therefore time out and retry at the
         leader.
@@ -258,7 +257,7 @@ class Replica:
             if leads := await self.leader.read():
                 self.state.clock.confirmed(asked_at)
             return leads
-        while not enough():
+        while True:
             memories, slot = self.state.sessions.memories, self.state.applied + 1
             highest, entry = await read_slot_from_majority(self.process, self.shape, memories.memories, slot)
             if highest < slot:
@@ -269,7 +268,6 @@ class Replica:
             else:
                 while self.state.applied < highest:
                     await self.state.advanced.next()
-        return True
 
     async def follow(self, memory: int) -> None:
         """Poll one memory, and apply the slots that it reports as decided.
