@@ -208,7 +208,7 @@ class Executor(Auditor):
         savepoint = self.savepoint(info, addressed, command, by_state)
         execution.effect = "is replicated by state" if by_state else ""
         execution.clock_ns = 0
-        execution.other_results = other_results = []
+        execution.other_results = []
         self._needs_state = False
         has_written = self._host.watch_writes() if savepoint is not None and info.is_user_code else None
         result = self.run(command)
@@ -221,6 +221,7 @@ class Executor(Auditor):
         # The checks below run user code too, which may overwrite these.
         effect = execution.effect
         clock_ns = execution.clock_ns
+        other_results = execution.other_results
         is_sampled = False
         digest = None
         if effect and clock_ns:

@@ -115,8 +115,8 @@ def random() -> Random:
         return _SYSTEM_RANDOM
     moment = context.moment
     if context.generator is None or context.seeded_at != moment:  # commands with equal moments continue one sequence
-        # Stored batches are replayed with this seed, so its text must never change.
         context.seeded_at = moment
+        # Stored batches are replayed with this seed, so its text must never change.
         context.generator = Random(f"Moment(time_ns={moment.time_ns}, seed={moment.seed})")
     return context.generator
 
