@@ -8,7 +8,12 @@ from typing import Any
 from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
 from rayrdma.replication.serde.values import load_snapshot
 from rayrdma.replication.state_machine.history import History
-from rayrdma.replication.state_machine.unit import COMMANDS_PER_CHECKPOINT, ExecutionUnit, call_weight
+from rayrdma.replication.state_machine.unit import (
+    COMMANDS_PER_CHECKPOINT,
+    MAX_HISTORY_BYTES,
+    ExecutionUnit,
+    call_weight,
+)
 
 MIN_AGE_NS = 1_000_000_000
 AGE_NS_PER_BYTE = 500
@@ -64,7 +69,7 @@ class AtomicMachine(ExecutionUnit):
     def _renew_checkpoint(self, time_ns: int) -> None:
         if not self.collect_checkpoint():
             self.forget_calls()
-        elif len(self.history.commands) >= COMMANDS_PER_CHECKPOINT:
+        elif len(self.history.commands) >= COMMANDS_PER_CHECKPOINT or self.history.weight >= MAX_HISTORY_BYTES:
             if self.has_unfit_methods():  # a rollback would repeat their effects
                 self.forget_calls()
             elif self.is_checkpoint_due or self._has_old_commands(time_ns):

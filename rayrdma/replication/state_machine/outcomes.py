@@ -19,8 +19,10 @@ from rayrdma.legacy import MOVED_NAMES
 from rayrdma.replication.consensus.entries import Finding, Outcome
 from rayrdma.replication.consensus.interface import TICK, TRANSACTION, UPGRADE, CodeUnavailable
 from rayrdma.replication.serde.calls import error_class_name, error_in
-from rayrdma.replication.serde.digest import decompose_part, digest
+from rayrdma.replication.serde.collector import without_collections
+from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.python_versions import HAS_OTHER_PICKLES, native_digests
+from rayrdma.replication.serde.result_digest import result_digest, unordered_digest
 from rayrdma.replication.serde.values import PICKLE_PREFIX, load, load_own
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Receipt
 from rayrdma.version import DIGEST_FORMAT
@@ -84,20 +86,12 @@ def with_all_results(outcome: Outcome, method: str, result: bytes, other_results
 def _value_digest(method: str, result: bytes) -> int:
     """Return a hash of a result that this process has packed. Equal values have the same one. It is never 0."""
     try:
-        value = load_own(result)
+        value = without_collections(load_own, result)
         if method == TRANSACTION:  # its result is a list of packed results
             value = [*map(load_own, value)]
-        return digest(value, _decompose_with_checksums) or 1
+        return result_digest(value, len(result)) or 1
     except (Exception, SystemExit):  # perhaps only the caller can load it, so only equal bytes count as equal
         return crc32(result) or 1
-
-
-def _decompose_with_checksums(part: Any) -> tuple[str, Any]:
-    """Decompose a part of a result. The bytes of a large one take much longer to digest than their checksum."""
-    tag, content = decompose_part(part)
-    if bytes in map(type, content):
-        content = [crc32(each) if type(each) is bytes else each for each in content]
-    return tag, content
 
 
 def _error_classes_in(method: str, result: bytes) -> str:
@@ -161,10 +155,10 @@ def _has_stored_value(method: str, stored: Outcome, result: bytes) -> bool:
         return True
     if (crc32(result) or 1) == stored.checksum:
         return True
-    if stored.value_digest:
+    if stored.value_digest and stored.format == DIGEST_FORMAT:
         return _value_digest(method, result) == stored.value_digest
-    # Release 0.2.0 stored only the checksum, which differs even between the pickles of equal values.
-    return stored.value_digest is None and result[:1] == PICKLE_PREFIX
+    # Another release has stored no comparable digest, and checksums differ even between the pickles of equal values.
+    return stored.value_digest != 0 and result[:1] == PICKLE_PREFIX
 
 
 def compare_other_results(stored: Outcome, results: Sequence[bytes]) -> str:
@@ -178,20 +172,15 @@ def compare_other_results(stored: Outcome, results: Sequence[bytes]) -> str:
     return ""
 
 
-def is_reproduced(original: bytes | None, replayed: bytes | None) -> bool:
-    """Return whether a rollback's replay of a call gave the original packed result. None stands for an exception.
-
-    The elements of a list or tuple may come in another order, because the sets of a restored state have one.
-    """
+def is_reproduced(original: bytes | None, replayed: bytes | None, ignores_order: bool = False) -> bool:
+    """Return whether a rollback's replay of a call gave the original packed result. None stands for an exception."""
     if original == replayed or original is None or replayed is None:
         return original == replayed
+    if not ignores_order:
+        return _value_digest("", original) == _value_digest("", replayed)
     try:
-        first = load_own(original)
-        second = load_own(replayed)
-        if type(first) is type(second) and type(first) in (list, tuple):
-            return sorted(map(digest, first)) == sorted(map(digest, second))
-        return digest(first) == digest(second)
-    except Exception:  # only equal bytes count as equal then
+        return unordered_digest(load_own(original)) == unordered_digest(load_own(replayed))
+    except Exception:  # as in `_value_digest`
         return False
 
 
