@@ -10,5 +10,5 @@ def put_behind_firewall(*handles):
     for handle in handles:
         log = handle._info.log
         dialer = TunnelDialer(log.name, log.spec.birth, log.gateways.query("shares"), log.gateways.known_gateways)
-        log.callers = handle._info.callers = SessionPool(log.name, dialer, birth=log.spec.birth)
+        log.callers = handle._info.callers = SessionPool(log.name, dialer, instance_id=log.spec.birth)
         sender.sender.channels.pop(log.spec.birth, None)
