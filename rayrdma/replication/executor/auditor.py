@@ -199,18 +199,18 @@ class Auditor(Follower):
             with self._call_digests.spending(time):
                 if self._may_digest_call(info, actors):
                     digest = state_digest(lambda: self.state_digest(actors, is_transaction))
-        info.digests += bool(digest)
+        # A method's first call is audited at any size, even if the budget has left it without a digest of its own.
+        needs_audit = is_transaction or (info.is_user_code and not info.logged_calls)
         # A rollback takes a different result for a divergence, unless the method is known to vary by then.
-        if info.is_user_code and (info.exemptions < EARLY_DIGESTS or info.names in self._may_vary):
-            info.exemptions += 1
-            if not digest:
-                self.exempt_from_rollbacks(actors)
+        if info.is_user_code and not digest and (info.logged_calls < EARLY_DIGESTS or info.names in self._may_vary):
+            self.exempt_from_rollbacks(actors)
+        info.logged_calls += 1
         for actor in actors:
             if digest:
                 self._unaudited.pop(actor, None)
             elif info.is_user_code or self.audits_primitives or is_transaction:
                 self._unaudited[actor] = self._unaudited.get(actor, 0) + (
-                    COMMANDS_PER_LARGE_AUDIT if is_transaction else 1
+                    COMMANDS_PER_LARGE_AUDIT if needs_audit else 1
                 )
         return digest
 
@@ -225,14 +225,10 @@ class Auditor(Follower):
     def _may_digest_call(self, info: MethodInfo, actors: Actors) -> bool:
         if self.is_below(actors, MAX_CALL_DIGEST_BYTES):
             return True
-        if info.digests >= EARLY_DIGESTS:
+        if info.logged_calls >= EARLY_DIGESTS:
             return False
         # Count first, because measuring that many bytes of small objects can take a second.
-        if self.is_quick_to_digest(actors) and self.is_below(actors, MAX_LOGGED_STATE_BYTES):
-            return True
-        self._unaudited |= dict.fromkeys(actors, COMMANDS_PER_LARGE_AUDIT)  # for an audit in the background
-        info.digests = EARLY_DIGESTS
-        return False
+        return self.is_quick_to_digest(actors) and self.is_below(actors, MAX_LOGGED_STATE_BYTES)
 
     def _await_follower(self, actors: Actors) -> None:
         """Hold back the results of the current slot until a follower has reproduced it."""

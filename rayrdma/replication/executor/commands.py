@@ -40,8 +40,7 @@ class MethodInfo:
         calls: how many calls the leader has counted towards its next routine check.
         checks: how many calls the leader has checked against a savepoint.
         changes_globals: whether the last checked call changed a global, which a trial would change again.
-        digests: how many calls have had a digest in their outcome.
-        exemptions: how many calls the leader has exempted from the replay in a rollback.
+        logged_calls: how many calls the leader has logged for a replay.
         number: the largest integer argument that needs no further check. A larger one might be a size to allocate.
         bytes_per_call: how much the last checked call grew the state, beyond the size of its arguments.
         total_bytes: the estimated growth from all counted calls.
@@ -56,8 +55,7 @@ class MethodInfo:
     calls: int = 0
     checks: int = 0
     changes_globals: bool = False
-    digests: int = 0
-    exemptions: int = 0
+    logged_calls: int = 0
     number: int = 0
     bytes_per_call: int = 0
     total_bytes: int = 0

@@ -40,7 +40,7 @@ def test_only_a_quick_state_is_checked_again(world, pool, rows):
     for _ in range(3):
         table.add()
     assert (infos[0].checks == 1) == is_slow
-    assert has_digest == [not is_slow] * 3
+    assert has_digest == [True, not is_slow, not is_slow]  # the first call's trial has computed one
     table.add(1_000)  # this might be a size to allocate
     checks = infos[0].checks
     table.add(5_000), table.add(20_000)
