@@ -210,6 +210,8 @@ class Follower(Sessions, ABC):
         # A ticket acknowledges nothing, and without it the caller can neither collect nor cancel its suspended call.
         if stored.error and stored.checksum and stored.checksum == crc32(result):
             return result
+        if stored.error and stored.checksum:  # this ticket may be that of another caller
+            return LOST_RESULT
         if verifier.differences and any(actor in verifier.differences for actor in actors):
             # If the leader is lost before the repair, a retry would acknowledge a call that nobody has verified.
             if self.must_verify(actors):
