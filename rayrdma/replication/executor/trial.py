@@ -6,19 +6,26 @@ the same differences.
 
 from __future__ import annotations
 
+import gc
+from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
 from rayrdma.replication.consensus.interface import Call
-from rayrdma.replication.serde.set_order import reorder_sets
+from rayrdma.replication.serde.awaitables import LOOP_TYPES
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outcomes import StateDigester, state_digest
 
+MAX_SEARCHED_PARTS = 200_000
+"""How many objects of a state are searched for sets."""
+TABLE_GROWTH_FACTOR = 8
+"""By what factor the hash table of a copy's set is enlarged, which changes the order of its elements."""
 TRIAL_DIFFERS = (
     "leaves a different state when it is repeated on a copy, so it depends on the order of a set, on its process "
     "(as perf_counter does), or on a global that should be in self"
 )
+_SHARED_TYPES = type, ModuleType, FunctionType, MethodType, *LOOP_TYPES
 
 
 def copy_for_trial(actor: ActorMachine, value: Any, outbox: bytes, is_atomic: bool) -> ActorMachine:
@@ -35,8 +42,31 @@ def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine, expected: St
         copy: a copy of the actor from before the command.
         expected: returns the actor's digest, or 0 if it has none.
     """
-    reorder_sets(copy.value, actor.value)
+    sets = _sets_in(copy.value)
+    shared = {*map(id, sets and _sets_in(actor.value))}  # for example in an enum's member, which is not copied
+    for each in sets:
+        if id(each) not in shared:
+            _reorder(each)
     copy.execution = actor.execution
     with actor.execution.replaying():
         copy.call(*call)
     return state_digest(copy.digest) == expected() or not expected()
+
+
+def _sets_in(value: Any) -> list[set[Any]]:
+    seen = {id(value): value}
+    level = [value]
+    while level and len(seen) < MAX_SEARCHED_PARTS:
+        inner = {id(each): each for each in filter(gc.is_tracked, gc.get_referents(*level))}
+        skipped = {kind for kind in {*map(type, inner.values())} if issubclass(kind, _SHARED_TYPES)}
+        level = [each for key, each in inner.items() if key not in seen and type(each) not in skipped]
+        seen |= inner
+    return [each for each in seen.values() if type(each) is set and len(each) > 1]
+
+
+def _reorder(elements: set[Any]) -> None:
+    """Change the order of a set in place. Removing elements one by one does not shrink its table."""
+    padding = [object() for _ in range(TABLE_GROWTH_FACTOR * len(elements))]
+    elements.update(set(padding))
+    for each in padding:
+        elements.remove(each)

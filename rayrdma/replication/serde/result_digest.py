@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 from marshal import dumps
+from operator import length_hint
 from typing import Any
 from zlib import crc32
 
@@ -13,6 +14,8 @@ _CONTAINERS = frozenset({list, tuple, dict, set, frozenset})
 _BUILT_IN = _CONTAINERS | MARSHAL_TYPES
 MAX_ITEMS_PER_BYTE = 4
 """A value with more items than this for each byte of its pickle has shared parts or cycles, which marshal repeats."""
+MAX_COPIED_LENGTH = 1 << 24
+"""The total length of strings from which marshal's copy of them, one for each occurrence, takes too much memory."""
 
 
 def result_digest(value: Any, pickled_bytes: int) -> int:
@@ -26,10 +29,10 @@ def _is_built_in_tree(value: Any, max_items: int) -> bool:
     level = [value]
     for _ in range(MAX_ROUNDS):
         kinds = {*map(type, level)}
+        if not kinds <= _BUILT_IN or sum(map(length_hint, level)) > MAX_COPIED_LENGTH:
+            return False
         if kinds <= MARSHAL_TYPES:
             return True
-        if not kinds <= _BUILT_IN:
-            return False
         containers = [each for each in level if type(each) in _CONTAINERS]
         max_items -= sum(map(len, containers))
         if max_items < 0:
@@ -44,16 +47,3 @@ def _decompose_with_checksums(part: Any) -> tuple[str, Any]:
     if bytes in map(type, content):
         content = [crc32(each) if type(each) is bytes else each for each in content]
     return tag, content
-
-
-def unordered_digest(value: Any) -> int:
-    """Return a digest that ignores the order within all lists, tuples and dicts."""
-    return digest(value, _decompose_without_order)
-
-
-def _decompose_without_order(part: Any) -> tuple[str, Any]:
-    if type(part) not in (list, tuple, dict):
-        return decompose_part(part)
-    items = [*part.items()] if type(part) is dict else part
-    scalars = sorted(dumps(each, MARSHAL_VERSION) for each in items if type(each) in MARSHAL_TYPES)
-    return "set", [type(part).__name__, *scalars, *(each for each in items if type(each) not in MARSHAL_TYPES)]

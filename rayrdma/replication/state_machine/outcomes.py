@@ -22,7 +22,7 @@ from rayrdma.replication.serde.calls import error_class_name, error_in
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.python_versions import HAS_OTHER_PICKLES, native_digests
-from rayrdma.replication.serde.result_digest import result_digest, unordered_digest
+from rayrdma.replication.serde.result_digest import result_digest
 from rayrdma.replication.serde.values import PICKLE_PREFIX, load, load_own
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Receipt
 from rayrdma.version import DIGEST_FORMAT
@@ -172,16 +172,11 @@ def compare_other_results(stored: Outcome, results: Sequence[bytes]) -> str:
     return ""
 
 
-def is_reproduced(original: bytes | None, replayed: bytes | None, ignores_order: bool = False) -> bool:
+def is_reproduced(original: bytes | None, replayed: bytes | None) -> bool:
     """Return whether a rollback's replay of a call gave the original packed result. None stands for an exception."""
     if original == replayed or original is None or replayed is None:
         return original == replayed
-    if not ignores_order:
-        return _value_digest("", original) == _value_digest("", replayed)
-    try:
-        return unordered_digest(load_own(original)) == unordered_digest(load_own(replayed))
-    except Exception:  # as in `_value_digest`
-        return False
+    return _value_digest("", original) == _value_digest("", replayed)
 
 
 def _current_names(classes: str) -> list[str]:

@@ -12,13 +12,12 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from rayrdma.replication.consensus.interface import BackgroundCall, CodeUnavailable, Moment
-from rayrdma.replication.serde.set_order import reorder_sets
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES, Fork, begin_copy, copy_cost
 from rayrdma.replication.state_machine.history import History
 from rayrdma.replication.state_machine.interruption import find_interruption
 from rayrdma.replication.state_machine.outbox import removed_positions
-from rayrdma.replication.state_machine.outcomes import is_reproduced, state_digest
+from rayrdma.replication.state_machine.outcomes import is_reproduced
 
 CALL_WEIGHT_BYTES = 256
 """The weight of a call in a history, besides its arguments, its result and its duration."""
@@ -140,40 +139,22 @@ class ExecutionUnit(ActorMachine, ABC):
         Raises:
             CodeUnavailable: this process cannot load the checkpoint, or the arguments of a call.
         """
-        self.collect_checkpoint(waits=True)  # the calls that it covers may not be repeatable
-        differing = self._replay_history(self._load_checkpoint())
-        # The sets of a loaded state have another order, which may show in a result without affecting the state.
-        only_order_differs = all(is_reproduced(call.result, result, ignores_order=True) for call, result in differing)
-        if differing and (not only_order_differs or self._depends_on_order()):
-            self.execution.unreproduced += [(self.actor_id, call.method) for call, _ in differing]
-
-    def _depends_on_order(self) -> bool:
-        """Replay the history once more, with its sets in a third order. Return whether that leaves another state."""
-        expected = state_digest(self.digest)
-        value = self._load_checkpoint()
-        reorder_sets(value, self.value)
-        self._replay_history(value)
-        return state_digest(self.digest) != expected
-
-    def _replay_history(self, value: Any) -> list[tuple[PastCall, bytes | None]]:
-        """Rebuild the state from a copy of the checkpoint. Return the calls whose results differ, with the new ones."""
         moment = self.moment
-        differing = []
+        self.collect_checkpoint(waits=True)  # the calls that it covers may not be repeatable
         # A subclass drops the history together with the state, but this state is the history's own start.
-        ActorMachine._set_state(self, value, self.version)
+        ActorMachine._set_state(self, self._load_checkpoint(), self.version)
         self.is_rolling_back = True
         try:
             for call in self.history.commands:
                 result = self._replay(call)
                 # A command without a key is from a release that replayed with the real clock (rule E6).
                 if call.pending_messages is not None and call.moment.key and not is_reproduced(call.result, result):
-                    differing.append((call, result))
+                    self.execution.unreproduced.append((self.actor_id, call.method))
                 self.outgoing = []  # the original execution has already put these messages in the outbox
         finally:
             self.is_rolling_back = False
             self.outbox.replayed_cancellations = None
             self.moment = moment
-        return differing
 
     def _replay(self, call: PastCall) -> bytes | None:
         """Execute an earlier call again, and return its packed result, or None if it raises."""

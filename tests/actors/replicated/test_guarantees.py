@@ -13,6 +13,7 @@ import rayrdma
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.executor.auditor import Auditor
 from rayrdma.replication.executor.executor import Executor
+from tests.replication.state_machine.test_rollback_results import Members
 from tests.simulation.actors import simulated
 
 pytestmark = pytest.mark.world
@@ -250,3 +251,26 @@ def test_a_difference_that_only_a_read_has_returned_goes_unnoticed(world):
     before = journal.get()
     kill_leader()
     assert journal.get() != before
+
+
+class LargeMembers(Members):
+    def refill(self, padding):
+        self.__init__()
+        self.padding = bytes(padding)
+
+    def listed(self):
+        return list(self.ids)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("padding", [100_000, 2_000_000])
+@pytest.mark.parametrize("pool", [None, "pool"])
+def test_a_rollback_after_a_listed_set_costs_only_a_pause(world, pool, padding):
+    members, _ = start(world, LargeMembers, atomic=True, pool=pool)
+    for rounds in range(8):
+        members.refill(padding)
+        time.sleep(1)
+        for _ in range(10 * rounds):
+            assert len(members.listed()) == 200
+        with pytest.raises(KeyError):
+            members.fail()

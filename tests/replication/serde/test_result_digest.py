@@ -1,4 +1,4 @@
-"""The digest of a result depends on its value alone, and takes a time that is bounded by its pickle."""
+"""The digest of a result depends on its value alone, even if it has cycles or shared containers."""
 
 from types import SimpleNamespace
 

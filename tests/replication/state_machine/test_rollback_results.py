@@ -15,7 +15,7 @@ class Members:
             self.ids.remove(each)
 
     def show(self):
-        return {"members": list(self.ids)}
+        return {"members": self.ids}
 
     def rank(self):
         self.ranking = list(self.ids)
@@ -36,7 +36,7 @@ def after(*methods):
 
 
 @pytest.mark.parametrize(("method", "unreproduced"), [("show", []), ("rank", [("", "rank")])])
-def test_another_order_counts_only_if_it_has_reached_the_state(method, unreproduced):
+def test_the_order_of_a_list_counts_but_not_that_of_a_set(method, unreproduced):
     assert after(method, "fail").execution.unreproduced == unreproduced
 
 
