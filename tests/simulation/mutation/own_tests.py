@@ -28,10 +28,11 @@ def own_tests(change):
     dotted = change.path.removesuffix(".py").replace("/", ".")
     package, _, name = dotted.rpartition(".")
     imports = re.compile(rf"\b{re.escape(dotted)}\b|from {re.escape(package)} import [^\n]*\b{name}\b")
-    directories = module.stem, *TESTED_IN.get(module.parent.name, (module.parent.name,))
+    directories = TESTED_IN.get(module.parent.name, (module.parent.name,))
     scores = {}
     for path, text in _test_files().items():
         closeness = 2 * bool(imports.search(text)) + 2 * (path.parent.name in directories)
+        closeness += path.parent.name == module.stem  # an unrelated package may have that name too
         if closeness:
             has_name = any(word in path.stem for word in module.stem.removesuffix("s").split("_"))
             scores[path] = closeness + 3 * has_name + (f".{change.function}" in text)
