@@ -179,7 +179,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
         lost_results: None, unless `accept_state` has chosen a state that a faithful replay need not reach. Then the
             session and number of each command whose result the leader lacks, so that no replica may return its own.
         value_digest: the digest of a pickled result that is too large to log. It decides if ``checksum`` differs.
-            It is 0 for large strings and bytes, and None in the outcomes of release 0.2.0.
+            It is 0 for other results, and None in the outcomes of release 0.2.0.
         other_results: an outcome for each of the command's `Execution.other_results`.
     """
 

@@ -19,6 +19,7 @@ from rayrdma.replication.executor.commands import Actors, MethodInfo
 from rayrdma.replication.executor.deferred_digest import DeferredDigest
 from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.replication.state_machine.execution import Execution
+from rayrdma.replication.state_machine.old_rollbacks import is_from_release
 from rayrdma.replication.state_machine.outcomes import first_error, state_digest
 from rayrdma.replication.state_machine.verifier import Difference, MethodNames, Replayed, Verifier
 
@@ -143,6 +144,7 @@ class Follower(Sessions, ABC):
                 moment.clock_jumps.extend(stored.clock_jumps)
                 self._execution.logged_clock_ns = stored.clock_ns
         self._execution.other_results = []
+        self._execution.has_old_rules = is_from_release(stored)
         result = self.machine.call(method, arguments, moment)
         participants = self.take_participants()
         if self._execution.unreproduced:

@@ -16,6 +16,7 @@ class Execution:
         is_replay: whether the call has already run once: on the leader, or before a restore, rollback or trial.
             A replay prints nothing and does not really sleep.
         is_first: whether the leader is executing a command whose outcome it will log.
+        has_old_rules: whether the command that is being replayed is subject to `old_rollbacks`.
         effect: the first thing that the command did outside the process, as a verb phrase such as ``"opens a file"``;
             empty if there was none.
         blocks_effects: whether such an action raises an error instead, as it must while coroutines are restored.
@@ -35,6 +36,7 @@ class Execution:
         "clock_ns",
         "digest_work",
         "effect",
+        "has_old_rules",
         "is_first",
         "is_replay",
         "log_time_ns",
@@ -47,6 +49,7 @@ class Execution:
     def __init__(self) -> None:
         self.is_replay = False
         self.is_first = False
+        self.has_old_rules = False
         self.digest_work = WorkMeter()
         self.effect = ""
         self.blocks_effects = False

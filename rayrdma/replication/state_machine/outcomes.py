@@ -67,10 +67,12 @@ def outcome_of(
     error = _error_classes_in(method, result) if is_delivery or result[:1] == PICKLE_PREFIX else ""
     if error or is_delivery:
         checksum = crc32(result) if error == SUSPENDED_ERROR and not is_delivery else 0
-        return Outcome(b"", error, state, DIGEST_FORMAT, sent, checksum, clock_ns, actors, b"", findings)
+        return Outcome(
+            b"", error, state, DIGEST_FORMAT, sent, checksum, clock_ns, actors, b"", findings, value_digest=0
+        )
     if len(result) > MAX_RESULT_BYTES:
         return Outcome(b"", "", state, DIGEST_FORMAT, sent, crc32(result) or 1, clock_ns, actors, b"", findings)
-    return Outcome(result, "", state, DIGEST_FORMAT, sent, 0, clock_ns, actors, b"", findings)
+    return Outcome(result, "", state, DIGEST_FORMAT, sent, 0, clock_ns, actors, b"", findings, value_digest=0)
 
 
 def with_all_results(outcome: Outcome, method: str, result: bytes, other_results: Sequence[bytes]) -> Outcome:

@@ -16,6 +16,7 @@ from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES, Fork, begin_copy, copy_cost
 from rayrdma.replication.state_machine.history import History
 from rayrdma.replication.state_machine.interruption import find_interruption
+from rayrdma.replication.state_machine.old_rollbacks import was_reproduced
 from rayrdma.replication.state_machine.outbox import removed_positions
 from rayrdma.replication.state_machine.outcomes import is_reproduced
 
@@ -143,12 +144,14 @@ class ExecutionUnit(ActorMachine, ABC):
         self.collect_checkpoint(waits=True)  # the calls that it covers may not be repeatable
         # A subclass drops the history together with the state, but this state is the history's own start.
         ActorMachine._set_state(self, self._load_checkpoint(), self.version)
+        is_old = self.execution.is_replay and self.execution.has_old_rules
+        matches = was_reproduced if is_old else is_reproduced
         self.is_rolling_back = True
         try:
             for call in self.history.commands:
                 result = self._replay(call)
                 # A command without a key is from a release that replayed with the real clock (rule E6).
-                if call.pending_messages is not None and call.moment.key and not is_reproduced(call.result, result):
+                if call.pending_messages is not None and call.moment.key and not matches(call.result, result):
                     self.execution.unreproduced.append((self.actor_id, call.method))
                 self.outgoing = []  # the original execution has already put these messages in the outbox
         finally:

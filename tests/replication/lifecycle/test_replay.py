@@ -22,6 +22,7 @@ from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine import outcomes, verifier
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Message, Receive
 from tests.mutation import rejecting_missing_names
 
@@ -250,3 +251,18 @@ def test_a_large_pickle_that_a_release_has_stored_is_not_compared():
     stored = outcomes.outcome_of("show", dump([TEXT, TEXT], ""))
     assert stored.value_digest is None
     assert not outcomes.compare_results("show", stored, dump([TEXT, TEXT.lower()], ""))
+
+
+@pytest.mark.parametrize("is_released", [True, False])
+@pytest.mark.parametrize("results", [([1, 2], [2, 1]), ([TEXT, 1], [TEXT, 2])], ids=["order", "large"])
+def test_a_rollback_that_a_release_has_stored_keeps_its_rule(is_released, results):
+    def sessions():
+        return factory.create_sessions(AtomicMachine(Ledger()), 8, MemorySet(0, ()), 1 << 20, 1 << 20)
+
+    LIBRARY.function = lambda: results[0]
+    batches = executed(sessions(), [SHOW, ("show", "too many arguments")])
+    changes = {"state": 0, "value_digest": None} if is_released else {"state": 0}
+    LIBRARY.function, replayed = iter(results).__next__, replay.Replay(sessions())
+    for slot, batch in enumerate(batches, 1):
+        replayed.apply(slot, replace(batch, outcomes=tuple(replace(each, **changes) for each in batch.outcomes)))
+    assert bool(replayed.differences()) != is_released
