@@ -17,7 +17,7 @@ import pytest
 from ray.actor import ActorClass
 
 from rayrdma import now
-from rayrdma.actors import objects
+from rayrdma.actors import replicated
 from rayrdma.actors.objects.ready_made import ReadyMade
 from rayrdma.replication.entries import Batch, Command, MemorySet, Open
 from rayrdma.replication.machine import Call, Moment, ObjectMachine
@@ -48,7 +48,7 @@ STORED = ".journal", ".backups"
 
 def messages() -> Iterator[str]:
     """The fields of all that may be sent or kept, and the methods of actors."""
-    for package in objects, import_module("rayrdma.replication"):
+    for package in replicated, import_module("rayrdma.replication"):
         for found in walk_packages(package.__path__, f"{package.__name__}."):
             for name, kind in vars(import_module(found.name)).items():
                 if str(getattr(kind, "__module__", "")).endswith(STORED):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import re
 import socket
 import sys
 import time
@@ -102,7 +103,7 @@ def test_an_interrupt_at_any_line_neither_blocks_nor_overtakes_the_next_command(
         def trace(frame, event, _, position=position, steps=steps):
             if event == "line" and next(steps) == position:
                 raise KeyboardInterrupt
-            return trace if "client" in frame.f_globals["__name__"].split(".")[:4] else None
+            return trace if re.match(r"rayrdma.*\.(client|sessions)\.", frame.f_globals["__name__"]) else None
 
         with contextlib.suppress(KeyboardInterrupt):
             try:
