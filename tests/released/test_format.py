@@ -70,7 +70,7 @@ def functions(kind: type) -> list[tuple[str, FunctionType]]:
 
 def states(kind: type[ReadyMade]) -> set[type]:
     """The classes of ready-made objects that replicas have."""
-    subclasses = [each for each in kind.__subclasses__() if each.__module__.startswith(objects.__name__)]
+    subclasses = [each for each in kind.__subclasses__() if each.__module__.startswith(replicated.__name__)]
     return {state for each in subclasses for state in (*states(each), each._replicated)}
 
 
