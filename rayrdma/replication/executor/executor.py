@@ -39,7 +39,7 @@ from rayrdma.replication.consensus.entries import (
     Outcome,
     Request,
 )
-from rayrdma.replication.consensus.interface import ACCEPT_STATE, BackgroundCall, Call, Moment
+from rayrdma.replication.consensus.interface import ACCEPT_STATE, REFUSE, BackgroundCall, Call, Moment
 from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT, Sessions, replaced
 from rayrdma.replication.coroutines.planner import Planner
 from rayrdma.replication.executor.auditor import NO_FINDINGS, Auditor, Host, StateDiverged
@@ -179,6 +179,8 @@ class Executor(Auditor):
             result, outcome = self.execute_first((method, arguments, moment))
         except Replaced as replacement:
             self.take_participants()
+            if replacement.method == REFUSE:
+                self.on_refused(method, arguments)
             self._replacements[moment.seed % POSITIONS_PER_SLOT] = replacement.with_traceback(None)
             result = self.machine.call(replacement.method, replacement.arguments, moment)
             outcome = None
@@ -186,6 +188,9 @@ class Executor(Auditor):
             outcome = replace(outcome, clock_jumps=tuple(moment.clock_jumps))
         outcomes.append(outcome)
         return result
+
+    def on_refused(self, method: str, arguments: bytes) -> None:
+        """React to a call in whose place this leader logs a refusal."""
 
     def execute_first(self, command: Call) -> tuple[bytes, Outcome | None]:
         """Execute a command as the leader, and return its result and outcome. Raise `Replaced` to log another one."""

@@ -336,6 +336,11 @@ class PoolExecutor(Executor):
         except CodeUnavailable as error:
             raise missing_module_refusal(ImportError(f"the call was not executed, because {error}")) from None
 
+    def on_refused(self, method: str, arguments: bytes) -> None:
+        # A logged refusal names no member, so one whose calls are all refused would expire while it is in use.
+        if (call := self.describe(method, arguments)) is not None:
+            self._pool.recently_used.update(record.origin for record in self._records(call[1]) if record.ttl)
+
     def _check_may_stay(self, record: MemberRecord, moment: Moment) -> None:
         """Raise `Replaced` if a member has expired, or must be moved out."""
         if record.ttl and self._pool.is_expired(record, moment):

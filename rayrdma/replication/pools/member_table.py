@@ -393,7 +393,7 @@ class MemberTable(MemberGroup):
             record.used
         ):
             return False
-        if record.leaves or record.deferred or record.origin in self.recently_read:
+        if record.leaves or record.deferred or record.origin in self.recently_used:
             return False
         if record.origin in self.outboxes and self.outboxes[record.origin].pending_count:
             return False

@@ -252,8 +252,8 @@ class MemberGroup(ABC):
         participants: the ids of the members that transactions have changed since this attribute was last reset.
         guard: checks transactions; None if nothing does.
         size: the total size of all members' records, in bytes.
-        recently_read: the ids of members with a ttl that another member's read has reached on this replica. Reads are
-            not logged, so a command has yet to renew their ttl.
+        recently_used: the ids of members with a ttl that a refused call, or another member's read, has reached on this
+            replica. The log shows neither, so a command has yet to renew their ttl.
         tickets: for each member that is leaving or has left, how many of each session's commands were rejected.
     """
 
@@ -267,7 +267,7 @@ class MemberGroup(ABC):
         self.participants: dict[str, None] = {}
         self.guard: TransactionGuard | None = None
         self.size = 0
-        self.recently_read: set[str] = set()
+        self.recently_used: set[str] = set()
         self.tickets: dict[str, dict[int, int]] = {}
         # An error that forces the current transaction to roll back, even if a method catches it.
         self._abort_error: Exception | None = None
@@ -323,7 +323,7 @@ class MemberGroup(ABC):
                     "the calling method"
                 )
             elif member.record.ttl:
-                self.recently_read.add(actor_id)
+                self.recently_used.add(actor_id)
             return self._run(member, method, arguments, moment)
         except CodeUnavailable as error:
             self._abort_error = error if self.transaction else None

@@ -242,7 +242,7 @@ class Pool(MemberCalls):
         if (record := self.records.get(actor_id)) is None:
             return actor_id in self.moved and self.moved[actor_id].home
         record.used = moment.time_ns
-        self.recently_read.discard(actor_id)
+        self.recently_used.discard(actor_id)
         return record.trouble if actor_id in self.tickets else True
 
     def _start_move(self, moment: Moment, actor_id: str, why: str) -> None:
@@ -345,9 +345,9 @@ class Pool(MemberCalls):
             expired = [
                 *islice((record.origin for record in due if self.is_expired(record, moment)), MAX_EXPIRED_PER_COMMAND)
             ]
-        self.recently_read &= self.records.keys()
+        self.recently_used &= self.records.keys()
         needs_command = [
-            actor_id for actor_id in (*self.markers.suspects, *self.recently_read) if actor_id in self.records
+            actor_id for actor_id in (*self.markers.suspects, *self.recently_used) if actor_id in self.records
         ]
         leaving = [actor_id for actor_id in self.tickets if actor_id in self.records]
         moved = {actor_id: departure.name for actor_id, departure in self.moved.items()}

@@ -274,3 +274,16 @@ def test_a_rollback_after_a_listed_set_costs_only_a_pause(world, pool, padding):
             assert len(members.listed()) == 200
         with pytest.raises(KeyError):
             members.fail()
+
+
+@pytest.mark.parametrize("pool", [None, "pool"])
+def test_a_refused_call_renews_the_ttl(world, pool):
+    journal = rayrdma.replicated(Journal).options(ttl=3, pool=pool).remote()
+    for _ in range(8):
+        with pytest.raises(rayrdma.UsageError):
+            journal.keep_generator()
+        time.sleep(1)
+    assert journal.get() == []
+    time.sleep(30)
+    with pytest.raises(ActorDiedError):
+        journal.get()
