@@ -12,20 +12,22 @@ from rayrdma.replication.serde.digest import MARSHAL_TYPES, MARSHAL_VERSION, MAX
 
 _CONTAINERS = frozenset({list, tuple, dict, set, frozenset})
 _BUILT_IN = _CONTAINERS | MARSHAL_TYPES
-MAX_ITEMS_PER_BYTE = 4
-"""A value with more items than this for each byte of its pickle has shared parts or cycles, which marshal repeats."""
+MAX_ITEMS = 1 << 17
+"""Bounds the walk of a value with shared parts or cycles, which marshal would repeat."""
 MAX_COPIED_LENGTH = 1 << 24
 """The total length of strings from which marshal's copy of them, one for each occurrence, takes too much memory."""
 
 
-def result_digest(value: Any, pickled_bytes: int) -> int:
+def result_digest(value: Any) -> int:
     """Return a hash that is equal for equal results. Callers wait for it, so it avoids `digest` where it can."""
-    if _is_built_in_tree(value, MAX_ITEMS_PER_BYTE * pickled_bytes):
+    if _is_built_in_tree(value):
         return crc32(dumps(value, MARSHAL_VERSION))  # marshal sorts the elements of sets
     return digest(value, _decompose_with_checksums)
 
 
-def _is_built_in_tree(value: Any, max_items: int) -> bool:
+def _is_built_in_tree(value: Any) -> bool:
+    """Return whether marshal can hash the value. Equal values get the same answer, whichever parts they share."""
+    max_items = MAX_ITEMS
     level = [value]
     for _ in range(MAX_ROUNDS):
         kinds = {*map(type, level)}

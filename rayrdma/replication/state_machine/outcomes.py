@@ -91,7 +91,7 @@ def _value_digest(method: str, result: bytes) -> int:
         value = without_collections(load_own, result)
         if method == TRANSACTION:  # its result is a list of packed results
             value = [*map(load_own, value)]
-        return result_digest(value, len(result)) or 1
+        return result_digest(value) or 1
     except (Exception, SystemExit):  # perhaps only the caller can load it, so only equal bytes count as equal
         return crc32(result) or 1
 
