@@ -10,3 +10,4 @@ pip:
   - pyzmq>=26
   - rich>=13
   - typer>=0.12
+  - xxhash>=3.4
