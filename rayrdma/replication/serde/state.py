@@ -224,7 +224,10 @@ def _write(value: Any, new_pickler: NewPickler, reducers: _Pass, max_bytes: floa
     root = root.value if isinstance(root, WithTasks) else root
     reducers.instance, cls = (None, root) if isinstance(root, type) else (root, type(root))
     reducers.actor_class = getattr(pickler, "omitted_class", cls)
-    without_collections(pickler.dump, value)
+    try:
+        without_collections(pickler.dump, value)
+    finally:
+        reducers.clear()  # its own methods are in it, and that cycle would keep arrays that the state has dropped
     return pieces
 
 
