@@ -83,15 +83,17 @@ def test_no_call_is_lost_if_a_process_of_the_move_is_killed(world, create, owner
 
 @pytest.mark.sampled
 def test_a_failed_move_is_reported_and_repeated(world, create):
-    def fail():
+    def fail(*args, **kwargs):
         raise EnvironmentProblem("no room")
 
-    before(world, member_move, "create_actor", fail)
+    create_actor = member_move.create_actor
+    world.linker.patch(member_move, "create_actor", fail)
     hoard = create()
     time.sleep(0.8)
     with pytest.raises(MoveFailed, match="no room"):
         hoard.add()
-    time.sleep(2)
+    world.linker.patch(member_move, "create_actor", create_actor)
+    time.sleep(3)
     call_until_moved(hoard)
 
 
