@@ -17,8 +17,8 @@ import rayrdma
 
 ROOT = Path(__file__).parents[1]
 REPLICATION = (
-    *("event_loop", "serde", "consensus", "state_machine", "coroutines", "pools", "client", "executor", "lifecycle"),
-    "harness",
+    *("blobs", "event_loop", "serde", "consensus", "state_machine", "coroutines", "pools", "client", "executor"),
+    *("lifecycle", "harness"),
 )
 FRAMEWORK = (
     *("common", "determinism", "node", "code", "spec", "persistence", "caller/sessions", "caller/refs"),
@@ -156,11 +156,10 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         "replication/serde/global_state.py": {"os"},  # to warn about a method that changes os.environ
         "replication/serde/process_settings.py": {"os"},  # or the time zone
         "replication/serde/pickling.py": {"io"},  # BytesIO
-        "replication/serde/script_classes.py": {"io", "secrets"},  # for the id of a class, which its pickle carries
+        "replication/serde/script_classes.py": {"secrets"},  # for the id of a class, which its pickle carries
         "replication/serde/old_pickles.py": {"io"},
         "replication/serde/script_keys.py": {"io"},
-        "replication/serde/array_arguments.py": {"io"},
-        "replication/consensus/command_parts.py": {"io"},
+        "replication/blobs/pickles.py": {"io"},
         "replication/serde/state_parts.py": {"io", "threading"},  # to recognize files, conditions and threads
         # The actor's own event loop uses asyncio's tasks and locks, and none of its I/O.
         **{f"replication/event_loop/{name}.py": {"asyncio"} for name in ("loop", "refusals", "tasks")},
@@ -171,6 +170,7 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         "replication/serde/python_versions.py": {"asyncio", "pathlib"},  # to recognize queues and paths
     }
     journal = "storage/journal", "storage/epochs.py", "storage/file_names.py", "storage/operations.py"
+    journal += ("storage/stored_blobs.py",)
     for path in modules():
         if path.startswith(("model/", "protocols/", "replication/", *journal)):
             used = {name.split(".", 1)[0] for name, _ in imports(path)}

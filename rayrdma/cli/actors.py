@@ -19,6 +19,7 @@ from rayrdma.cli.options import AsJson
 from rayrdma.cli.output import print_command_result
 from rayrdma.cli.storage import STORAGE_PATH_ENV
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.executor.commands import describe_copying
 from rayrdma.results.terminal import show_facts
 
 if TYPE_CHECKING:
@@ -171,7 +172,9 @@ def _status_rows(status: Status) -> Iterator[tuple[str, str]]:
     for failure in messages.failures:
         yield "failed", failure
     for method, reason in status.nondeterministic.items():
-        yield "method", f"{method} {reason}; below 1 MB, its calls copy the state (see @rayrdma.by_state)"
+        yield "method", f"{method} {reason}; its calls copy the state (see @rayrdma.by_state)"
+    for method, size in status.copied_bytes.items():
+        yield "slow", describe_copying(method, size)
     for job in status.failures:
         member = f" of {job.member!r}" if job.member and not status.pool else ""
         yield "failing", f"{job.job}{member} (pid {job.pid}): {job.cause}"

@@ -175,6 +175,8 @@ def _join(value: Any) -> Piece:
     if isinstance(value, Pieces):
         value.pieces = (joined := b"".join(value.pieces),)  # each remote memory encodes the value again
         return joined
+    if isinstance(value, bytes):  # msgspec rejects subclasses, such as a bundle of blobs
+        return bytes(value)
     raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
 
 
@@ -185,7 +187,7 @@ def encode_without_copy(record: Any) -> tuple[Piece, ...] | None:
     """Return a record's encoding in chunks if its last field is `Pieces` or a large byte string, and else None."""
     if (tail := large_tail(record)) is None:
         return None
-    return ENCODE(with_tail(record, None))[:-1], *(tail if type(tail) is Pieces else Pieces([tail])).encoded
+    return ENCODE(with_tail(record, None))[:-1], *(tail if type(tail) is Pieces else Pieces([bytes(tail)])).encoded
 
 
 def large_tail(record: Any) -> Any:
@@ -193,7 +195,7 @@ def large_tail(record: Any) -> Any:
     value = None
     while isinstance(record, Record) and (fields := record.__struct_fields__):
         record = value = getattr(record, fields[-1])
-    return value if (type(value) is bytes and len(value) >= MIN_TAIL_BYTES) or type(value) is Pieces else None
+    return value if (isinstance(value, bytes) and len(value) >= MIN_TAIL_BYTES) or type(value) is Pieces else None
 
 
 def with_tail(value: Any, tail: Any) -> Any:

@@ -13,9 +13,10 @@ from functools import partial
 from typing import Any, TypeVar
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.regions import Piece
 from rayrdma.storage.credentials import Credentials, has_ambiguous_credentials, keyring, split_credentials
 from rayrdma.storage.errors import cause_of, storage_problem
-from rayrdma.storage.file_format import decode_file, encode_piece, group_parts, is_stream, part_name
+from rayrdma.storage.file_format import decode_file, encode_file, group_parts, is_stream, part_name
 from rayrdma.storage.operations import Append, Delete, Epochs, Get, List, Operation, Put, Read
 
 T = TypeVar("T")
@@ -213,14 +214,14 @@ class Bucket:
         self._put(part_name(name, self._appended + 1), data)
         self._appended += 1
 
-    def _put(self, name: str, data: bytes) -> None:
+    def _put(self, name: str, data: Piece) -> None:
         directory = name.rpartition("/")[0]
         # S3 needs no directories, and creating one takes rights on the whole bucket, which a key for a prefix lacks.
         if directory not in self._directories and self._files.type_name != "s3":
             self._files.create_dir(f"{self._path}/{directory}")
         self._directories.discard(directory)  # if the write fails, the retry must create the directory again
         with self._files.open_output_stream(f"{self._path}/{name}", compression=None) as stream:
-            stream.write(encode_piece(data))
+            stream.write(encode_file(name, data))
         self._directories.add(directory)
 
     def _delete(self, name: str) -> None:

@@ -1,6 +1,6 @@
 """Claims, withdraws and deletes epochs. An epoch is a period in which one cluster owns a stored actor.
 
-Each function is a generator that yields storage operations and receives their results. The rules K1 to K11 are defined
+Each function is a generator that yields storage operations and receives their results. The rules K1 to K12 are defined
 in `rayrdma.storage.journal`.
 """
 
@@ -13,7 +13,9 @@ from contextlib import suppress
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE
 from rayrdma.storage.file_names import (
+    BLOB_FILE,
     CLAIM_FILE,
+    NAMES_FILE,
     SNAPSHOT_FILE,
     claim_name,
     files_by_slot,
@@ -66,11 +68,14 @@ def claim_epoch(
 def withdraw_claim(epoch: int, nonce: str) -> Steps[None]:
     """Withdraw the claim of an epoch that has not started and never will, so that the previous owner can continue."""
     # Delete any snapshot first. Even a write that reported a failure may have left one.
-    for name in files_by_slot(SNAPSHOT_FILE, (yield List(epoch))):
+    names = yield List(epoch)
+    for name in files_by_slot(SNAPSHOT_FILE, names):
         yield Delete(name)
     # Make the deletion durable: a snapshot that reappeared after a power loss would hide the previous owner's later
     # writes.
     yield Sync(epoch)
+    for name in *files_by_slot(BLOB_FILE, names), *files_by_slot(NAMES_FILE, names):
+        yield Delete(name)
     yield Delete(claim_name(epoch, nonce))
 
 

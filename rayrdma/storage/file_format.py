@@ -9,6 +9,8 @@ from hashlib import blake2b
 from struct import Struct
 
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.regions import Piece
+from rayrdma.storage.file_names import BLOB_FILE
 
 MAGIC = b"rayrdma1"
 """The bytes with which each piece begins. The last byte is the version of the format."""
@@ -24,10 +26,15 @@ class NewerFormat(EnvironmentProblem):
     """A stored file was written in a format that only a newer version of rayrdma can read."""
 
 
-def encode_piece(data: bytes) -> bytes:
+def encode_piece(data: Piece) -> bytes:
     """Return data encoded as one piece of a file: a header with its checksum and length, then the data."""
     # Unlike +, join lets other threads run while it copies a large snapshot.
     return b"".join((_PIECE_HEADER.pack(MAGIC, blake2b(data, digest_size=16).digest(), len(data)), data))
+
+
+def encode_file(name: str, data: Piece) -> Piece:
+    """Return the content of a file with one piece. A blob needs no header, because its name has its checksum."""
+    return data if BLOB_FILE.fullmatch(name) else encode_piece(data)
 
 
 def decode_pieces(content: bytes) -> list[bytes | None]:
@@ -80,6 +87,8 @@ def _piece_at(content: bytes, offset: int) -> bytes | None:
 
 def decode_file(location: str, name: str, content: bytes) -> list[bytes | None]:
     """Return the pieces of a stored file, and log a warning if the file is a stream whose end is unreadable."""
+    if BLOB_FILE.fullmatch(name):
+        return [content]
     pieces, unreadable = split_pieces(content)
     if unreadable and is_stream(name):
         _warn_about_unreadable_tail(f"{location}/{name}", unreadable)

@@ -9,6 +9,8 @@ the files below. SLOT is a position in the log, with twenty digits, and NONCE id
     alive-NONCE           one leader's heartbeat
     SLOT.snapshot         the state after that slot
     SLOT-NONCE.batches    a *stream*, to which one leader appends batches of calls, starting at that slot
+    SLOT-ID.blob          a blob, which was written for the snapshot or the batches that end with that slot
+    SLOT-HASH.names       the ids of all blobs that such a snapshot or such batches name
     FILE.past-TIME        marks FILE as superseded at that time, and retained only for point-in-time restores
 """
 
@@ -23,6 +25,8 @@ CLAIM_FILE = re.compile(r"\d{8}/claim-\w+")
 PAST_MARKER_FILE = re.compile(r"(.+)\.past-(\d+)")
 HEARTBEAT_FILE = re.compile(r"\d{8}/alive-\w+")
 STREAM_FILE = re.compile(r"\d{8}/(\d{20})-(\w+)\.batches")
+BLOB_FILE = re.compile(r"\d{8}/(\d{20})-([0-9a-f]{32})\.blob")
+NAMES_FILE = re.compile(r"\d{8}/(\d{20})-\w+\.names")
 
 
 def snapshot_name(epoch: int, slot: int) -> str:
@@ -46,7 +50,7 @@ def provisional_marker_name(epoch: int) -> str:
 
 
 def files_by_slot(pattern: re.Pattern[str], names: Iterable[str]) -> dict[str, int]:
-    """Map each name that matches `SNAPSHOT_FILE` or `STREAM_FILE` to the slot in it, in ascending order of slots."""
+    """Map each name that matches a pattern such as `SNAPSHOT_FILE` to the slot in it, in ascending order of slots."""
     found = {name: int(match[1]) for name in names if (match := pattern.fullmatch(name))}
     return dict(sorted(found.items(), key=lambda file: (file[1], file[0])))
 

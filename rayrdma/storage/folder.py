@@ -13,8 +13,9 @@ from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
+from rayrdma.model.regions import Piece
 from rayrdma.storage.errors import cause_of, storage_problem
-from rayrdma.storage.file_format import decode_file, encode_piece, group_parts, is_stream
+from rayrdma.storage.file_format import decode_file, encode_file, encode_piece, group_parts, is_stream
 from rayrdma.storage.operations import Append, Delete, Epochs, Get, List, Operation, Put, Read, Sync
 
 PREALLOCATE_BYTES = 1 << 16
@@ -58,7 +59,7 @@ class Folder:
                 case Read(names):
                     return [self._get(name) for name in names]
                 case Put(name, data):
-                    self._put(self._path / name, encode_piece(data))
+                    self._put(self._path / name, encode_file(name, data))
                 case Delete(name):
                     self._delete(self._path / name)
                 case Sync(epoch):
@@ -92,7 +93,7 @@ class Folder:
             return None
         return decode_file(str(self._path), name, b"".join(parts)) if parts else None
 
-    def _put(self, path: Path, content: bytes) -> None:
+    def _put(self, path: Path, content: Piece) -> None:
         temporary = path.with_name(f"{uuid4().hex}.new")
         try:
             self._make_directory(path.parent)
@@ -108,7 +109,8 @@ class Folder:
                 self._delete(temporary)
             raise
         _sync_directory(path.parent)
-        _remove_abandoned(path.parent)
+        if path.suffix != ".blob":  # a listing for each of a snapshot's blobs would take quadratic time
+            _remove_abandoned(path.parent)
 
     def _append(self, name: str, piece: bytes) -> None:
         try:
@@ -233,7 +235,7 @@ def _read(path: Path) -> bytes:
         os.close(file)
 
 
-def _write(file: int, content: bytes, offset: int) -> None:
+def _write(file: int, content: Piece, offset: int) -> None:
     written = os.pwrite(file, content, offset)
     while written < len(content):
         written += os.pwrite(file, memoryview(content)[written:], offset + written)

@@ -35,6 +35,8 @@ Rules:
         was leaving its pool and did not have all of its calls yet.
     K11 A stop marker holds the id of the stopped actor. A pool that has missed the end of that actor's move deletes its
         frozen record instead of moving it again. A move checks the marker after it has claimed its epoch.
+    K12 A snapshot or batch is written only after the blobs that it names are durable, and none of those is deleted
+        while a restore may need it. `stored_blobs` explains how that works without a lock.
 
 This module defines the journal's records and errors. `journal_writer` implements a leader's writes, `journal_reader`
 reads them back, and `epochs` claims and deletes epochs. Their functions are generators of `operations`, so the same

@@ -22,12 +22,14 @@ from rayrdma.storage.file_names import (
     STREAM_FILE,
     files_by_slot,
     provisional_marker_name,
+    snapshot_name,
     stop_marker_name,
     streams_after,
     without_superseded,
 )
 from rayrdma.storage.journal import NO_CLAIM, Batches, Claim, JournalIncomplete, SignOfLife, StoredState
 from rayrdma.storage.operations import Epochs, Get, List, Read, Steps
+from rayrdma.storage.stored_blobs import BlobReader, horizon_of
 
 _decode_batches: Callable[[bytes], Batches] = msgspec.msgpack.Decoder(Batches).decode
 _decode_claim: Callable[[bytes], Claim] = msgspec.msgpack.Decoder(Claim).decode
@@ -62,7 +64,9 @@ def read_epoch(epoch: int) -> Steps[StoredState | None]:
     Raises:
         JournalIncomplete: a snapshot or batch that was durable is missing or damaged.
     """
+    blobs = BlobReader(epoch)  # a new attempt reads only new blobs, so that it catches up with a busy owner
     while True:
+        blobs.problem = ""
         # Read the heartbeat before listing the files, so that the listing includes every slot that it reports.
         heartbeat = yield from read_heartbeat(epoch)
         names = without_superseded((yield List(epoch)))
@@ -73,7 +77,7 @@ def read_epoch(epoch: int) -> Steps[StoredState | None]:
                 raise JournalIncomplete(f"all snapshots of epoch {epoch} are missing")
             return None
         with suppress(FileVanished):
-            slot, state = yield from _read_snapshot(epoch, snapshots)
+            slot, state = yield from _read_snapshot(epoch, snapshots, blobs)
             tails = yield from read_pieces(streams_after(names, slot), tail=True)
             needed = [name for name, pieces in tails.items() if not 0 < last_slot_in(pieces) <= slot]
             batches, durable, streams = yield from _read_streams(needed)
@@ -84,8 +88,13 @@ def read_epoch(epoch: int) -> Steps[StoredState | None]:
             while last + 1 in batches:
                 last += 1
             if last < durable:
-                raise JournalIncomplete(f"slots {last + 1} to {durable} of epoch {epoch} are missing")
-            return StoredState(epoch, slot, state, tuple(batches[each] for each in range(slot + 1, last + 1)), streams)
+                raise JournalIncomplete(blobs.problem or f"slots {last + 1} to {durable} of epoch {epoch} are missing")
+            later = yield from blobs.attach([batches[each] for each in range(slot + 1, last + 1)])
+            if None in later:
+                if horizon_of((yield List(epoch))) != horizon_of(names):  # the owner may have deleted those blobs
+                    raise FileVanished
+                raise JournalIncomplete(blobs.problem)
+            return StoredState(epoch, slot, state, tuple(each for each in later if each is not None), streams)
 
 
 def read_state_at(time: float, time_of: Callable[[bytes], float]) -> Steps[StoredState | None]:
@@ -109,16 +118,20 @@ def _read_epoch_at(epoch: int, time: float, time_of: Callable[[bytes], float]) -
     names = yield List(epoch)
     if not (snapshots := files_by_slot(SNAPSHOT_FILE, names)):
         raise FileVanished
-    batches, _, streams = yield from _read_streams(files_by_slot(STREAM_FILE, names))
+    named, _, streams = yield from _read_streams(files_by_slot(STREAM_FILE, names))
+    blobs = BlobReader(epoch)
+    attached = yield from blobs.attach([*named.values()])
+    batches = {slot: batch for slot, batch in zip(named, attached, strict=True) if batch is not None}
     if later := [slot for slot, batch in batches.items() if time_of(batch) > time]:
         last = min(later) - 1
         # `last` is the right slot only if its own time is known not to be later, so its batch must still exist.
         is_certain = last in batches or last == min(snapshots.values())
     else:
-        last, is_certain = max((*batches, *snapshots.values())), True
-    slot, state = yield from _read_snapshot(epoch, {name: slot for name, slot in snapshots.items() if slot <= last})
+        last, is_certain = max((*named, *snapshots.values())), True
+    earlier = {name: slot for name, slot in snapshots.items() if slot <= last}
+    slot, state = yield from _read_snapshot(epoch, earlier, blobs)
     if not is_certain or not {*range(slot + 1, last + 1)} <= {*batches}:
-        raise JournalIncomplete("the state at that time is no longer stored")
+        raise JournalIncomplete(blobs.problem or "the state at that time is no longer stored")
     return StoredState(epoch, slot, state, tuple(batches[each] for each in range(slot + 1, last + 1)), streams)
 
 
@@ -173,12 +186,22 @@ def _read(name: str) -> Steps[list[bytes]]:
     return [piece for piece in pieces if piece is not None]
 
 
-def _read_snapshot(epoch: int, snapshots: dict[str, int]) -> Steps[tuple[int, bytes]]:
+def _read_snapshot(epoch: int, snapshots: dict[str, int], blobs: BlobReader) -> Steps[tuple[int, bytes]]:
     """Return the slot and content of the newest intact snapshot. Raise `JournalIncomplete` if all are damaged."""
     for name in reversed(snapshots):
         if pieces := (yield from _read(name)):
-            return snapshots[name], pieces[0]
-    raise JournalIncomplete(f"all snapshots of epoch {epoch} are damaged")
+            (state,) = yield from blobs.attach(pieces[:1])
+            if state is not None:
+                return snapshots[name], state
+            yield from _read(name)  # the owner deletes a snapshot before its blobs, and this raises if it has
+    raise JournalIncomplete(blobs.problem or f"all snapshots of epoch {epoch} are damaged")
+
+
+def read_first_snapshot(epoch: int) -> Steps[bytes | None]:
+    """Return an epoch's snapshot of slot 0, or None if it has no intact one."""
+    with suppress(FileVanished, JournalIncomplete):
+        return (yield from _read_snapshot(epoch, {snapshot_name(epoch, 0): 0}, BlobReader(epoch)))[1]
+    return None
 
 
 def read_pieces(streams: Iterable[str], tail: bool = False) -> Steps[dict[str, list[Batches | None]]]:

@@ -1,7 +1,7 @@
 """A leader's writes to the journal of a stored actor: batches, snapshots, heartbeats and garbage collection.
 
 The functions yield storage operations and receive their results. An epoch is a period in which one cluster owns the
-actor, and a stream is a file to which a leader appends batches. The rules K1 to K11 are defined in
+actor, and a stream is a file to which a leader appends batches. The rules K1 to K12 are defined in
 `rayrdma.storage.journal`.
 """
 
@@ -12,8 +12,10 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.blobs.bundle import Bundle, by_name
 from rayrdma.storage.epochs import files_of_later_epochs
 from rayrdma.storage.file_names import (
+    BLOB_FILE,
     PAST_MARKER_FILE,
     SNAPSHOT_FILE,
     STREAM_FILE,
@@ -31,9 +33,8 @@ from rayrdma.storage.journal_reader import (
     read_pieces,
 )
 from rayrdma.storage.operations import Append, Delete, Epochs, List, Put, Steps, Sync
+from rayrdma.storage.stored_blobs import RETAINED_SNAPSHOTS, delete_unnamed_blobs, horizon_of, write_blobs
 
-RETAINED_SNAPSHOTS = 2
-"""The snapshots that an epoch retains besides its first: the newest, and a fallback in case that is damaged."""
 CHECKPOINTS_PER_RETENTION = 8
 CHECKPOINT_BYTES = 1 << 20
 """A *checkpoint* is a garbage collection that retains a snapshot for point-in-time restores. With a retention time,
@@ -41,12 +42,15 @@ there are `CHECKPOINTS_PER_RETENTION` per retention period, and one more after e
 """
 
 
-def write_snapshot(epoch: int, slot: int, state: bytes) -> Steps[None]:
-    """Write a snapshot of the state after a slot.
+def write_snapshot(epoch: int, slot: int, state: bytes) -> Steps[int]:
+    """Write a snapshot of the state after a slot, and return how many bytes that took.
 
     Any replica may do so once the slot is decided, even if the slot's batch has not been stored yet.
     """
-    yield Put(snapshot_name(epoch, slot), state)
+    blob_bytes = yield from write_blobs(epoch, slot, [state], is_snapshot=True)
+    named = by_name(state)
+    yield Put(snapshot_name(epoch, slot), named)
+    return blob_bytes + len(named)
 
 
 class JournalWriter:
@@ -113,6 +117,9 @@ class JournalWriter:
             Moved: another cluster owns the actor.
         """
         first, last = self.stored + 1, self.stored + len(batches)
+        if Bundle in map(type, batches):
+            self._bytes_since_checkpoint += yield from write_blobs(self.epoch, last, batches)
+            batches = [*map(by_name, batches)]
         piece = ENCODE(Batches(first, tuple(batches)))
         # A deposed leader would take a stream that starts this early for a predecessor's, and delete it on the
         # assumption that it has ended (see `recover`). So write this piece as a stream of its own, which never grows.
@@ -234,7 +241,7 @@ def _collect_garbage(
         yield Delete(name)
     if not checkpoint:
         return
-    covered = [*snapshots.values()][-RETAINED_SNAPSHOTS:][0]
+    covered = horizon_of(names)
     past, ends = old[:1], stream_ends(names)
     for name, first in files_by_slot(STREAM_FILE, present).items():
         closed = name.endswith(f"-{nonce}.batches") and first <= stored
@@ -242,3 +249,5 @@ def _collect_garbage(
             past.append(name)
     for name in past:
         yield Put(f"{name}.past-{int(now)}", b"") if keep else Delete(name)
+    if any(map(BLOB_FILE.fullmatch, names)):
+        yield from delete_unnamed_blobs(epoch, covered, keeps_history=bool(keep))

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Any, TypeVar
 
-from rayrdma.model.regions import Record
+from rayrdma.model.regions import Piece, Record
 
 T = TypeVar("T")
 
@@ -49,7 +49,7 @@ class Put(Record, frozen=True):
     """Write a file of one piece, atomically."""
 
     name: str
-    data: bytes
+    data: Piece
 
 
 class Append(Record, frozen=True):

@@ -14,7 +14,7 @@ from rayrdma.actors.replicated.replica.incarnation import MAX_FOLLOWER_POLL_S
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.executor.commands import MAX_AUTOMATIC_STATE_BYTES
+from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES
 from rayrdma.replication.executor.executor import Executor
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -114,14 +114,14 @@ def is_checking(leader: ReplicaSupervisor) -> bool:
     if state.uncommitted is not None or executor.unverified:
         return True
     # Measuring a stand-alone actor runs the user's code, which only its own process may do. Use the estimate instead.
-    if not leader.spec.is_pool and executor.size >= MAX_AUTOMATIC_STATE_BYTES:
+    if not leader.spec.is_pool and executor.size >= COSTLY_CHECK_BYTES:
         return False
     return any(_awaits_audit(executor, actor) for actor in executor._unaudited)
 
 
 def _awaits_audit(executor: Executor, actor: str) -> bool:
     is_changed = actor in executor._unaudited and bool(executor.is_user_actor(actor))
-    return is_changed and executor.is_below((actor,), MAX_AUTOMATIC_STATE_BYTES)
+    return is_changed and executor.is_below((actor,), COSTLY_CHECK_BYTES)
 
 
 def _position(replica: ReplicaSupervisor) -> tuple[str, int]:

@@ -15,12 +15,17 @@ import socket
 import struct
 import threading
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 
 import msgspec
 
 from rayrdma.model.regions import Record
+from rayrdma.replication.blobs.bundle import lacks_blobs
+from rayrdma.transports.blob_files import BlobFiles
+from rayrdma.transports.message_stream import SplitMessage
+from rayrdma.transports.shared_blobs import BLOBS_TAKEN, CAN_SHARE, decode_shared, encode_shared
 
 from .links import Envelope
 from .message_stream import MAX_PIECE_BYTES, Message, MessageStream, encode_message
@@ -46,9 +51,13 @@ class LocalSocket:
     Args:
         path: the socket's path. Only trusted users may connect to it (see `ownership`).
         first: the number that the first client gets. Later clients are numbered consecutively.
+        blobs: the files through which clients may exchange large values with this process.
     """
 
-    def __init__(self, path: str, first: int) -> None:
+    def __init__(self, path: str, first: int, blobs: BlobFiles | None = None) -> None:
+        self._blobs = blobs
+        self._lent: dict[int, deque[bytes]] = {}  # for each client that shares blobs, those that it has yet to map
+        self._tail_encoders: dict[int, Callable[[bytes], bytes]] = {}
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         Path(path).unlink(missing_ok=True)  # a previous process may have left its socket file behind
         self._listener.bind(path)
@@ -89,13 +98,31 @@ class LocalSocket:
                 self._flush(caller)
             if (message := caller.receive()) is None:
                 continue
+            if type(message) is SplitMessage or message in (CAN_SHARE, BLOBS_TAKEN):
+                message = self._handle_blobs(number, message)
+                if message is None:
+                    ready.appendleft((descriptor, select.EPOLLIN))  # a request usually follows at once
+                    continue
             if message:
                 return number, message
             with self._sending:
+                self._lent.pop(number, None)
+                self._tail_encoders.pop(number, None)
                 # Unregister explicitly: closing the socket leaves it in epoll if a forked child still has it open.
                 self._events.unregister(descriptor)
                 self._callers.pop(number).socket.close()
             del self._numbers[descriptor]
+        return None
+
+    def _handle_blobs(self, client: int, message: Message) -> Message | None:
+        """Follow the protocol of `shared_blobs`, and return the request in a message, if any."""
+        if isinstance(message, SplitMessage):
+            return message if self._blobs is None else decode_shared(self._blobs, message)
+        if message == CAN_SHARE and self._blobs is not None:
+            self._lent[client] = deque()
+            self._tail_encoders[client] = partial(encode_shared, self._blobs, self._lent[client].append)
+        elif self._lent.get(client):
+            self._lent[client].popleft()
         return None
 
     @property
@@ -140,7 +167,8 @@ class LocalSocket:
             try:
                 if (caller := self._callers.get(to)) is None:
                     return
-                data, was_drained = encode_message(message), not caller.unsent
+                data = encode_message(message, self._tail_encoders.get(to, bytes))
+                was_drained = not caller.unsent
                 # Wait briefly to send a long response in full. Otherwise only a few pieces would go out between two
                 # calls from other clients, and the response could take longer than this client's timeout.
                 if not (
@@ -178,6 +206,8 @@ class LocalSocket:
         """Disconnect all clients and stop listening."""
         for caller in self._callers.values():
             caller.socket.close()
+        self._lent.clear()
+        self._tail_encoders.clear()
         self._listener.close()
         self._events.close()
         os.close(self._wakeup_fd)
@@ -192,6 +222,7 @@ class LocalSocketClient:
 
     Args:
         wait: whether to wait up to `CONNECT_TIMEOUT_MS` if the process's backlog is full.
+        blobs: as in `LocalSocket`.
 
     Raises:
         BlockingIOError: the backlog is full.
@@ -202,7 +233,7 @@ class LocalSocketClient:
     # Always False on one host; the attribute exists to match the client of a process on another node.
     unreachable = False
 
-    def __init__(self, path: str, wait: bool = True) -> None:
+    def __init__(self, path: str, wait: bool = True, blobs: BlobFiles | None = None) -> None:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         try:
             self._socket.setblocking(wait)
@@ -220,6 +251,11 @@ class LocalSocketClient:
         self._answer.register(self._socket, select.POLLIN)
         self._line = MessageStream(self._socket)
         self._offered: Record | None = None  # the message that `offer` has queued but not fully sent
+        self._blobs = blobs
+        self._encode_tail: Callable[[bytes], bytes] = bytes
+        if blobs is not None:
+            self._encode_tail = partial(encode_shared, blobs, lambda tail: None)  # a request is kept for retries anyway
+            self.enqueue(CAN_SHARE)
 
     def fileno(self) -> int:
         """Return a descriptor that is readable when a response has arrived."""
@@ -228,7 +264,9 @@ class LocalSocketClient:
     def send(self, message: Record | msgspec.Raw) -> None:
         """Send a message. It is silently lost if the process has exited or stops reading for too long."""
         try:
-            if not (self._line.send(encode_message(message)) or self._line.drain(REQUEST_SEND_TIMEOUT_S)):
+            if not (
+                self._line.send(encode_message(message, self._encode_tail)) or self._line.drain(REQUEST_SEND_TIMEOUT_S)
+            ):
                 self._line.abort()
         except OSError:
             pass
@@ -253,7 +291,7 @@ class LocalSocketClient:
         try:
             if not self._line.flush():
                 return False
-            if message is not self._offered and not self._line.send(encode_message(message)):
+            if message is not self._offered and not self._line.send(encode_message(message, self._encode_tail)):
                 self._offered = message
                 return False
         except OSError:
@@ -265,7 +303,11 @@ class LocalSocketClient:
         """Return the next response, None after waiting ``seconds``, or empty bytes if the connection is closed."""
         if seconds and not self._answer.poll(seconds * 1000):
             return None
-        return self._line.receive()
+        message = self._line.receive()
+        if type(message) is SplitMessage and self._blobs is not None and lacks_blobs(message.tail):
+            message = decode_shared(self._blobs, message) or b""
+            self.enqueue(BLOBS_TAKEN)
+        return message
 
     def close(self) -> None:
         """Close the connection."""

@@ -44,11 +44,10 @@ class SplitMessage(NamedTuple):
 Message = bytes | SplitMessage
 
 
-def encode_message(record: Record | msgspec.Raw) -> Message:
-    """Encode a record for `MessageStream.send`."""
-    return (
-        ENCODE(record) if (tail := large_tail(record)) is None else SplitMessage(ENCODE(with_tail(record, b"")), tail)
-    )
+def encode_message(record: Record | msgspec.Raw, encode_tail: Callable[[bytes], bytes] = bytes) -> Message:
+    """Encode a record for `MessageStream.send`. By default, a tail that is a bundle includes its blobs."""
+    tail = large_tail(record)
+    return ENCODE(record) if tail is None else SplitMessage(ENCODE(with_tail(record, b"")), encode_tail(tail))
 
 
 def decode_message(decode: Callable[[bytes], T], message: Message) -> T:

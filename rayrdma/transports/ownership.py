@@ -37,7 +37,7 @@ def check_directory(path: Path) -> None:
         status = os.lstat(path)
     except FileNotFoundError:
         return
-    _check_user(path, status.st_uid)
+    check_user(path, status.st_uid)
     if not stat.S_ISDIR(status.st_mode):
         raise UntrustedPath(f"{path} is a link or a file instead of a directory; remove it")
     if status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
@@ -67,10 +67,10 @@ def open_trusted(path: str | Path, flags: int) -> int:
     except OSError as error:
         if error.errno != errno.ELOOP or not stat.S_ISLNK((link := os.lstat(path)).st_mode):
             raise
-        _check_user(path, link.st_uid)  # a link of our own, such as /proc/self/fd/3, is followed
+        check_user(path, link.st_uid)  # a link of our own, such as /proc/self/fd/3, is followed
         descriptor = os.open(path, flags | os.O_NONBLOCK, 0o600)
     try:
-        _check_user(path, os.fstat(descriptor).st_uid)
+        check_user(path, os.fstat(descriptor).st_uid)
     except BaseException:
         os.close(descriptor)
         raise
@@ -92,10 +92,11 @@ def peer_credentials(connection: socket.socket) -> tuple[int, int]:
 
 def check_peer(connection: socket.socket, path: str) -> None:
     """Raise UntrustedPath unless a trusted user runs the other end of a connection to the Unix socket ``path``."""
-    _check_user(f"the process connected through {path}", peer_credentials(connection)[1])
+    check_user(f"the process connected through {path}", peer_credentials(connection)[1])
 
 
-def _check_user(what: str | Path, uid: int) -> None:
+def check_user(what: str | Path, uid: int) -> None:
+    """Raise UntrustedPath unless the owner of ``what`` is trusted."""
     if uid not in _trusted_uids and uid != os.geteuid():
         raise UntrustedPath(
             f"{what} belongs to another user (uid {uid}) and is not trusted; call ray.init() and get the actor by its "

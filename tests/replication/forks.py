@@ -24,12 +24,12 @@ class Forks:
         if self.failure == "no fork":
             return None
         self.count += 1
-        return _Delayed(fork_call(list if self.failure else function, 60), self.polls)
+        return _Delayed(fork_call(bytes if self.failure else function, 60), self.polls)
 
 
 class _Delayed:
     def __init__(self, call, polls):
-        self._call, self._polls, self.read = call, polls, call.read
+        self._call, self._polls, self.result = call, polls, call.result
 
     def poll(self):
         self._polls -= 1

@@ -17,6 +17,8 @@ import uuid
 from functools import partial
 from zlib import crc32
 
+import numpy
+
 import rayrdma
 from rayrdma.actors.replicated.replica import clock as simulated  # its `os` and `time` belong to the simulation
 
@@ -81,6 +83,7 @@ class Ledger:
     def __init__(self):
         self.text, self.length, self.checksum = "", 0, 0
         self.timers, self.ticks, self.kept = {}, {}, None
+        self.array, self.array_value = numpy.zeros(1, int), 0
 
     def _record(self, *entry):
         self.text += f"{entry!r},"
@@ -114,6 +117,14 @@ class Ledger:
         """Also keep values that are awkward to pickle: an exception, a set and a cycle."""
         self.kept = [Refused(call, self.head()), {f"member {n}" for n in range(5)}, bytes(size)]
         self.kept.append(self.kept)
+        return self._record("call", call)
+
+    def append_array(self, call, value, array):
+        """Also check an array that is filled with ``value``, and the previous one. Then change it and keep it."""
+        assert (array == value).all()
+        assert (self.array == self.array_value).all()
+        array += 1
+        self.array, self.array_value = array, value + 1
         return self._record("call", call)
 
     def append_to_both(self, call, other, source=""):

@@ -7,6 +7,7 @@ import re
 import time
 from functools import partial
 
+import numpy
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
@@ -17,7 +18,7 @@ from rayrdma.replication.executor.coroutines import MAX_TRIAL_TAIL_COMMANDS
 from tests.simulation.actors import LOGGED_SOURCES, Refused, ledger_class, variant
 from tests.simulation.configuration import POOL
 from tests.simulation.history import Watch, reports_divergence
-from tests.simulation.limits import MAX_MEMBER_BYTES, MAX_OUTGROWN_BYTES
+from tests.simulation.limits import ARRAY_BYTES, MAX_MEMBER_BYTES, MAX_OUTGROWN_BYTES
 from tests.simulation.sequences import CallSequence
 
 RETRY_DELAY_S = 0.3
@@ -185,6 +186,7 @@ class Caller(Client):
             "timers": [self.start_timer, self.start_timer, self.cancel_timer],
             "upgrades": [self.upgrade],
             "names": [self.create],
+            "arrays": [self.write_array, self.write_array],
         }
         self.actions = [self.write] * (1 if self.configuration.dense else 2)
         self.actions += [each for name in self.features for each in actions.get(name, [])]
@@ -259,6 +261,10 @@ class Caller(Client):
         name, size = self.pick(), self.random.choice([0, 0, 3_000, 100_000])
         raising = variant("append_and_raise", self.pick_source(name))
         self.call("write", name, *self.random.choice([(raising,), ("append_and_keep", size), ("append", bytes(size))]))
+
+    def write_array(self):
+        value = self.random.randrange(20)  # few values, so that a blob returns while it is being deleted
+        self.call("write", self.pick(), "append_array", value, numpy.full(ARRAY_BYTES // 8, value))
 
     def read(self, name=None):
         name, stale, (seconds, expected) = name or self.pick(), self.random.random() < 0.25, self.timeout()

@@ -13,7 +13,7 @@ from tests.simulation.limits import ECONOMICAL_SHARE, draw_limits
 
 CALLER_FEATURES = (
     *("reads", "async", "join", "transactions", "slow", "awkward"),
-    *("messages", "timers", "upgrades", "names"),
+    *("messages", "timers", "upgrades", "names", "arrays"),
 )
 """The features that compete for the callers' time."""
 INDEPENDENT_FEATURES = {

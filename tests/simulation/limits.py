@@ -13,9 +13,12 @@ MAX_MEMBER_BYTES = 300_000
 MAX_OUTGROWN_BYTES = 500_000
 """Replaces the size from which a write has to wait for that move."""
 
+ARRAY_BYTES = 66_000
+"""The size of the workload's arrays. A pickler passes no smaller buffer to its file separately."""
 ALWAYS = {
     "member_table.MAX_MEMBER_BYTES": MAX_MEMBER_BYTES,
     "member_table.MAX_OUTGROWN_BYTES": MAX_OUTGROWN_BYTES,
+    "checkpoints.EXEMPT_BYTES": 100_000,
     # The shipped values of these would take most of a run's time.
     "planner.SILENT_NS": 8 * 10**9,
     "spreading.SPREAD_CHECK_INTERVAL_S": 0.3,
@@ -29,11 +32,16 @@ GROUPS = {
         "shape.ring": (8, 16, 64),
         "shape.large_bytes": (500, 2_000, 20_000),
         "log.MAX_ENTRIES_PER_READ": (1, 3),
-        "requests.TURN_BYTES": (1 << 16,),
         "snapshots.MIN_INCREMENT_BUDGET_BYTES": (1_000,),
         "snapshots.SLOW_COPY_BYTES": (10_000,),
-        "renewal.MIN_STEP_BYTES": (10_000,),
         "leader.CHEAP_SNAPSHOT_BYTES": (0,),
+    },
+    "blobs": {
+        "blob.MIN_BLOB_BYTES": (600, 3_000, 1 << 16),
+        "blob.MAX_BLOB_BYTES": (1 << 16,),
+        "blob_carrier.IDS_PER_REQUEST": (1,),
+        "blob_service.SWEEP_INTERVAL_S": (0.0,),
+        "stored_blobs.BLOBS_PER_READ": (1,),
     },
     "callers": {
         "channel.MAX_WINDOW": (4, 8),
@@ -109,6 +117,8 @@ def draw_limits(rng):
 def apply_limits(world, configuration):
     """Put a configuration's limits into effect, until the world ends."""
     limits = ALWAYS | (ECONOMICAL if configuration.economical else {}) | dict(configuration.limits)
+    if "arrays" in configuration.features:
+        limits.setdefault("blob.MIN_BLOB_BYTES", ARRAY_BYTES)
     if configuration.max_tail:
         limits["tail.MAX_TAIL_COMMANDS"] = configuration.max_tail
     fields = {name.removeprefix(SHAPE): limits.pop(name) for name in list(limits) if name.startswith(SHAPE)}

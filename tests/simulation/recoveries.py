@@ -46,7 +46,11 @@ PATHS = {
     "a snapshot is renewed in the background": RecoveryPath("snapshots.Snapshots._adopt_draft"),
     "a replica takes over another's snapshot": RecoveryPath("snapshots.Snapshots.take_over"),
     "the log moves to other memories": RecoveryPath("log.Replica._leave_memories"),
-    "a command enters the log in parts": RecoveryPath("sessions.Sessions._apply_part"),
+    # Blobs
+    "arguments are distributed before their command": RecoveryPath("leader.Leader.distribute_arguments"),
+    "a replica fetches a blob that its node lacks": RecoveryPath("blob_carrier.BlobCarrier._download"),
+    "a node cannot pin a blob": RecoveryPath("carrier.Carrier.pin"),
+    "the storage is searched for unnamed blobs": RecoveryPath("stored_blobs.delete_unnamed_blobs"),
     # Calls
     "a duplicate command is filtered": RecoveryPath("sessions.Sessions._apply_command", _is_duplicate),
     "a command arrives before its predecessor": RecoveryPath("sessions.Sessions._apply_command", _is_early),

@@ -17,6 +17,7 @@ from rayrdma.testing.replicas import Replicas
 from rayrdma.testing.world.kernel import WaitQueue
 from rayrdma.testing.world.world import World
 from tests.simulation.auditor import Auditor, RestartAuditor
+from tests.simulation.blob_rules import BlobRules
 from tests.simulation.checks import CHECKS, Violation, check_log, check_restart, require
 from tests.simulation.clients import Caller, Founder, Streamer, Witness
 from tests.simulation.configuration import draw, draw_dense
@@ -78,6 +79,7 @@ class Run:
         primitives = [name for feature, name in (("leases", "semaphore"), ("queue", "queue")) if self._has(feature)]
         self.permanent_actors = [*dict(configuration.ledgers), *primitives]
         self.replicas = Replicas(world)
+        self._blob_rules = BlobRules(world)
         self._random = random.Random(f"{seed} placement")
 
     def _has(self, feature):
@@ -173,6 +175,8 @@ class Run:
         return Violation(f"{what} does not finish: {cause}", *(stuck or own[-2:]), *threads)
 
     def _check_threads(self):
+        for violation in self._blob_rules.violations:
+            raise Violation(*violation)
         for name, error in self.kernel.crashes:
             frame = traceback.extract_tb(error.__traceback__)[-1]
             signature = f"a thread died of {type(error).__name__} in {Path(frame.filename).name}:{frame.name}"

@@ -100,9 +100,9 @@ def fatal_call(_):
 def deposed_leader(_):
     """A leader is cut off with a call that it has executed. Nothing may ever show that call."""
     with SimulatedCluster(nodes=3) as cluster:
-        world, seen, take = cluster._world, [], Sessions.pieces
+        world, seen, take = cluster._world, [], Sessions.snapshot
         kernel, notes = world.kernel, create()
-        world.linker.patch(Sessions, "pieces", lambda each: seen.append(pieces := take(each)) or pieces)
+        world.linker.patch(Sessions, "snapshot", lambda each: seen.append(data := take(each)) or data)
         notes.add("first")
         cluster.advance(1)
         process, leader = leader_of(cluster)

@@ -17,7 +17,7 @@ from tests.simulation.checks import require
 from tests.simulation.configuration import CALLER_FEATURES, INDEPENDENT_FEATURES, Configuration, draw, draw_dense
 from tests.simulation.runner import run_seed
 
-SEEDS = 39, 51, 91, 587
+SEEDS = 53, 97, 222, 235
 REPLAYED_SEED = 17
 
 

@@ -217,8 +217,8 @@ def by_state(method: T) -> T:
     """Replicate the state that a method leaves, instead of the call. Use as ``@rayrdma.by_state``.
 
     Only the leader runs the method, so it need not be deterministic: it may read files, use the network or start
-    processes. After a failover it may run again, so its outside effects happen at least once. Each call copies the
-    actor's whole state to the log, and the state may have up to 16 MB.
+    processes. After a failover it may run again, so its outside effects happen at least once. Each call pickles the
+    actor's whole state, and logs it apart from the large buffers that have not changed.
 
     Args:
         method: the method to mark.

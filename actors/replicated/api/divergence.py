@@ -13,7 +13,7 @@ def accept_state(actor: Handle, timeout: float | None = None) -> None:
 
     That state does not reflect the acknowledged call that the error names, so callers may have seen a result that is no
     longer true. Suspended calls are cancelled. For any other actor, this function only copies the leader's state to the
-    followers; from 16 MB, one that is not known to differ may keep its own.
+    followers.
 
     Args:
         actor: the actor's handle.

@@ -69,14 +69,14 @@ class Joined:
 
         def call(*args: Any, **kwargs: Any) -> Any:
             callers = self._callers
-            return _final_result(callers, callers.call(method, self._spec.pack(args, kwargs), reads))
+            return _final_result(callers, callers.call(method, self._spec.pack(args, kwargs, callers.new_blob), reads))
 
         def call_stored(*args: Any, **kwargs: Any) -> Any:
             if monotonic() > self._checked_at + AVAILABILITY_CHECK_INTERVAL_S:
                 self._rejoin_if_lost()
             callers = self._callers
             try:
-                answer = callers.call(method, self._spec.pack(args, kwargs), reads)
+                answer = callers.call(method, self._spec.pack(args, kwargs, callers.new_blob), reads)
             except ACTOR_GONE_ERRORS:
                 self._rejoin_if_lost()
                 if self._callers is callers:

@@ -159,7 +159,8 @@ class CallRouter:
         deadline = None if timeout is None else monotonic() + timeout
         try:
             reads = (stale or spec.skips_log(method)) and not logged
-            return result(callers.call(method + ref.method_suffix, spec.pack(args, kwargs), reads, timeout, stale))
+            arguments = spec.pack(args, kwargs, callers.new_blob)
+            return result(callers.call(method + ref.method_suffix, arguments, reads, timeout, stale))
         except CallSuspended as suspended:
             ticket = suspended.ticket
         return wait_for_result(ticket, ref.wait, CallRouter(ref, self._resolve)._submit_tick, seconds_until(deadline))
@@ -175,7 +176,8 @@ class CallRouter:
             ref = router.ref
             reads = (stale or ref.spec.skips_log(method)) and not logged
             session = ref.callers.async_session()
-            response = session.call(method + ref.method_suffix, ref.spec.pack(args, kwargs), reads, stale)
+            arguments = ref.spec.pack(args, kwargs, ref.callers.new_blob)
+            response = session.call(method + ref.method_suffix, arguments, reads, stale)
             try:
                 await response
             except asyncio.CancelledError:

@@ -10,6 +10,7 @@ from typing import Any
 
 from cloudpickle import cloudpickle
 
+from rayrdma.replication.serde.payloads import mentions
 from rayrdma.replication.serde.state import dump_with_code
 
 FOREIGN_CODE_MESSAGE = (
@@ -64,7 +65,7 @@ def dumps(value: Any) -> bytes:
 
 def check_no_foreign_code(data: bytes) -> bytes:
     """Return a pickle unchanged, or raise `SystemExit` if it contains the stub of another Python version's function."""
-    if data.find(_stored_by_another_python.__name__.encode()) >= 0:
+    if mentions(data, _stored_by_another_python.__name__.encode()):
         raise SystemExit(FOREIGN_CODE_MESSAGE)
     return data
 

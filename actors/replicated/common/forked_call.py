@@ -21,17 +21,16 @@ import sys
 import time
 import warnings
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
 from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.clusters.capacity import bytes_available
-from rayrdma.model.regions import Piece
 
 FREE_MEMORY_FACTOR = 4
-"""A process forks only if this multiple of its resident memory is free. Several replicas may fork at once, and each
+"""A process forks only if this multiple of its private memory is free. Several replicas may fork at once, and each
 child copies the pages that it touches.
 """
 OUTPUT_DESCRIPTORS = 1, 2
@@ -67,18 +66,20 @@ class ForkedCall:
             time.sleep(WAIT_POLL_S)
         return size
 
-    def read(self, start: int, stop: int) -> bytes:
-        """Return a range of the result."""
+    def result(self) -> bytes:
+        """Wait for the result and return it; empty if the function has failed."""
+        size = self.wait()
         return b"".join(
-            os.pread(self._file, min(MAX_READ_BYTES, stop - offset), _RESULT_SIZE.size + offset)
-            for offset in range(start, stop, MAX_READ_BYTES)
+            os.pread(self._file, min(MAX_READ_BYTES, size - offset), _RESULT_SIZE.size + offset)
+            for offset in range(0, size, MAX_READ_BYTES)
         )
 
 
-def fork_call(function: Callable[[], Sequence[Piece]], timeout_s: float) -> ForkedCall | None:
-    """Start a function that returns consecutive pieces of bytes. Return None if this process cannot afford a fork."""
-    parent, resident_pages = os.getpid(), int(Path("/proc/self/statm").read_text().split()[1])
-    if bytes_available() < FREE_MEMORY_FACTOR * resident_pages * resource.getpagesize():
+def fork_call(function: Callable[[], bytes], timeout_s: float) -> ForkedCall | None:
+    """Start a function that returns bytes. Return None if this process cannot afford a fork."""
+    parent = os.getpid()
+    resident_pages, shared_pages = map(int, Path("/proc/self/statm").read_text().split()[1:3])
+    if bytes_available() < FREE_MEMORY_FACTOR * (resident_pages - shared_pages) * resource.getpagesize():
         return None
     # A memfd takes no space from /dev/shm, which may be small. conda's Python lacks os.memfd_create.
     if not hasattr(_libc, "memfd_create") or (file := _libc.memfd_create(b"rayrdma", MFD_CLOEXEC)) < 0:
@@ -94,14 +95,14 @@ def fork_call(function: Callable[[], Sequence[Piece]], timeout_s: float) -> Fork
     return ForkedCall(pid, file)
 
 
-def _run_child(function: Callable[[], Sequence[Piece]], file: int, parent: int, timeout_s: float) -> NoReturn:
+def _run_child(function: Callable[[], bytes], file: int, parent: int, timeout_s: float) -> NoReturn:
     try:
         _isolate(file, parent, timeout_s)
         if (torch := sys.modules.get("torch")) is not None:
             torch.set_num_threads(1)  # OpenMP would wait for its threads, which exist only in the parent
         with open(file, "wb", closefd=False) as result:
             result.seek(_RESULT_SIZE.size)
-            size = sum(map(result.write, function()))
+            size = result.write(function())
         os.pwrite(file, _RESULT_SIZE.pack(size), 0)
     finally:
         os._exit(0)

@@ -27,7 +27,9 @@ from rayrdma.actors.process.omega import heartbeat_region, is_process_dead
 from rayrdma.actors.ray_support.nodes import actors_of, raylet, this_node_id, was_restarted
 from rayrdma.actors.ray_support.ray_private import actor_class_by_name
 from rayrdma.actors.replicated.common import background_failures
+from rayrdma.actors.replicated.common.scheduler import Job
 from rayrdma.actors.replicated.hosting.verbs_host import VerbsHost
+from rayrdma.actors.replicated.node.blob_service import BLOB_PART, BlobService
 from rayrdma.actors.replicated.node.errors import (
     DirectoryGone,
     MajorityLost,
@@ -46,11 +48,13 @@ from rayrdma.replication.consensus.entries import NOTES, LogShape, MemorySet, Sn
 from rayrdma.transports.direct import Direct
 from rayrdma.transports.frames import FrameRequest
 from rayrdma.transports.sealed import new_key
-from rayrdma.transports.service import MemoryService, as_bytes
+from rayrdma.transports.service import FrameHandler, MemoryService, as_bytes
 from rayrdma.transports.shm import ShmConnection
 from rayrdma.transports.tcp import TcpServer
 from rayrdma.transports.verbs.files import peek
 
+SWEEP_PAUSE_S = 4.0
+"""The minimum time between this process's sweeps of blobs. They matter only on a node without a replica."""
 STRIKE_BROADCAST_TIMEOUT_S = 0.1
 """How long a watchdog waits for the other nodes to record a strike, which blames a call for a crash or hang."""
 
@@ -127,6 +131,8 @@ class LogMemoryHost:
             endpoint = f"tcp://{ray.util.get_node_ip_address()}:*"
             key = new_key()
             secret = secrets.token_hex(16)
+        self._blobs = BlobService(log_directory)
+        Job(name, "deleting unused blobs", self._blobs.sweep_if_due, SWEEP_PAUSE_S).run_in(SWEEP_PAUSE_S)
         report = partial(background_failures.update, name)
         self._server = TcpServer(
             endpoint, lambda process: secret, self._serve, log_directory.membership.live_socket_path, key, report
@@ -174,7 +180,9 @@ class LogMemoryHost:
         if self._log_directory.path.name not in name:
             add_strike(self._log_directory.path, name, strike)
 
-    def _serve(self, share: int, process: int) -> MemoryService:
+    def _serve(self, share: int, process: int) -> FrameHandler:
+        if share == BLOB_PART:
+            return self._blobs
         memory = max(share, -1 - share)
         segments = self._log_directory.segments
         segment = segments.attach(memory, process) if share >= 0 else segments.attach_heartbeats(memory)

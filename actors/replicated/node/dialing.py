@@ -129,7 +129,7 @@ class LocalDialer:
         if process in self._membership.ids:
             if not is_process_running(self._membership.pid(process) or 0):
                 raise ProcessLookupError(f"process {process} has exited or is paused")
-            return LocalSocketClient(self._membership.socket_path(process))
+            return LocalSocketClient(self._membership.socket_path(process), blobs=self.directory.blobs)
         return TcpCaller(share_of(self._shares, process).address, process)
 
     def check_available(self) -> None:

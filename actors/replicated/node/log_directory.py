@@ -32,6 +32,7 @@ from rayrdma.model.regions import Region
 from rayrdma.replication.consensus.entries import LogShape, MemorySet
 from rayrdma.storage.journal import Moved
 from rayrdma.transports import SHARED_MEMORY
+from rayrdma.transports.blob_files import BlobFiles
 from rayrdma.transports.ownership import check_directory, is_private, open_trusted
 from rayrdma.transports.shm import BadSegment
 
@@ -51,12 +52,14 @@ class LogDirectory:
         path: the directory's full path.
         segments: the memories on this node, and the placement of all memories.
         membership: the replicas' processes on this node.
+        blobs: the large values on this node.
     """
 
     def __init__(self, name: str) -> None:
         self.path = SHARED_MEMORY / name
         self.segments = Segments(self.path)
         self.membership = Membership(self.path)
+        self.blobs = BlobFiles(self.path)
         trust_ray_user()
 
     def reload(self) -> LogDirectory:
@@ -96,6 +99,7 @@ class LogDirectory:
         if (recorded := self.segments.read_shares(first)) is not None:
             return recorded
         if local_share is not None:
+            self.blobs.create()
             self.segments.create(local_share.memories, extra_regions, bool(local_share.verbs_server))
             self.membership.assign_ids(local_share.ids)
             (self.path / "vacated").unlink(missing_ok=True)
@@ -149,6 +153,7 @@ class LogDirectory:
         self.add_memory_set(shares, None)  # 3. Only now can clients learn the new placement.
         self.segments.activate(memories)
         self.segments.remove_all()
+        self.blobs.remove()
         # An abandoned move may have recorded the placement of a later memory set.
         self.segments.discard_shares_after(memories.memories[0])
 

@@ -24,6 +24,7 @@ from rayrdma.actors.replicated.node.transport import SHM, TCP, VERBS
 from rayrdma.model.cached import cached_property
 from rayrdma.model.regions import Record, Region
 from rayrdma.replication.consensus.entries import LOG, LogShape, MemorySet, snapshot_region
+from rayrdma.transports.blob_files import BlobFiles
 from rayrdma.transports.ownership import check_directory, read_private
 from rayrdma.transports.shm import BadSegment, Segment
 from rayrdma.transports.verbs.files import create_memory
@@ -64,6 +65,11 @@ MachineShares: TypeAlias = tuple[MachineShare, ...]
 _decode_shape = msgspec.msgpack.Decoder(tuple[LogShape, int]).decode
 _decode_shares = msgspec.msgpack.Decoder(MachineShares).decode
 _decode_memory_set = msgspec.msgpack.Decoder(MemorySet).decode
+
+
+def pin_owner(memory: int, region: str) -> str:
+    """Return the name under which `BlobFiles` keeps the blobs that a region of a memory names."""
+    return f"memory-{memory}-{region}"
 
 
 class Segments:
@@ -220,6 +226,7 @@ class Segments:
             self._remove_verbs_files(memory)
             for value in self._path.glob(f"value-{paths[memory].name}-*"):
                 value.unlink(missing_ok=True)
+            BlobFiles(self._path).unpin_all(pin_owner(memory, ""))
         return selected
 
     def crash_all(self) -> None:

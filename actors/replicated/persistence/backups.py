@@ -10,7 +10,7 @@ import os
 import re
 import time
 import uuid
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -44,6 +44,8 @@ from rayrdma.actors.replicated.persistence.records import (
 from rayrdma.actors.replicated.spec.settings import POOL_KIND
 from rayrdma.model.errors import EnvironmentProblem, NotWritten, UsageError
 from rayrdma.model.regions import ENCODE, Record
+from rayrdma.replication.blobs.blob import blob_in_heap
+from rayrdma.replication.blobs.records import encode_record, record_decoder
 from rayrdma.replication.lifecycle.replay import read_stored_batch
 from rayrdma.storage.epochs import claim_epoch, withdraw_claim
 from rayrdma.storage.files import Folder, StorageProblem, open_storage_files, run_storage_steps
@@ -89,7 +91,7 @@ class Backup(Record, frozen=True):
     snapshot: Snapshot
 
 
-_read_backup = msgspec.msgpack.Decoder(Backup).decode
+_read_backup: Callable[[bytes], Backup] = record_decoder(Backup)
 
 
 def list_stored_actors(storage_path: str) -> list[StoredActor]:
@@ -200,7 +202,7 @@ def back_up(storage_path: str, name: str, file: Path, at: float | None = None, f
             f"there is no actor {name!r} in {display_path(storage_path)}; "
             f"stored actors: {format_name_list(stored_names)}"
         )
-    content = ENCODE(backup)
+    content = bytes(encode_record(backup))  # self-contained, with each blob once
     try:
         Folder(file.absolute().parent).execute(Put(file.name, content))
     except StorageProblem as error:
@@ -289,7 +291,7 @@ def _check_pool_names_unused(storage_path: str, name: str, backup: Backup) -> No
             f"a pool's name must be {POOL_NAME_PREFIX!r} plus up to 60 letters, digits and hyphens, not {name!r}"
         )
     members = call_on_stored_pool(
-        name, StoredState(0, backup.slot, ENCODE(backup.snapshot), (), {}), member_classes, verify=False
+        name, StoredState(0, backup.slot, encode_record(backup.snapshot), (), {}), member_classes, verify=False
     )
     others = {
         each for pool, path in stored_pools(storage_path).items() if pool != name for each in read_member_classes(path)
@@ -338,7 +340,7 @@ def _write_new_epoch(
         else:
             assert stored is not None
             slot, snapshot = 0, replay_in_subprocess(description.name, path, stored, accept, without)
-        run_storage_steps(files, write_snapshot(epoch, slot, ENCODE(snapshot)))
+        run_storage_steps(files, write_snapshot(epoch, slot, encode_record(snapshot, blob_in_heap)))
     except BaseException:
         with suppress(EnvironmentProblem):  # the first error is the one to report
             run_storage_steps(files, withdraw_claim(epoch, nonce))

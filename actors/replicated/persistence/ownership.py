@@ -28,6 +28,8 @@ from rayrdma.actors.replicated.persistence.records import (
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.blobs.blob import blob_in_heap
+from rayrdma.replication.blobs.records import encode_record
 from rayrdma.replication.consensus.interface import HUGE_SNAPSHOT_BYTES, CodeUnavailable
 from rayrdma.replication.consensus.sessions import extract_machine_snapshot
 from rayrdma.replication.serde.values import load
@@ -39,11 +41,11 @@ from rayrdma.storage.epochs import (
     end_journal,
     withdraw_claim,
 )
-from rayrdma.storage.file_names import snapshot_name
 from rayrdma.storage.files import StorageProblem, open_storage_files, run_storage_steps
 from rayrdma.storage.journal import Claim, JournalIncomplete, StoredState
+from rayrdma.storage.journal_reader import read_first_snapshot
 from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
-from rayrdma.storage.operations import Epochs, Get, List
+from rayrdma.storage.operations import Epochs, List
 
 RETAINED_EPOCHS = 1
 """The number of earlier epochs that stay in storage after a restore, besides those within the retention time."""
@@ -70,8 +72,8 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> Actor
         raise EnvironmentProblem(_not_shared_message(storage))
     for epoch in epochs:
         if f"{epoch:08}/claim-{spec.birth}" in files.execute(List(epoch)):
-            if pieces := files.execute(Get(snapshot_name(epoch, 0))):
-                return _spec_for_epoch(spec, storage, epoch, read_snapshot(pieces[0]))
+            if first := run_storage_steps(files, read_first_snapshot(epoch)):
+                return _spec_for_epoch(spec, storage, epoch, read_snapshot(first))
             break
     if not storage.take_over:
         check_no_live_owner(storage.name, files)
@@ -98,7 +100,7 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> Actor
             moved=first_snapshot.moved or spec.moved,
             hash_seed=spec.hash_seed,
         )
-        run_storage_steps(files, write_snapshot(epoch, 0, ENCODE(first_snapshot)))
+        run_storage_steps(files, write_snapshot(epoch, 0, encode_record(first_snapshot, blob_in_heap)))
     except BaseException:
         with suppress(EnvironmentProblem):  # the first error is the one to report; a later claim supersedes this one
             run_storage_steps(files, withdraw_claim(epoch, spec.birth))
@@ -227,7 +229,7 @@ def encode_stored_snapshot(spec: ActorSpec, state: bytes) -> bytes:
         except Exception as error:
             raise UsageError(f"the state cannot be unpickled: {error}; remove that value from the state") from error
     moved = "" if spec.storage is None else spec.storage.moved
-    return ENCODE(
+    return encode_record(
         Snapshot(
             spec.kind, spec.code, b"", state, 0, spec.atomic, origin=spec.origin, moved=moved, hash_seed=spec.hash_seed
         )

@@ -9,6 +9,7 @@ import os
 import socket
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
 
 import msgspec
@@ -19,6 +20,7 @@ from rayrdma.actors.replicated.spec.actor_spec import OwnedElsewhere
 from rayrdma.actors.replicated.spec.settings import Settings
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Record
+from rayrdma.replication.blobs.records import record_decoder
 from rayrdma.steady_clock import monotonic
 from rayrdma.storage.files import StorageFiles, open_storage_files, run_storage_steps
 from rayrdma.storage.journal import NO_CLAIM, SignOfLife
@@ -83,7 +85,7 @@ class Snapshot(Record, frozen=True):
 
 
 _decode_description = msgspec.msgpack.Decoder(Description).decode
-read_snapshot = msgspec.msgpack.Decoder(Snapshot).decode
+read_snapshot: Callable[[bytes], Snapshot] = record_decoder(Snapshot)
 
 
 def read_description(path: str) -> Description | None:

@@ -16,20 +16,24 @@ import cloudpickle
 import msgspec
 
 from rayrdma.actors.replicated.code.bundle import read_code
-from rayrdma.actors.replicated.code.cross_version import dumps, forbid_pickled_code
+from rayrdma.actors.replicated.code.cross_version import check_no_foreign_code, dumps, forbid_pickled_code
 from rayrdma.actors.replicated.code.importer import BundleImporter, make_class_loader
 from rayrdma.actors.replicated.common.subprocess_call import begin_step
 from rayrdma.actors.replicated.persistence.records import PYTHON_VERSION, Snapshot, read_snapshot
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.blobs.blob import blob_in_heap
+from rayrdma.replication.blobs.pickles import join_pickle
 from rayrdma.replication.consensus.entries import LogShape, MemorySet
 from rayrdma.replication.consensus.interface import NO_STATE, TICK, Moment
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.protocol import Tick
+from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.lifecycle.replay import Replay, read_stored_batch
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.serde.decimal_settings import ActorDecimals
 from rayrdma.replication.serde.outside_resources import tolerating_resources
+from rayrdma.replication.serde.state import state_pieces
 from rayrdma.replication.serde.values import check_copyable, check_loads, find_copy_problem, load_snapshot
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
@@ -118,7 +122,10 @@ def _initial_machine(modules: BundleImporter, snapshot: Snapshot) -> ActorMachin
 
 def start_replay(machine: ActorMachine | Pool, shape: LogShape, snapshot: Snapshot) -> Replay:
     """Advance a state machine from its initial state to a stored snapshot, and return a `Replay` for later batches."""
-    sessions = create_sessions(machine, shape.sessions, MemorySet(0, ()), cache_bytes=1 << 60, eviction_slots=1 << 60)
+    host = Host(new_blob=blob_in_heap)
+    sessions = create_sessions(
+        machine, shape.sessions, MemorySet(0, ()), cache_bytes=1 << 60, eviction_slots=1 << 60, host=host
+    )
     sessions.time = snapshot.time
     if snapshot.state:
         sessions.restore(snapshot.state)
@@ -153,7 +160,7 @@ def _pickle_state(machine: ActorMachine) -> bytes:
     """Return the actor's pickled state. Raise UsageError, which names the attribute, if it cannot be copied."""
     begin_step(PICKLING_STEP, STEP_TIMEOUT_S)
     try:
-        state = dumps(machine.value)
+        state = check_no_foreign_code(join_pickle(state_pieces(machine.value), blob_in_heap))
     except Exception:
         check_copyable(machine.value)
         raise

@@ -2,11 +2,10 @@
 
 A snapshot limits how many calls a restore has to replay. A snapshot is stored:
 
-* when the batches since the last snapshot are as large as the state. A follower does this if possible, so that calls do
+* when the batches since the last snapshot are as large as its cost. A follower does this if possible, so that calls do
   not wait;
 * when the actor has gone idle or its Ray cluster is about to shut down. The leader does this, so that most restores
-  replay nothing;
-* when the leader has repaired a large state.
+  replay nothing.
 
 Threads and locks: the storage thread calls `Checkpoints.poll`, which starts the work as a background job. Neither
 calls nor heartbeats wait for that job's writes, and its failures stop neither. At most one such job runs at a time.
@@ -23,6 +22,7 @@ from functools import partial
 from rayrdma.actors.replicated.common import background_failures
 from rayrdma.actors.replicated.common.scheduler import Job
 from rayrdma.actors.replicated.spec.actor_spec import Storage
+from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES
 from rayrdma.steady_clock import monotonic
 from rayrdma.storage.files import open_storage_files, run_storage_steps
 from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
@@ -31,6 +31,12 @@ from rayrdma.storage.paths import is_bucket
 
 MIN_BYTES_BETWEEN = 1 << 20
 """The minimum bytes of batches between two snapshots of a busy actor, and between two routine garbage collections."""
+MIN_WRITES_BETWEEN = 8
+"""The minimum number of writes between two routine garbage collections, however large they are."""
+EXEMPT_BYTES = 32 << 20
+"""How many bytes of large batches do not count towards the next snapshot. Otherwise each such call could cause one."""
+UNCHANGED_COST_DIVISOR = 4
+"""A snapshot costs the bytes that it writes, but at least this share of its size, because all of it is hashed."""
 BUCKET_WRITE_BYTES = 2 << 10
 """The size charged for each write to a bucket when deciding whether a snapshot is due. Each write creates a file that a
 restore must list and read.
@@ -79,14 +85,14 @@ class Checkpoints:
         self._take_snapshot, self._is_preferred = snapshot, is_preferred
         self._files = open_storage_files(storage.place)
         self._bytes_per_write = BUCKET_WRITE_BYTES if is_bucket(storage.place) else 0
-        self._is_closed = self._is_requested = False
+        self._is_closed = self._has_failed = False
         self._job: Job | None = None
         # The last applied slot, and the last slot in this replica's stored snapshot.
         self._applied_slot = self._snapshot_slot = 0
         self._applied_at = 0.0
-        self._applied_bytes = self._writes = 0  # both are counted since the last snapshot
+        self._applied_bytes = self._exempt_bytes = self._writes = 0  # all are counted since the last snapshot
         self._written_bytes = 0  # bytes of batches stored since the last garbage collection
-        self._snapshot_bytes = 0  # the size of the last snapshot, in bytes
+        self._snapshot_bytes = 0  # what the last snapshot has cost, in bytes
         self._stored_at = self._preference_expires_at = -math.inf
         self._was_preferred = False
         self._store_after, self._collect_after = 0.0, math.inf
@@ -94,16 +100,16 @@ class Checkpoints:
     def record_applied(self, slot: int, size: int, now: float) -> None:
         """Record that this replica applied the batch in ``slot``, of ``size`` bytes, at the monotonic time ``now``."""
         self._applied_slot, self._applied_at = slot, now
+        if size >= MIN_BLOB_BYTES:
+            exempt_bytes = min(size, EXEMPT_BYTES - self._exempt_bytes)
+            self._exempt_bytes += exempt_bytes
+            size -= exempt_bytes
         self._applied_bytes += size
 
     def record_written(self, size: int) -> None:
         """Record that this replica has stored batches of ``size`` bytes in one write."""
-        self._written_bytes += size
+        self._written_bytes += min(size, MIN_BYTES_BETWEEN // MIN_WRITES_BETWEEN)
         self._writes += 1
-
-    def request(self) -> None:
-        """Have the leader store a snapshot soon, because a restore might not reproduce the calls before it."""
-        self._is_requested = True
 
     def poll(self, journal: JournalWriter | None, state_bytes: int) -> None:
         """Start a snapshot or a garbage collection if one is due and neither is running.
@@ -136,7 +142,7 @@ class Checkpoints:
                 return True
         if journal is None or self._applied_slot <= self._snapshot_slot:
             return False
-        if self._is_requested:
+        if self._has_failed:
             return True
         if self._writes * self._bytes_per_write > max(threshold, state_bytes):
             return True
@@ -165,21 +171,23 @@ class Checkpoints:
             self._store()
 
     def _store(self) -> None:
-        # A request that arrives from now on needs a later copy than this one.
-        started_at, self._is_requested = monotonic(), False
+        started_at = monotonic()
+        self._has_failed = False
         try:
             if (snapshot := self._take_snapshot()) is None:
                 return
             slot, state = snapshot
-            run_storage_steps(self._files, write_snapshot(self._storage.epoch, slot, state))
+            written = run_storage_steps(self._files, write_snapshot(self._storage.epoch, slot, state))
         except Exception as error:
             background_failures.report(self._actor_id, SNAPSHOT_JOB, error)
-            self._is_requested = True  # an actor with frequent timers never becomes idle
+            self._has_failed = True  # an actor with frequent timers never becomes idle
             self._store_after = monotonic() + RETRY_AFTER_S + 10 * (monotonic() - started_at)
         else:
             background_failures.resolve(self._actor_id, SNAPSHOT_JOB)
-            self._snapshot_slot, self._snapshot_bytes, self._stored_at = slot, len(state), monotonic()
-            self._applied_bytes = self._writes = 0
+            self._snapshot_slot = slot
+            self._snapshot_bytes = max(written, len(state) // UNCHANGED_COST_DIVISOR)
+            self._stored_at = monotonic()
+            self._applied_bytes = self._exempt_bytes = self._writes = 0
             self._collect_after = 0.0
 
     def _collect_garbage(self, steps: Steps[None]) -> None:

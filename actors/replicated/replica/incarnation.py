@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, cast
 
@@ -22,6 +22,7 @@ from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.membership import ReplicaId
 from rayrdma.actors.replicated.node.segments import VERBS_LOG
 from rayrdma.actors.replicated.node.transport import VERBS
+from rayrdma.actors.replicated.replica.blob_carrier import BlobCarrier
 from rayrdma.actors.replicated.replica.clock import log_clock
 from rayrdma.actors.replicated.replica.failure_detector import create_omega, heartbeat_board
 from rayrdma.actors.replicated.replica.memory_connections import MemoryConnections
@@ -156,7 +157,7 @@ class Incarnation:
         # The log's change counter when this replica was last fully caught up.
         self._changes_when_caught_up: int | None = 0
         self.replica_id = replica_id
-        socket: Any = LocalSocket(log_dir.membership.socket_path(id), n)
+        socket: Any = LocalSocket(log_dir.membership.socket_path(id), n, log_dir.blobs)
         self.socket = socket
         on_close(socket.close)
         self.wal_writer = None if create_wal_writer is None else create_wal_writer(socket)
@@ -183,14 +184,14 @@ class Incarnation:
         self.capacity = partial(
             state_capacity_bytes,
             locked_copies=len(local) * uses_verbs,
-            snapshot_bytes=partial(stored_bytes, log_dir.path, snapshot_regions) if local_segments else None,
+            snapshot_bytes=partial(_snapshot_bytes, log_dir, snapshot_regions) if local_segments else None,
         )
         signer = Signer(id)
         markers = SharedMarkers(log_dir.path)
         self.clock = log_clock(log_dir.path, spec.origin)
         if isinstance(board, MultiNodeBoard):
             self.clock.is_reachable = partial(getattr, board, "was_reachable")
-        attributes = {"spec": spec, "modules": modules, "segments": segments, "socket": socket}
+        attributes = {"spec": spec, "modules": modules, "segments": segments, "socket": socket, "blobs": log_dir.blobs}
         attributes |= {"life": replica_id.life, "markers": markers, "clock": self.clock, "capacity": self.capacity}
         attributes |= {"on_diverged_leader": self._on_diverged_leader, "loaded_machines": self._loaded_machines}
         self.process: ReplicaProcess = ReplicaProcess(
@@ -213,6 +214,8 @@ class Incarnation:
         )
         self.process.wal_writer = self.wal_writer
         self.process.memory_connections = memories
+        self.process.carrier = BlobCarrier(self.process, log_dir, replica_id.life, spec.origin)
+        on_close(self.process.carrier.close)
         self.process.begin(None)
         self._protocol = cast(ReplicaProtocol, self.process.protocol)
         if self.wal_writer is not None:
@@ -352,3 +355,7 @@ class Incarnation:
         self.running = False
         self._closed = True
         self._resources.close()
+
+
+def _snapshot_bytes(log_dir: LogDirectory, regions: Sequence[str]) -> int:
+    return stored_bytes(log_dir.path, regions) + log_dir.blobs.total_bytes

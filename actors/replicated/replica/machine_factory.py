@@ -15,6 +15,7 @@ from rayrdma.actors.replicated.code.importer import (
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.blobs.bundle import moved_into
 from rayrdma.replication.consensus.interface import NO_STATE, CodeUnavailable
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.pools.markers import ExecutionMarkers
@@ -22,6 +23,7 @@ from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.steady_clock import monotonic_ns
+from rayrdma.transports.blob_files import BlobFiles
 from rayrdma.version import FORMAT, VERSION
 
 
@@ -30,6 +32,7 @@ def build_machine(
     modules: Modules,
     signalled: Callable[[], bool] = lambda: True,
     notes: ExecutionMarkers | None = None,
+    blobs: BlobFiles | None = None,
 ) -> ActorMachine | Pool:
     """Return a state machine that holds the actor's initial state.
 
@@ -41,6 +44,7 @@ def build_machine(
         modules: where this process imports the actor's class from.
         signalled: returns whether a signal, such as Ctrl-C, can interrupt the current thread.
         notes: where a pool records which pooled actor is running, so that a crash or hang can be blamed on it.
+        blobs: where the replicas of this node share the large values in a restored state.
     Raises:
         CodeUnavailable: this process cannot run the actor's version of its class or of rayrdma.
         UsageError: a user's process tries to join a pool.
@@ -50,11 +54,12 @@ def build_machine(
             f"process {os.getpid()} cannot run a replica: its rayrdma {VERSION} uses a different format than the "
             "actor; install the version of rayrdma that created the actor"
         )
+    first = spec.first if blobs is None else moved_into(spec.first, blobs.put)
     if spec.is_pool:
         if not isinstance(modules, BundleImporter):
             raise UsageError("a pool cannot be joined; join one of its actors instead")
         pool = Pool(make_pool_class_loader(modules), signalled, notes, monotonic_ns)
-        pool.restore(spec.first)
+        pool.restore(first)
         return pool
     load = make_class_loader(modules, spec.code)
     machine = (AtomicMachine if spec.atomic else CoroutineMachine)(None, signalled, load, NO_STATE)
@@ -65,7 +70,7 @@ def build_machine(
             load(ENCODE(spec.present))
         else:
             load(b"")  # loading the class first gives the clearest error if a module is missing
-            machine.restore(spec.first)
+            machine.restore(first)
         return machine
     except CodeUnavailable:
         raise

@@ -20,6 +20,8 @@ from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Module
 from rayrdma.actors.replicated.common.forked_call import fork_call
 from rayrdma.actors.replicated.determinism.written_bytes import start_measuring
 from rayrdma.actors.replicated.node.segments import Segments
+from rayrdma.actors.replicated.replica.blob_carrier import BlobCarrier
+from rayrdma.actors.replicated.replica.forked_blobs import fork_with_blobs, new_blob_in
 from rayrdma.actors.replicated.replica.idle_heartbeats import IdleAwareOmega
 from rayrdma.actors.replicated.replica.machine_factory import build_machine
 from rayrdma.actors.replicated.replica.memory_connections import MemoryConnections
@@ -38,6 +40,7 @@ from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.verifier import Difference
 from rayrdma.steady_clock import monotonic, monotonic_ns
+from rayrdma.transports.blob_files import BlobFiles
 from rayrdma.transports.connection import Connection
 from rayrdma.transports.local_socket import LocalSocket
 from rayrdma.transports.message_stream import decode_message
@@ -62,6 +65,7 @@ class ReplicaProcess(LiveProcess):
 
     wal_writer: WalWriter | None = None
     memory_connections: MemoryConnections
+    carrier: BlobCarrier
     _omega: IdleAwareOmega
     _has_device_news = False
 
@@ -110,6 +114,7 @@ class ReplicaProtocol(Protocol):
     Attributes:
         modules: where this process imports the actor's class from.
         segments: has the log's dimensions, and the memory set that it lives on.
+        blobs: this node's large values.
         life: the incarnation number.
         clock: supplies the timestamps of log entries.
         socket: the Unix socket on which clients send requests.
@@ -125,6 +130,7 @@ class ReplicaProtocol(Protocol):
     spec: ClassVar[ActorSpec]
     modules: ClassVar[Modules]
     segments: ClassVar[Segments]
+    blobs: ClassVar[BlobFiles]
     life: ClassVar[int]
     clock: ClassVar[LogClock]
     socket: ClassVar[LocalSocket]
@@ -140,7 +146,9 @@ class ReplicaProtocol(Protocol):
     async def propose(self, value: Value) -> None:
         process = self.process
         loaded = self.loaded_machines
-        self.machine = loaded.pop() if loaded else build_machine(self.spec, self.modules, on_main_thread, self.markers)
+        self.machine = (
+            loaded.pop() if loaded else build_machine(self.spec, self.modules, on_main_thread, self.markers, self.blobs)
+        )
         host = Host(
             key=os.urandom(KEY_BYTES),
             clock=monotonic_ns,
@@ -148,7 +156,9 @@ class ReplicaProtocol(Protocol):
             verify=self.spec.verify,
             on_diverged=self._diverged,
             warn=logger.warning,
-            fork=None if self.modules is USER_PROCESS_MODULES else fork_call,  # a user's program may not survive a fork
+            # A user's program may not survive a fork.
+            fork=None if self.modules is USER_PROCESS_MODULES else partial(fork_with_blobs, fork_call, self.blobs),
+            new_blob=partial(new_blob_in, self.blobs),
             initial_state=self.spec.first,
             watch_writes=start_measuring,
         )
@@ -164,6 +174,7 @@ class ReplicaProtocol(Protocol):
             capacity=type(self).capacity,
             from_snapshot=self.machine.version == NO_STATE,
             new_sessions=partial(create_sessions, host=host),
+            carrier=cast(ReplicaProcess, process).carrier,
         )
         storage = self.spec.storage
         self.replica.state.sessions.time = self.spec.first_time_ns if storage is None else storage.began

@@ -93,7 +93,8 @@ class LocalReplica:
         with self._supervisor.lock:
             if (incarnation := self._supervisor.running_incarnation()) is None or incarnation.executor.has_diverged:
                 return None
-        return self._supervisor.copy_committed(lambda state: state.sessions.machine.snapshot())
+        snapshot = self._supervisor.copy_committed(lambda state: state.sessions.machine.snapshot())
+        return snapshot and bytes(snapshot)  # Ray would take a `Bundle` for plain bytes, and so drop its blobs
 
     def checkpoint(self) -> None:
         """Store a snapshot now, if the actor has a storage path and this replica is the leader."""

@@ -114,6 +114,7 @@ class StatusReporter:
             nondeterministic=incarnation.executor.findings.copy(),
             has_diverged=bool(divergence),
             tasks=task_status(machine),
+            copied_bytes=incarnation.executor.copied_bytes.copy(),
         )
 
     def member_failures(self) -> list[Failure]:
@@ -159,15 +160,15 @@ class StatusReporter:
             # After a failure, the next request measures in this process, which shows the cause.
             self._pending, self._may_fork, self._next_measurement = None, bool(length), 0.0
             if length and (sessions := pending.sessions()) is not None:
-                size, ended = _RESULT.unpack(pending.call.read(0, length))
+                size, ended = _RESULT.unpack(pending.call.result())
                 sessions.record_earlier_size(pending.mark, size)
                 self._next_measurement = ended + MEASUREMENT_PAUSE_FACTOR * (ended - pending.began)
         finally:
             self._supervisor.lock.release()
 
 
-def _measure_and_time(sessions: Sessions) -> list[bytes]:
-    return [_RESULT.pack(sessions.measure().size, monotonic())]
+def _measure_and_time(sessions: Sessions) -> bytes:
+    return _RESULT.pack(len(sessions.measure()), monotonic())
 
 
 def _describe_divergence(follower: Follower, members: str, is_leader: bool) -> str:

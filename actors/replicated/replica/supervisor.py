@@ -120,7 +120,7 @@ class ReplicaSupervisor:
         self._yielded_slots: deque[int] = deque(maxlen=MAX_REMEMBERED_YIELDS)
         self.reports = FollowerReports(self.spec.origin, self._current_report, lambda: self.log_dir, self.stopped)
         # If the class cannot be loaded, raise here, before a process id is claimed. A pool loads no class yet.
-        machine = build_machine(spec, modules, on_main_thread)
+        machine = build_machine(spec, modules, on_main_thread, blobs=log_dir.blobs)
         self.incarnation = self._create_incarnation(None if isinstance(machine, Pool) else machine)
         self.thread = threading.Thread(target=self._run, name="replica", daemon=True)
 
@@ -232,7 +232,7 @@ class ReplicaSupervisor:
             return encode_stored_snapshot(self.spec, state.sessions.snapshot())
 
         def begin(state: ReplicaState) -> tuple[int, BackgroundCall | bytes]:
-            return state.applied, state.sessions.in_background(lambda: [encode(state)]) or encode(state)
+            return state.applied, state.sessions.in_background(lambda: encode(state)) or encode(state)
 
         if (begun := self.copy_committed(begin)) is None:
             return None
@@ -243,7 +243,7 @@ class ReplicaSupervisor:
             if self.stopped.wait(BACKGROUND_POLL_S):
                 return None
         if size:
-            return slot, call.read(0, size)
+            return slot, call.result()
         return self.copy_committed(lambda state: (state.applied, encode(state)))
 
     def copy_committed(self, copy: Callable[[ReplicaState], T]) -> T | None:
@@ -324,6 +324,7 @@ class ReplicaSupervisor:
                 else:
                     self._check_threads(incarnation)
                     incarnation.memories.check()
+                    incarnation.process.carrier.service.sweep_if_due()
                 if now > stable_at:
                     background_failures.resolve(self.spec.origin, RUN_JOB)
                 next_check = monotonic() + HEALTH_CHECK_INTERVAL_S

@@ -31,8 +31,9 @@ from rayrdma.actors.replicated.common import background_failures
 from rayrdma.actors.replicated.persistence.records import heartbeat_steps
 from rayrdma.actors.replicated.replica.checkpoints import Checkpoints
 from rayrdma.actors.replicated.spec.actor_spec import Storage
-from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.consensus.entries import Batch, Command, CommandPart, Request
+from rayrdma.model.regions import Record
+from rayrdma.replication.blobs.records import encode_record
+from rayrdma.replication.consensus.entries import Batch, Command, Request
 from rayrdma.replication.consensus.leader import Leader
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.serving import Redirect, Response
@@ -154,7 +155,7 @@ class WalWriter:
         """Queue every batch that the replica applies from now on. Call this method before the replica runs."""
         self._replica, state = replica, replica.state
         self._previous_batch_at = monotonic()
-        state.on_applied, state.on_repair_snapshot = self._enqueue_batch, self._checkpoints.request
+        state.on_applied = self._enqueue_batch
 
     def _enqueue_batch(self, slot: int, batch: Batch, encoded: bytes) -> None:
         """Queue a batch that has just been applied."""
@@ -163,7 +164,7 @@ class WalWriter:
         if now >= self._previous_batch_at + 1:
             took_s = int(min(now - self._previous_batch_at, (self._replica.state.now() - batch.time) / 1e9))
         self._previous_batch_at = now
-        data = ENCODE(StoredBatch(encoded, (), took_s))
+        data = encode_record(StoredBatch(encoded, (), took_s))
         self._checkpoints.record_applied(slot, len(data), now)
         with self._lock:
             self._applied_slot = slot
@@ -434,8 +435,4 @@ def _is_urgent(request: Request) -> bool:
     That holds for requests whose results have effects outside the actor: message deliveries, moves out of a pool, and
     fencing tokens (rule K8 in `rayrdma.storage.journal`).
     """
-    # A long command is split into parts. The last part completes it but does not name its method, so assume that it is
-    # urgent.
-    if isinstance(request, CommandPart):
-        return request.index == request.parts - 1
     return isinstance(request, Command) and request.method.startswith(URGENT_METHODS)

@@ -18,6 +18,7 @@ from rayrdma.actors.replicated.spec.settings import NO_RAY_SETTINGS, POOL_KIND, 
 from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Region
+from rayrdma.replication.blobs.blob import NewBlob, blob_in_heap
 from rayrdma.replication.consensus.entries import LogShape
 from rayrdma.replication.consensus.interface import ACCEPT_STATE, CLASS_VERSION, TICK, UPGRADE
 from rayrdma.replication.pools.pool_machine import POOL_READS, MemberFacts
@@ -205,7 +206,7 @@ class ActorSpec:
         code = read_code(version)
         return replace(self, reads=code.methods, returns=code.returns, waits=code.waits, present=code)
 
-    def pack(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+    def pack(self, args: Sequence[Any], kwargs: Mapping[str, Any], new_blob: NewBlob = blob_in_heap) -> bytes:
         """Return the arguments of a call, serialized for the log.
 
         Their size is checked here, on the client, because a call that the log rejected would delay the client's next
@@ -214,7 +215,8 @@ class ActorSpec:
         Raises:
             UsageError: the arguments cannot be serialized, or exceed the actor's size limit.
         """
-        arguments, limit = pack_checked_arguments(args, kwargs, self.storage is not None), self.shape.limit
+        arguments = pack_checked_arguments(args, kwargs, self.storage is not None, new_blob)
+        limit = self.shape.limit
         if len(arguments) > limit:
             raise UsageError(
                 f"arguments of {len(arguments)} bytes are too large for this actor, whose limit is {limit} bytes; "

@@ -133,6 +133,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
         nondeterministic: why each method that replicas cannot replay is so, by the method's name.
         has_diverged: whether the replica has failed to reproduce a call, in which case ``trouble`` says which.
         tasks: the actor's suspended calls and background tasks.
+        copied_bytes: as in `Status`, for the calls that this replica has led.
     """
 
     process: int
@@ -151,6 +152,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
     nondeterministic: dict[str, str] = {}
     has_diverged: bool = False
     tasks: TaskStatus = msgspec.field(default_factory=TaskStatus)
+    copied_bytes: dict[str, int] = {}
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -240,6 +242,11 @@ class Status(msgspec.Struct, frozen=True):
         return self._newest_replica.nondeterministic if self._newest_replica else {}
 
     @property
+    def copied_bytes(self) -> dict[str, int]:
+        """The methods that are slow because they are replicated by state, each with the bytes that a call pickles."""
+        return self._newest_replica.copied_bytes if self._newest_replica else {}
+
+    @property
     def objects(self) -> PoolStatus | None:
         """The status of the pooled actors if this is the status of a pool, and None otherwise."""
         return self._newest_replica.objects if self._newest_replica else None
@@ -275,6 +282,7 @@ class Status(msgspec.Struct, frozen=True):
                 limit=min(member.limit, replica.limit),
                 messages=member.messages,
                 objects=None,
+                copied_bytes={name: size for name, size in replica.copied_bytes.items() if name.startswith(prefix)},
                 nondeterministic={
                     name: why for name, why in replica.nondeterministic.items() if name.startswith(prefix)
                 },

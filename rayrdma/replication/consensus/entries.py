@@ -19,6 +19,7 @@ import msgspec
 from rayrdma.model.errors import UsageError
 from rayrdma.model.permissions import everyone, exclusive_write_to_caller, exclusive_writer
 from rayrdma.model.regions import UNLIMITED_BYTES, Record, Region, Value
+from rayrdma.replication.blobs.records import record_decoder
 
 LOG, NOTES = "log", "notes"
 CHUNK_FILE_NAME_BYTES = 128
@@ -27,8 +28,6 @@ PUBLISHED_COMMIT_OFFSET, SNAPSHOT_HEADERS_OFFSET, NOTES_PER_PROCESS = 0, 1, 3
 """The layout of a process's registers in `NOTES`: the offset of its published commit index, the offset of the first of
 its two snapshot headers, and the number of registers per process.
 """
-MAX_SLOTS_PER_REQUEST = 32
-"""How many slots' space a request may take. A larger command is split, so that other callers can take turns with it."""
 FIRST_LEADER = 0
 """The process that initially holds the write permission of the `LOG` region on every memory."""
 
@@ -65,7 +64,7 @@ class CommandPart(Record, frozen=True, tag="Part"):
         done_below: the client has received the results of all commands with lower numbers.
         index: the position of this part, starting at 0.
         parts: the total number of parts.
-        data: this part's slice of the encoded method name and arguments. In the leader, it may be a memoryview.
+        data: this part's slice of the encoded method name and arguments.
     """
 
     OVERHEAD_BYTES: ClassVar[int] = 64  # bytes reserved for the fields other than `data`
@@ -135,7 +134,8 @@ class Finding(Record, frozen=True):
 
 DIGEST, STATE, PROOF, SNAPSHOT, DIGEST_RESULT = range(5)
 """What an `Audit` is for: a routine digest; the state itself; a digest for a follower that may have diverged; a
-snapshot for a follower that has; the digest that an earlier audit has started in the background.
+snapshot for a follower that has, in logs of release 0.2.0; the digest that an earlier audit has started in the
+background.
 """
 
 
@@ -174,13 +174,14 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
         new_state: the serialized state after the command, which replicas install instead of executing the command.
         findings: the methods that this command has shown to be unfit for replay.
         clock_jumps: the command's `Moment.clock_jumps`.
-        snapshot_follows: whether the leader's state is too large for ``new_state``, and goes into a snapshot.
+        snapshot_follows: whether release 0.2.0 has put the leader's state into a snapshot instead of ``new_state``.
         digest_follows: whether a later audit carries the digest of the state as it is now.
         lost_results: None, unless `accept_state` has chosen a state that a faithful replay need not reach. Then the
             session and number of each command whose result the leader lacks, so that no replica may return its own.
         value_digest: the digest of a pickled result that is too large to log. It decides if ``checksum`` differs.
             It is 0 for other results, and None in the outcomes of release 0.2.0.
         other_results: an outcome for each of the command's `Execution.other_results`.
+        had_large_trial: whether the command had a trial on a large state, which a later leader need not repeat.
     """
 
     result: bytes = b""
@@ -199,6 +200,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     lost_results: tuple[tuple[int, int], ...] | None = None
     value_digest: int | None = None
     other_results: tuple[Outcome, ...] = ()
+    had_large_trial: bool = False
 
 
 class Batch(Record, frozen=True, omit_defaults=True):
@@ -278,7 +280,7 @@ class LogShape(Record, frozen=True):
 
     Attributes:
         ring: the number of slots that a memory retains. The log's invariants call it S.
-        entry_bytes: the maximum size of a slot's requests, on average over the ring; see `request_bytes`.
+        entry_bytes: the maximum size of a slot's requests, on average over the ring, and apart from blobs.
         batch_bytes: the maximum size of several requests in one slot. 0 means ``entry_bytes``, and that slots have no
             space for outcomes.
         chunks: the maximum number of chunks in a snapshot.
@@ -321,12 +323,8 @@ class LogShape(Record, frozen=True):
 
     @property
     def request_bytes(self) -> int:
-        """The maximum size of a request that has a slot to itself, in bytes.
-
-        If registers have no size limit, one slot may take the space of several. The leader leaves the others empty.
-        """
-        slots = max(1, min(MAX_SLOTS_PER_REQUEST, self.ring // 8)) if self.batch_bytes else 1
-        return slots * self.entry_bytes - Entry.OVERHEAD_BYTES
+        """The maximum size of a request that has a slot to itself, in bytes."""
+        return UNLIMITED_BYTES if self.batch_bytes else self.entry_bytes - Entry.OVERHEAD_BYTES
 
     @property
     def command_bytes(self) -> int:
@@ -367,7 +365,7 @@ class LogShape(Record, frozen=True):
         ]
 
 
-read_batch: Callable[[bytes], Batch] = msgspec.msgpack.Decoder(Batch).decode
+read_batch: Callable[[bytes], Batch] = record_decoder(Batch)
 
 
 def snapshot_region(process: int) -> str:

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
 from typing import Protocol, TypeAlias
 
 from msgspec import field
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.model.regions import Piece, Record
+from rayrdma.model.regions import Record
 from rayrdma.replication.consensus.outages import Outages, downtime_ns
 
 # The next five strings are method names in stored logs, so they must never change.
@@ -33,7 +32,7 @@ CALL_RESULTS = "results of suspended calls"
 NO_STATE = b"none"
 """The placeholder class version of a state machine that has no state yet, and must first restore a snapshot."""
 HUGE_SNAPSHOT_BYTES = 1 << 24
-"""A snapshot above this size in bytes is restored without copying it, and only after the old state has been freed."""
+"""A snapshot above this size in bytes is restored only after the old state has been freed."""
 
 
 class Moment(Record, frozen=True):
@@ -122,10 +121,6 @@ class StateMachine(Protocol):
     def snapshot(self) -> bytes:
         """Return the whole state, serialized."""
 
-    def pieces(self) -> Sequence[Piece]:
-        """Return a snapshot as consecutive pieces, so that a large state need not be copied into one buffer."""
-        return (self.snapshot(),)
-
     def restore(self, data: bytes) -> None:
         """Replace the state with the one in a snapshot."""
 
@@ -139,5 +134,5 @@ class BackgroundCall(Protocol):
     def wait(self) -> int:
         """Block until the function has ended, and return what `poll` then does."""
 
-    def read(self, start: int, stop: int) -> bytes:
-        """Return a range of the result."""
+    def result(self) -> bytes:
+        """Wait for the result and return it; empty if the function has failed."""

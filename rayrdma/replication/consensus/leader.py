@@ -16,27 +16,33 @@ from enum import Enum, auto
 from functools import partial
 from typing import Any
 
+from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.operations import OPERATION_DELAYS
 from rayrdma.model.outcomes import ACK, NAK, Outcome
 from rayrdma.model.permissions import exclusive_writer
 from rayrdma.model.quorums import majority
-from rayrdma.model.regions import Pieces
 from rayrdma.model.tasks import Completion, Event, Signal
+from rayrdma.replication.blobs.blob import blob_in_heap
+from rayrdma.replication.blobs.bundle import Bundle, by_name, is_bundle, lacks_blobs, moved_into
+from rayrdma.replication.consensus.carrier import ARGUMENTS
 from rayrdma.replication.consensus.entries import (
     LOG,
     NOTES,
     NOTES_PER_PROCESS,
     PUBLISHED_COMMIT_OFFSET,
     Batch,
+    Command,
     Entry,
     Request,
     read_batch,
 )
+from rayrdma.replication.consensus.interface import REFUSE
 from rayrdma.replication.consensus.reads import PendingReads
 from rayrdma.replication.consensus.requests import RequestQueue, ResultCallback
-from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused
+from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, replaced
 from rayrdma.replication.consensus.state import ReplicaState
 from rayrdma.replication.consensus.succession import wait_for_other_snapshot
+from rayrdma.replication.serde.calls import pack, pack_exception
 
 FIRST_TERM_NUMBER = 1
 """The number of process 0's first term, which is the only term that starts without a takeover."""
@@ -51,6 +57,9 @@ FOLLOWER_SNAPSHOT_WAIT_MS = 15.0
 
 CHEAP_SNAPSHOT_BYTES = 1 << 17
 """The state size up to which a leader does not wait for a follower's snapshot, because taking its own is cheap."""
+
+MAX_RING_BLOB_BYTES, RING_BLOB_DIVISOR = 128 << 20, 4
+"""The blobs that the ring keeps besides its two largest entries: this size, or this share of the state's limit."""
 
 
 class MemoryState(Enum):
@@ -76,7 +85,8 @@ class MemoryProgress:
             that slot is written the ring has gaps, so earlier entries must not carry a commit index.
         entries: the ring's contents when the leader joined the memory.
         pending_write: while the memory is `CURRENT`, the event that hands its task a write that was not acknowledged at
-            once.
+            once, or None if the task has to write the next slot itself.
+        pinned_slot: the latest slot whose blobs this leader has pinned on the memory's node.
         slot: the slot being written. 0 means that the promise is being rewritten to confirm leadership.
         read: the number of the latest read that arrived before the write in flight was sent.
         confirmed_read: the number of the latest read that arrived before the last acknowledged write was sent.
@@ -89,7 +99,8 @@ class MemoryProgress:
         self.match_slot = base
         self.ring_complete_slot = 0
         self.entries: Sequence[Entry | None] = ()
-        self.pending_write: Event[Completion[Outcome]]
+        self.pending_write: Event[Completion[Outcome] | None]
+        self.pinned_slot = 0
         self.slot = self.read = self.confirmed_read = 0
 
 
@@ -116,6 +127,7 @@ class Leader:
         self.requests = requests
         self.process = process = state.process
         self.ring = state.shape.ring
+        self.carrier = state.snapshots.carrier
         self.number = self.highest_term_seen = number
         self.memories = state.sessions.memories
         self.majority = majority(len(self.memories.memories))
@@ -140,7 +152,7 @@ class Leader:
         self._ring_nearly_full = full
         self._on_moved = moved
         self._became_idle = process.signal()  # signalled when nothing is left to propose
-        self._turn_due = process.signal()
+        self._has_backlog = process.signal()
         self._start_depth = 0  # the causal depth, in delays, at which the slot in flight or the term began
 
     async def run(self) -> None:
@@ -157,6 +169,7 @@ class Leader:
                 self._nursery.start(self.poll_for_higher_term(progress.memory))
             await self._nursery.first(1)
         # All tasks of this term are now fenced and cannot send another operation (L1: one writer per memory).
+        self._log.clear()  # so that a follower does not keep the blobs of its last term
 
     def step_down(self) -> None:
         """End the term: cancel its tasks and fail its pending reads."""
@@ -222,8 +235,9 @@ class Leader:
         # d: Step down if the memory has seen a higher term.
         if self.highest_term_seen > self.number:
             return False
+        recovered = await self.fetch_blobs(memory, entries)
         if not self.prepared.done:
-            self._recovered_entries[memory] = progress.entries
+            self._recovered_entries[memory] = recovered
             if len(self._recovered_entries) == self.majority and not self.adopt():
                 return False
             await self.prepared
@@ -232,6 +246,18 @@ class Leader:
         progress.match_slot, progress.ring_complete_slot = progress.next - 1, 0
         return True
 
+    async def fetch_blobs(self, memory: int, entries: Sequence[Entry]) -> list[Entry]:
+        """Return a memory's entries with the blobs that it still has, as far as `adopt` may need them (V3)."""
+        fetched = []
+        for entry in entries:
+            if is_bundle(entry.batch) and not self.prepared.done:
+                batch = await self.carrier.fetch(memory, entry.batch)
+                if batch is None:  # if `adopt` needs this entry, the term ends, and the next must not follow at once
+                    await self.process.sleep(BACKOFF_AFTER_REJECTION_MS)
+                entry = Entry(entry.index, entry.number, entry.commit, batch or entry.batch)
+            fetched.append(entry)
+        return fetched
+
     def adopt(self) -> bool:
         """Recover the log from the entries read on a majority. Return False if this process cannot lead now.
 
@@ -239,6 +265,7 @@ class Leader:
         meantime, while the entries that it read earlier still show an undecided batch for them.
         """
         found = [entry for entries in self._recovered_entries.values() for entry in entries if entry is not None]
+        self._recovered_entries.clear()  # their blobs would stay for the whole term
         last = max((entry.index for entry in found), default=self.base)
         if self.state.applied < last - self.ring:
             self.required_slot = last - self.ring
@@ -248,6 +275,8 @@ class Leader:
         for entry in sorted(found, key=lambda entry: entry.number):
             if entry.index > last - self.ring:
                 self._log[entry.index] = entry.batch  # for each slot, the highest term's batch wins (L3)
+        if any(map(lacks_blobs, self._log.values())):  # only a newer leader can have released them
+            return False
         # At most the last slot is undecided (L4). This term decides it by rewriting it with its own number.
         self.last = self.tail = last
         self.advance(max((entry.commit for entry in found), default=self.base))
@@ -270,6 +299,10 @@ class Leader:
             if there is not None and there.index > slot:  # a snapshot covers this slot: keep the newer entry
                 progress.next += 1
                 return True
+            if type(self._log[slot]) is Bundle and progress.pinned_slot != slot:
+                await self.carrier.pin(progress.memory, LOG, slot, [self._log[slot]])  # V2
+                progress.pinned_slot = slot
+                return True  # the ring may have wrapped meanwhile
             write = self.write_missing(progress, slot)
         elif self.reads.waiting and progress.confirmed_read < self.reads.latest_number:
             progress.slot, progress.read = 0, self.reads.latest_number
@@ -278,7 +311,10 @@ class Leader:
             progress.state = MemoryState.CURRENT
             progress.pending_write = self.process.event()
             self._current_memories[progress.memory] = progress
-            write = await progress.pending_write
+            handed_off = await progress.pending_write
+            if handed_off is None:
+                return True
+            write = handed_off
         if await write is not ACK:
             return False
         if progress.slot:
@@ -289,12 +325,16 @@ class Leader:
         return True
 
     def write_missing(self, progress: MemoryProgress, slot: int) -> Completion[Outcome]:
-        """Write the slots from ``slot`` to the last one in a single operation, stopping where the ring wraps around."""
+        """Write the slots from ``slot`` on in a single operation, stopping at the ring's end or at the next bundle."""
         end = min(self.last, slot + self.ring - 1 - slot % self.ring)
+        end = next((each for each in range(slot, end) if type(self._log[each + 1]) is Bundle), end)
         progress.slot, progress.read = end, self.reads.latest_number
         entries = [  # a commit index may only cover slots that are decided and already on this memory (L4, L5, L6)
             Entry(
-                each, self.number, min(self.commit, each) if each >= progress.ring_complete_slot else 0, self._log[each]
+                each,
+                self.number,
+                min(self.commit, each) if each >= progress.ring_complete_slot else 0,
+                by_name(self._log[each]),
             )
             for each in range(slot, end + 1)
         ]
@@ -380,7 +420,7 @@ class Leader:
         """Propose the queued requests. Only one slot is in flight, and requests that arrive meanwhile are batched."""
         while self.last == self.commit and self.prepared.done and not self.ended:
             if self.requests.backlog:
-                self._turn_due.happens()
+                self._has_backlog.happens()
             executed = self.state.uncommitted
             if not (self.requests.waiting or self._empty_slots_due or executed):
                 return self._became_idle.happens()
@@ -397,13 +437,26 @@ class Leader:
                 self.begin_slot(*self.state.stamp(self.last + 1, self.requests.take_batch()))
 
     async def propose_backlog(self) -> None:
-        """Propose large commands in turns. Local memories acknowledge at once, so `propose` itself never yields."""
+        """Propose each command with large arguments once a majority has those. Other sessions are served meanwhile."""
         while True:
-            while not self.requests.is_turn_due:
-                await self._turn_due.next()
-            await self.process.sleep(0)
-            self.requests.admit_turn()
+            while not self.requests.backlog:
+                await self._has_backlog.next()
+            self.requests.admit(await self.distribute_arguments(self.requests.backlog[0]))
             self.propose()
+
+    async def distribute_arguments(self, command: Command) -> Command:
+        """Return a command whose blobs are on a majority, or else the refusal to log in its place."""
+        if not is_bundle(command.arguments):
+            return command
+        arguments = moved_into(command.arguments, self.state.sessions.new_blob or blob_in_heap)
+        problem = await self.carrier.distribute(self.memories.memories, ARGUMENTS, self.last + 1, arguments)
+        if not problem:
+            return replaced(command, command.method, arguments)
+        for memory in self.memories.memories:  # the blobs that did fit must not keep their nodes full
+            self.carrier.release(memory, ARGUMENTS, self.last + 2)
+        # Only the log knows whether an earlier attempt has been executed, so the refusal goes through it.
+        error = EnvironmentProblem(f"the call with {len(arguments)} bytes of arguments was not executed: {problem}")
+        return replaced(command, REFUSE, pack((pack_exception(error),)))
 
     def may_execute(self) -> bool:
         """Return False if this process has evidently been deposed, so that it executes nothing that it must undo.
@@ -440,27 +493,42 @@ class Leader:
         return True
 
     def begin_slot(self, batch: Batch, data: bytes) -> None:
-        """Start writing ``batch`` to the next slot. ``data`` is the encoded batch.
-
-        A batch that carries large arguments or a state is followed by empty ones, so that the ring never holds much
-        more than ``entry_bytes`` per slot. One whose state goes into a snapshot is followed by a whole ring of them, so
-        that a replica that restarts installs the snapshot instead of replaying the calls that it replaces.
-        """
-        written: Any = data
-        if len(data) > self.state.shape.entry_bytes:
-            self._empty_slots_due = min(self.ring, (len(data) - 1) // self.state.shape.entry_bytes)
-            written = Pieces([data])
-        if self.state.sessions.is_snapshot_due:
-            self._empty_slots_due = self.ring
+        """Start writing ``batch`` to the next slot. ``data`` is the encoded batch."""
         slot = self.last = self.last + 1
         self._proposed = batch
         self._log[slot] = data
         self._start_depth = self.process.current.depth
-        self.write_to_current(self.process.n + slot % self.ring, Entry(slot, self.number, self.commit, written), slot)
+        if len(data) > self.state.shape.entry_bytes:
+            self._empty_slots_due = self.empty_slots_after(data)
+        if type(data) is Bundle:
+            self.hand_off_slot(slot)
+        else:
+            self.write_to_current(self.process.n + slot % self.ring, Entry(slot, self.number, self.commit, data), slot)
         self._log.pop(slot - self.ring, None)
+
+    def empty_slots_after(self, data: bytes) -> int:
+        """Return how many empty batches must follow a large one, so that the ring keeps a bounded size."""
+        slot_bytes = self.state.shape.entry_bytes
+        if type(data) is Bundle:
+            slot_bytes = max(slot_bytes, min(MAX_RING_BLOB_BYTES, self.state.limit // RING_BLOB_DIVISOR) // self.ring)
+        # After a whole ring, a follower that was up to date could not apply the batch, and would need a snapshot.
+        return min(self.ring // 2, (len(data) - 1) // slot_bytes)
+
+    def hand_off_slot(self, slot: int) -> None:
+        """Leave a new slot to the task of each memory, which has to pin its blobs first."""
+        current = self._current_memories
+        self._current_memories = {}
+        for progress in current.values():
+            progress.match_slot = slot - 1
+            progress.next = slot
+            progress.state = MemoryState.CATCHING_UP
+            progress.pending_write.set(None)
 
     def has_free_slot(self) -> bool:
         """Return whether the next slot may be written: a snapshot must cover the slot that it overwrites (L7)."""
+        for memory in self.memories.memories:  # a snapshot covers these slots, and no later leader adopts them (V4)
+            for region in LOG, ARGUMENTS:
+                self.carrier.release(memory, region, self.commit - self.ring + 1)
         # These memories hold no slot up to `base`, so those slots need no snapshot.
         covered = max(self.base, self.state.snapshots.covered(self.memories.memories))
         self._space_check_slot = covered + self.ring - self.ring // 4

@@ -42,6 +42,8 @@ from typing import Any
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.process import COUNTS_PER_INCARNATION, Process
 from rayrdma.model.regions import UNLIMITED_BYTES
+from rayrdma.replication.blobs.bundle import is_bundle
+from rayrdma.replication.consensus.carrier import Carrier
 from rayrdma.replication.consensus.entries import (
     FIRST_LEADER,
     LOG,
@@ -85,6 +87,7 @@ class Replica:
         capacity: takes the state's size, and returns the maximum size in bytes that this node's free memory allows.
             The limit in ``shape`` applies as well.
         new_sessions: creates the sessions that wrap the state machine. A pool needs its own subclass.
+        carrier: moves blobs to and from the nodes of the memories. It is needed if those sessions create blobs.
 
     Attributes:
         highest_term_seen: the highest term number that this replica has seen or used.
@@ -105,10 +108,11 @@ class Replica:
         capacity: Callable[[int], int] = lambda size: UNLIMITED_BYTES,
         from_snapshot: bool = False,
         new_sessions: SessionsFactory = Sessions,
+        carrier: Carrier | None = None,
     ) -> None:
         self.process = process
         self.shape = shape
-        self.snapshots = Snapshots(process, shape, life > 0)
+        self.snapshots = Snapshots(process, shape, life > 0, carrier)
         # A replica that starts after the log has moved cannot replay it from slot 1. Give it an empty set of memories,
         # so that it waits until it has installed a snapshot from the announced set.
         first = memories if memories.base == 0 else MemorySet(0, ())
@@ -201,8 +205,7 @@ class Replica:
         """Propose the audits that become due while this replica leads. Never returns."""
         while True:
             await self.process.sleep(AUDIT_INTERVAL_MS)
-            sessions = self.state.sessions
-            audits = sessions.due_audits(self.snapshots.covered(sessions.memories.memories))
+            audits = self.state.sessions.due_audits()
             self.state.release_visible()
             if audits is None:
                 await self.state.advanced.next()
@@ -263,7 +266,7 @@ class Replica:
             if highest < slot:
                 if self.state.sessions.memories is memories:  # otherwise the log has moved: read the new memories
                     return True
-            elif entry is not None and self.state.applied + 1 == highest and self.leader is None:
+            elif entry and self.state.applied + 1 == highest and self.leader is None and not is_bundle(entry.batch):
                 self.apply(highest, entry.batch)
             else:
                 while self.state.applied < highest:
@@ -288,10 +291,6 @@ class Replica:
             if self.leader is not None:
                 self.leader.propose()
                 continue
-            if self.state.sessions.awaits_snapshot:
-                if self.snapshots.newest_slot(notes) > self.state.applied:
-                    await self.install(memory, notes)
-                continue
             commit = max(
                 (note for note in notes[PUBLISHED_COMMIT_OFFSET::NOTES_PER_PROCESS] if note is not None), default=0
             )
@@ -302,12 +301,15 @@ class Replica:
                     # The entries must be read from the same memory as the commit index, and after it (L6).
                     count = min(commit - slot + 1, self.shape.ring - slot % self.shape.ring, MAX_ENTRIES_PER_READ)
                     entry = next(entries := iter(await process.read_range(memory, LOG, place(slot, process.n), count)))
-                if entry.index > slot:  # the ring has wrapped and overwritten this slot
+                batch = None if entry.index > slot else entry.batch
+                if batch is not None and slot == self.state.applied + 1 and is_bundle(batch):
+                    batch = await self.snapshots.carrier.fetch(memory, batch)  # V3
+                if batch is None:  # the ring has wrapped and overwritten this slot
                     await self.install(memory, notes)
                     await self.catch_up_to(slot)
                     break
                 if slot == self.state.applied + 1:  # otherwise another memory's task has already applied it
-                    self.apply(slot, entry.batch)
+                    self.apply(slot, batch)
                 slot += 1
 
     def apply(self, slot: int, batch: bytes) -> None:

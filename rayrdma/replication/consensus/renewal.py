@@ -2,7 +2,7 @@
 
 A replica that copies its state applies no slots meanwhile, so the ring fills up and the leader stops. To avoid that,
 the replica has the state serialized in the background, long before its snapshot can take no more batches. It writes the
-copy as a `Draft` in small steps, and keeps extending the old snapshot between them.
+copy as a `Draft` and keeps extending the old snapshot meanwhile.
 """
 
 from __future__ import annotations
@@ -11,23 +11,20 @@ from functools import partial
 
 from rayrdma.model.quorums import majority
 from rayrdma.model.tasks import Event
-from rayrdma.replication.consensus.entries import Chunk
+from rayrdma.replication.consensus.entries import snapshot_region
 from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.replication.consensus.snapshots import Draft
 from rayrdma.replication.consensus.state import ReplicaState
 from rayrdma.replication.consensus.succession import COPY_BYTES_PER_MS
 
-POLL_INTERVAL_MS, STEP_INTERVAL_MS = 5.0, 1.0
-"""The pauses between two checks of the background call, and between two chunks of a draft."""
+POLL_INTERVAL_MS = 5.0
+"""The pause between two checks of the background call."""
 SLOW_DRAFT_MS = 150.0
 """If the background call takes this long, the snapshot may exceed its budget rather than make callers wait."""
 MAX_BLOCKED_MS = 500.0
 """How much longer than a copy would take a replica waits for the background call, once its snapshot is full. The call
 may hang on a lock that another thread held at the fork.
 """
-MIN_STEP_BYTES = 1 << 20
-STATE_CHUNK_DIVISOR = 8
-"""The copy of the state takes at most one in this many of a snapshot's chunks. The others are for batches."""
 
 Start = tuple[Draft, tuple[int, int], BackgroundCall | None]
 """A new draft, the size mark of its state, and the call that serializes that state."""
@@ -39,7 +36,7 @@ async def renew_snapshots(state: ReplicaState) -> None:
 
     def begin(began: Event[Start | None]) -> None:
         if snapshots.is_renewal_due and state.add_to_snapshot():
-            began.set((snapshots.begin_draft(), sessions.size_mark(), sessions.in_background(sessions.pieces)))
+            began.set((snapshots.begin_draft(), sessions.size_mark(), sessions.in_background(sessions.snapshot)))
         else:
             began.set(None)
 
@@ -80,13 +77,12 @@ async def _write_draft(state: ReplicaState, draft: Draft, call: BackgroundCall |
     snapshots.has_slow_drafts = waited_ms >= SLOW_DRAFT_MS
     if not size or size > shape.snapshot_bytes:
         return 0
-    step = max(MIN_STEP_BYTES, size * STATE_CHUNK_DIVISOR // shape.chunks + 1)
-    step, memories = min(step, shape.chunk_bytes - Chunk.OVERHEAD_BYTES), state.sessions.memories.memories
-    for start in range(0, size, step):
-        if snapshots.draft is not draft:
-            return 0
-        snapshots.extend_draft(call.read(start, min(size, start + step)))
-        await process.sleep(STEP_INTERVAL_MS)
-        while snapshots.draft is draft and draft.copies < majority(len(memories)):
-            await snapshots.changed.next()
-    return size
+    data = call.result()
+    memories = state.sessions.memories.memories
+    # The tasks that write the draft would send its blobs too, but could not extend the old snapshot meanwhile.
+    await snapshots.carrier.distribute(memories, snapshot_region(process.id), draft.base, data)
+    if snapshots.draft is draft:
+        snapshots.fill_draft(data)
+    while snapshots.draft is draft and draft.copies < majority(len(memories)):
+        await snapshots.changed.next()
+    return len(data)

@@ -7,7 +7,9 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.command_parts import encoded_size, split_command
+from rayrdma.replication.blobs.bundle import is_bundle
+from rayrdma.replication.blobs.records import encode_record
+from rayrdma.replication.consensus.command_parts import split_command
 from rayrdma.replication.consensus.entries import (
     Audit,
     Command,
@@ -19,7 +21,7 @@ from rayrdma.replication.consensus.entries import (
     Open,
     Request,
 )
-from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused
+from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, replaced
 
 Submission = Open | Command | Configure | Expire | Audit
 """The requests that can be queued. The leader derives the other kinds from them."""
@@ -28,8 +30,6 @@ ResultCallback = Callable[[Any], None]
 
 MAX_QUEUED_REQUESTS = 100_000
 """The maximum length of the queue. It applies backpressure to clients that send faster than the log decides."""
-TURN_BYTES = 2 << 20
-"""A larger command is proposed in turns of this size, between which other sessions are served."""
 TYPICAL_OUTCOME_BYTES = 28
 """The space that a batch reserves for a request's outcome: enough for a scalar result or the digest of an outbox.
 
@@ -46,8 +46,7 @@ class RequestQueue:
         substitute: `Sessions.substitute`.
     Attributes:
         waiting: the requests that are ready to be proposed, each with its size in bytes.
-        backlog: the commands of more than `TURN_BYTES`, and the later commands of their sessions. Each item has the
-            session, and the requests that `admit_turn` has yet to move to ``waiting``.
+        backlog: the commands whose blobs have yet to be distributed, and the later commands of their sessions.
         proposed: the callbacks of the requests in the batch that is in flight, in the batch's order.
         batch_capacity_bytes: the capacity in bytes of a batch with several requests.
     """
@@ -60,9 +59,8 @@ class RequestQueue:
         substitute: Callable[[Command], Command | None] = lambda _: None,
     ) -> None:
         self.waiting: deque[tuple[Request, int]] = deque()
-        self.backlog: deque[tuple[int, Iterator[tuple[Request, int]]]] = deque()
+        self.backlog: deque[Command] = deque()
         self._backlog_counts: Counter[int] = Counter()  # by session
-        self._turn_length = 0  # how many waiting requests precede the end of the last turn
         self.proposed: list[ResultCallback] = []
         self.batch_capacity_bytes = (shape.batch_bytes or shape.entry_bytes) - Entry.OVERHEAD_BYTES
         self._max_request_bytes = shape.request_bytes
@@ -80,51 +78,35 @@ class RequestQueue:
         """
         identity = _identity(request)
         if identity not in self._callbacks:
-            size = encoded_size(request) if type(request) is Command else len(ENCODE(request))
             if len(self.waiting) + len(self.backlog) >= MAX_QUEUED_REQUESTS:
                 return answer(AskAgain())
-            is_behind = self.backlog and type(request) is Command and request.session in self._backlog_counts
-            if size <= self._max_request_bytes and not is_behind:
-                self.waiting.append((request, size))
-            elif type(request) is not Command or size > max(self._max_request_bytes, self._shape.command_bytes):
-                return answer(RequestRefused(self._too_large_message(request, size)))
-            elif is_behind or size > TURN_BYTES:
-                self.backlog.append((request.session, self._split(request, size)))
+            if type(request) is Command and (is_bundle(request.arguments) or request.session in self._backlog_counts):
+                self.backlog.append(self._shorten(request) if is_bundle(request.arguments) else request)
                 self._backlog_counts[request.session] += 1
+            elif (size := len(ENCODE(request))) <= self._max_request_bytes:
+                self.waiting.append((request, size))
+            elif type(request) is Command and size <= self._shape.command_bytes:
+                self.waiting.extend(self._split(request))
             else:
-                self.waiting.extend(self._split(request, size))
+                return answer(RequestRefused(self._too_large_message(request, size)))
         self._callbacks[identity] = answer
 
-    def _split(self, command: Command, size: int) -> Iterator[tuple[Request, int]]:
-        if size <= self._max_request_bytes:
-            yield command, size
-            return
-        # The last part fetches a cached result. A retry that took as long as the original could time out forever.
-        is_retry = self._has_result(command)
-        if not is_retry and (short := self._substitute(command)) is not None:
-            yield short, encoded_size(short)
-            return
+    def _shorten(self, command: Command) -> Command:
+        """Return a command without its large arguments, if it would not be executed."""
+        if self._has_result(command):  # a retry that took as long as the original could time out forever
+            return replaced(command, command.method, b"")
+        return self._substitute(command) or command
+
+    def _split(self, command: Command) -> Iterator[tuple[Request, int]]:
+        is_retry = self._has_result(command)  # if so, the last part fetches the cached result
         for part in split_command(command, self._max_request_bytes - CommandPart.OVERHEAD_BYTES):
             if not is_retry or part.index == part.parts - 1:
                 yield part, self._max_request_bytes
 
-    def admit_turn(self) -> None:
-        """Make the next `TURN_BYTES` of the backlog ready to be proposed."""
-        free_bytes = TURN_BYTES
-        while self.backlog and free_bytes > 0:
-            session, requests = self.backlog[0]
-            if (item := next(requests, None)) is not None:
-                self.waiting.append(item)
-                free_bytes -= item[1]
-            else:
-                self.backlog.popleft()
-                self._backlog_counts -= Counter([session])
-        self._turn_length = len(self.waiting)
-
-    @property
-    def is_turn_due(self) -> bool:
-        """Whether there is a backlog, and its previous turn has been proposed."""
-        return bool(self.backlog) and self._turn_length <= 0
+    def admit(self, command: Command) -> None:
+        """Make a command ready to be proposed in place of the first one of the backlog."""
+        self._backlog_counts -= Counter([self.backlog.popleft().session])
+        self.waiting.append((command, len(encode_record(command))))
 
     def is_queued(self, request: Open | Command | Configure) -> bool:
         """Return whether the request, or an earlier attempt of it, is in the queue."""
@@ -163,7 +145,6 @@ class RequestQueue:
             more = type(request) is CommandPart and request.index < request.parts - 1
             callbacks.append(discard_result if more else self._callbacks.pop(_identity(request)))
             free_bytes -= size
-        self._turn_length -= len(taken)
         return tuple(taken)
 
     def reject_all(self, answer: Any) -> None:
@@ -171,7 +152,7 @@ class RequestQueue:
         callbacks, self.proposed = [*self.proposed, *self._callbacks.values()], []
         self.waiting.clear()
         self.backlog.clear()
-        self._backlog_counts, self._turn_length = Counter(), 0
+        self._backlog_counts.clear()
         self._callbacks.clear()
         for callback in callbacks:
             callback(answer)

@@ -19,8 +19,11 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple
 
-from rayrdma.model.regions import Piece, Pieces, Record, Value
-from rayrdma.replication.consensus.command_parts import add_part, call_prefix, join_parts
+from rayrdma.model.regions import ENCODE, Pieces, Record, Value
+from rayrdma.replication.blobs.blob import NewBlob
+from rayrdma.replication.blobs.bundle import Bundle
+from rayrdma.replication.blobs.records import encode_record, record_decoder
+from rayrdma.replication.consensus.command_parts import join_parts
 from rayrdma.replication.consensus.entries import (
     Audit,
     Batch,
@@ -34,7 +37,6 @@ from rayrdma.replication.consensus.entries import (
     Upgraded,
 )
 from rayrdma.replication.consensus.interface import (
-    HUGE_SNAPSHOT_BYTES,
     READ_MOMENT,
     REFUSE,
     UPGRADE,
@@ -50,8 +52,6 @@ POSITIONS_PER_SLOT = 1 << 20
 OWN_SESSION = -1
 """The session id of the commands that a leader proposes by itself. They are never retried, and have no responses."""
 
-SNAPSHOT_ARRAY_HEADER = b"\x97"
-"""The MessagePack header of an array with seven elements, one for each field of `SessionsSnapshot`."""
 
 MIN_RESULT_RETENTION_INTERVALS = 4
 """For how many eviction intervals a result is retained, even if the result cache is over capacity.
@@ -110,7 +110,7 @@ class Session(msgspec.Struct, array_like=True):
         last: the sequence number of the last executed command.
         used: the slot of the session's most recent request.
         answers: the cached results that the client may still request, by sequence number.
-        parts: the parts of the next command that have been decided so far, if it spans several slots; see `add_part`.
+        parts: the parts of the next command that have been decided so far, if it spans several slots.
     """
 
     nonce: Value
@@ -121,11 +121,11 @@ class Session(msgspec.Struct, array_like=True):
 
 
 class SessionsSnapshot(msgspec.Struct, array_like=True):
-    """The snapshot format that `Sessions.pieces` encodes. Snapshots of storage format 3 end after ``time``."""
+    """The snapshot format that `Sessions.snapshot` encodes. Snapshots of storage format 3 end after ``time``."""
 
     memories: MemorySet
     sessions: dict[int, Session]
-    machine: memoryview
+    machine: bytes
     time: int
     outages: Outages = ()
     expired: bool = False
@@ -149,7 +149,6 @@ class Sessions:
             ttls.
         current_time_ns: returns only the current log time, which is cheaper.
         size: the estimated size of the state machine in bytes: its last measured size plus the estimated growth since.
-        is_snapshot_due: whether the leader must take a full snapshot after this slot, for a follower that has diverged.
         clock_ns: the log time that commands have reached by sleeping or by reading the clock.
         unverified: the applied slots whose results must wait for a follower's agreement, with the actors that they
             changed.
@@ -163,6 +162,8 @@ class Sessions:
     """The state machine's snapshot from before the first slot; empty if the replicas do not keep it."""
     key = b""
     """The secret from which `batch_key` derives. It never leaves this process."""
+    new_blob: NewBlob | None = None
+    """Turns the large parts of batches and snapshots into blobs."""
     has_own_commands = False
     """Whether `next_own_command` may return one."""
     is_held: Callable[[Any], bool] | None = None
@@ -179,7 +180,7 @@ class Sessions:
         self.current_moment: Callable[[], Moment] = lambda: Moment(self.time, 0, self.outages)
         self.current_time_ns: Callable[[], int] = lambda: self.time
         self.size = self._measured_size = self._measurements = 0
-        self.clock_ns, self.is_snapshot_due = 0, False
+        self.clock_ns = 0
         self.unverified: dict[int, Sequence[str]] = {}
         self._max_sessions = max_sessions
         self._result_cache_bytes = cache_bytes
@@ -248,13 +249,6 @@ class Sessions:
             return None
         return join_parts((*session.parts[: request.index], request.data))
 
-    def completes_upgrade(self, part: CommandPart) -> bool:
-        """Return whether a part would execute an upgrade if applied now, without joining any other command's parts."""
-        if part.index < part.parts - 1 or (session := self._open.get(part.session)) is None:
-            return False
-        first, prefix = session.parts[0] if session.parts else part.data, call_prefix(UPGRADE)
-        return first[: len(prefix)] == prefix and self.call_to_execute(part) is not None
-
     def _apply_command(self, request: Command, slot: int, moment: Moment) -> Any:
         """Return the reply to a command, executing the command only if it is the next one in its session."""
         session = self._open.get(request.session)
@@ -286,7 +280,7 @@ class Sessions:
         if session is not None and part.number == session.last + 1:
             session.used = slot
             if part.index == len(session.parts):  # otherwise a duplicate from a change of leader, or out of order
-                add_part(session.parts, part.data)
+                session.parts.append(part.data)
                 self.size += len(part.data)
             if len(session.parts) < part.parts:
                 return AskAgain()
@@ -304,12 +298,8 @@ class Sessions:
         """Apply an `Audit`."""
         return b""
 
-    def due_audits(self, covered_slot: int = 0) -> Sequence[Audit] | None:
-        """Return the audits that a leader should propose now, or None if none can become due without a command.
-
-        Args:
-            covered_slot: the last slot that a snapshot covers on a majority of the memories.
-        """
+    def due_audits(self) -> Sequence[Audit] | None:
+        """Return the audits that a leader should propose now, or None if none can become due without a command."""
         return None
 
     def next_own_command(self) -> tuple[Command | None, float]:
@@ -337,11 +327,6 @@ class Sessions:
         """Whether this replica is known not to have reproduced a command."""
         return False
 
-    @property
-    def awaits_snapshot(self) -> bool:
-        """Whether this replica has diverged, and should apply nothing until it has installed a snapshot."""
-        return False
-
     def substitute(self, command: Command) -> Command | None:
         """Return a short command to log in place of a large one that would not be executed, or else None.
 
@@ -353,7 +338,7 @@ class Sessions:
         """Return a context for work that may take long, so that the other replicas do not suspect this one."""
         return nullcontext()
 
-    def in_background(self, function: Callable[[], Sequence[Piece]]) -> BackgroundCall | None:
+    def in_background(self, function: Callable[[], bytes]) -> BackgroundCall | None:
         """Start a function that serializes the current state while calls continue, or return None."""
         return None
 
@@ -447,36 +432,32 @@ class Sessions:
         Cached results are excluded, because equal values can be serialized to different bytes.
         """
         sessions = [(name, session.nonce, session.last, session.used) for name, session in self._open.items()]
-        return zlib.crc32(_encode((self.memories, sessions, self.machine.digest()))) + 1
+        return zlib.crc32(ENCODE((self.memories, sessions, self.machine.digest()))) + 1
 
     def snapshot(self) -> bytes:
-        """Return everything that `apply` depends on, serialized.
-
-        Results beyond the cache's capacity are omitted, because they could crowd the state out of the snapshot.
-        """
-        return b"".join(self.pieces())
-
-    def pieces(self) -> Sequence[Piece]:
-        """Return a `snapshot` as consecutive pieces, which may be views that the next command invalidates."""
-        return self._pieces_around(self.measure())
+        """Return everything that `apply` depends on, serialized."""
+        return self._snapshot_around(self.measure())
 
     def initial_snapshot(self) -> bytes:
         """Return a snapshot from before the first slot. It omits `initial_state`, which every replica has."""
-        return b"".join(self._pieces_around(Pieces(())))
+        return self._snapshot_around(b"")
 
-    def _pieces_around(self, machine: Pieces) -> Sequence[Piece]:
-        evicted = self._eviction_candidates()
+    def _snapshot_around(self, machine: bytes) -> bytes:
+        # Without blobs, the results beyond the cache's capacity could crowd the state out of the snapshot.
+        evicted = self._eviction_candidates() if self.new_blob is None else ()
         sessions = {
             name: msgspec.structs.replace(session, answers={}) if name in evicted else session
             for name, session in self._open.items()
         }
-        rest = _encode(self.time) + _encode(self.outages) + _encode(self.expired) + _encode(self.extra_state())
-        return SNAPSHOT_ARRAY_HEADER, _encode(self.memories), _encode(sessions), *machine.encoded, rest
+        # The laboratory's replay files depend on the size of a snapshot, so a small state keeps its long header.
+        state = machine if type(machine) is Bundle else msgspec.Raw(b"".join(Pieces([machine]).encoded))
+        fields = self.memories, sessions, state, self.time, self.outages, self.expired, self.extra_state()
+        return encode_record(fields, self.new_blob)
 
-    def measure(self) -> Pieces:
+    def measure(self) -> bytes:
         """Return a snapshot of the state machine, and set `size` to its exact size."""
-        state = Pieces(self.machine.pieces())
-        self.record_size(state.size)
+        state = self.machine.snapshot()
+        self.record_size(len(state))
         return state
 
     def record_size(self, size: int) -> None:
@@ -497,14 +478,14 @@ class Sessions:
         """Replace the sessions and the state machine's state with those in a snapshot."""
         self.memories, self._open, machine, self.time, self.outages, self.expired, extra = astuple(_decode(data))
         machine = machine or self.initial_state
-        self.machine.restore(machine if len(machine) > HUGE_SNAPSHOT_BYTES else bytes(machine))  # a view saves a copy
+        self.machine.restore(machine)
         self.record_size(len(machine))
         self.restore_extra_state(extra)
 
 
 def extract_machine_snapshot(snapshot: bytes) -> bytes:
     """Return the state machine's own snapshot from within a snapshot of `Sessions`."""
-    return bytes(_decode(snapshot).machine)
+    return _decode(snapshot).machine
 
 
 def replaced(request: Command | CommandPart, method: str, arguments: bytes) -> Command:
@@ -512,5 +493,4 @@ def replaced(request: Command | CommandPart, method: str, arguments: bytes) -> C
     return Command(request.session, request.number, request.done_below, method, arguments)
 
 
-_encode: Callable[[Any], bytes] = msgspec.msgpack.Encoder(enc_hook=bytes).encode  # for an `ArgumentBuffer`
-_decode: Callable[[bytes], SessionsSnapshot] = msgspec.msgpack.Decoder(SessionsSnapshot).decode
+_decode: Callable[[bytes], SessionsSnapshot] = record_decoder(SessionsSnapshot)

@@ -10,7 +10,7 @@ previous one to free the space. A `Draft` is such a copy that is written while t
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import groupby
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -19,7 +19,10 @@ import msgspec
 
 from rayrdma.model.process import Process
 from rayrdma.model.quorums import majority
-from rayrdma.model.regions import ENCODE, MIN_TAIL_BYTES, Piece, Pieces
+from rayrdma.model.regions import MIN_TAIL_BYTES
+from rayrdma.replication.blobs.bundle import Bundle, by_name
+from rayrdma.replication.blobs.records import encode_record, record_decoder
+from rayrdma.replication.consensus.carrier import Carrier
 from rayrdma.replication.consensus.entries import (
     NOTES,
     NOTES_PER_PROCESS,
@@ -67,10 +70,10 @@ class Draft:
 
     Attributes:
         base: the slot after which the state was copied.
-        chunks: the chunks of the state so far.
+        chunks: the chunks of the state; empty until it has been serialized.
         increments: the chunks that the previous snapshot has gained since ``base``.
         written: for each memory, how many of ``chunks`` it holds.
-        size: the size of the state so far, in bytes.
+        size: the size of the state, in bytes.
         is_complete: whether the draft may replace the previous snapshot.
     """
 
@@ -83,7 +86,7 @@ class Draft:
 
     @property
     def copies(self) -> int:
-        """The number of memories that hold all chunks so far."""
+        """The number of memories that hold all chunks."""
         return sum(count == len(self.chunks) for count in self.written.values())
 
 
@@ -105,7 +108,8 @@ class Snapshots:
         has_slow_drafts: whether the running or the latest background copy has taken long, whatever its size.
     """
 
-    def __init__(self, process: Process, shape: LogShape, lived: bool) -> None:
+    def __init__(self, process: Process, shape: LogShape, lived: bool, carrier: Carrier | None = None) -> None:
+        self.carrier = carrier or Carrier(process)
         self._process = process
         self._restarted = lived
         self._shape = shape
@@ -126,21 +130,18 @@ class Snapshots:
         # For each memory, the last slot in any process's complete snapshot.
         self._complete_slots = [0] * len(process.memories)
 
-    def take(self, slot: int, pieces: Sequence[Piece]) -> None:
+    def take(self, slot: int, state: bytes) -> None:
         """Start a full snapshot of the state after ``slot``. The `write` tasks copy it to the memories.
 
         Raises:
             StateTooLarge: the state exceeds the maximum size of a snapshot.
         """
-        state = Pieces(pieces)
-        if state.size > self._shape.snapshot_bytes:
-            raise StateTooLarge(state.size, self._shape.snapshot_bytes)
+        if len(state) > self._shape.snapshot_bytes:
+            raise StateTooLarge(len(state), self._shape.snapshot_bytes)
         if slot == self.slot:
             return
         self.slot, self._adopted = slot, None
-        # The pieces may be views of the state, which later commands change. bytes() does not copy a bytes object.
-        chunks = self._split_into_chunks(slot, Pieces([*map(bytes, pieces)]))
-        self._begin_snapshot(slot, chunks, state.size)
+        self._begin_snapshot(slot, self._split_into_chunks(slot, state), len(state))
 
     def _begin_snapshot(self, base: int, chunks: Sequence[Chunk | InheritedChunk], size: int) -> None:
         self._base, self._chunks, self.draft, self._exempt_bytes = base, [*chunks], None, 0
@@ -163,7 +164,7 @@ class Snapshots:
         raised, and must then exceed those of all of this process's snapshots.
         """
         if batches:
-            chunks = chunks + self._split_into_chunks(chunks[-1].slot + len(batches), _encode_batches(batches))
+            chunks = chunks + self._split_into_chunks(chunks[-1].slot + len(batches), encode_record(batches))
         base = chunks[0].slot
         size = sum(len(chunk.part) for chunk in chunks if chunk.slot == base)
         increment_bytes = sum(len(chunk.part) for chunk in chunks) - size
@@ -209,14 +210,12 @@ class Snapshots:
         self.draft, self._renew_at = Draft(self.slot, self._chunks_written), None
         return self.draft
 
-    def extend_draft(self, part: bytes) -> None:
-        """Add the next part of the state to the draft. The `write` tasks copy it to the memories."""
+    def fill_draft(self, state: bytes) -> None:
+        """Give the draft its state. The `write` tasks copy it to the memories."""
         draft = self.draft
         assert draft is not None
-        written_everywhere = min(draft.written.values())
-        draft.chunks[:written_everywhere] = [Chunk(draft.base, b"")] * written_everywhere
-        draft.chunks.append(Chunk(draft.base, part))
-        draft.size += len(part)
+        draft.chunks = self._split_into_chunks(draft.base, state)
+        draft.size = len(state)
         self.changed.happens()
 
     def drop_draft(self) -> None:
@@ -252,7 +251,7 @@ class Snapshots:
             base, budget, count = self._base, self._increment_budget_bytes, len(self._chunks)
         if base <= self._inherited_slot or size > budget + spare_bytes:
             return False
-        chunks = self._split_into_chunks(slot, _encode_batches(batches))
+        chunks = self._split_into_chunks(slot, encode_record(batches))
         if count + len(chunks) > self._shape.chunks:
             return False
         # A draft is adopted only together with a later slot, so that its header differs from the previous snapshot's.
@@ -268,11 +267,10 @@ class Snapshots:
         self.changed.happens()
         return True
 
-    def _split_into_chunks(self, slot: int, pieces: Pieces) -> list[Chunk]:
+    def _split_into_chunks(self, slot: int, data: bytes) -> list[Chunk]:
         size = self._shape.chunk_bytes - Chunk.OVERHEAD_BYTES
-        if MIN_TAIL_BYTES <= pieces.size <= size:
-            return [Chunk(slot, pieces)]  # type: ignore[arg-type]
-        data = b"".join(pieces.pieces)
+        if len(data) <= size:  # always so for a bundle, because only the laboratory limits the size of a chunk
+            return [Chunk(slot, data)]
         return [Chunk(slot, data[start : start + size]) for start in range(0, len(data), size)]
 
     def switch_memories(self, memories: Sequence[int]) -> None:
@@ -320,10 +318,11 @@ class Snapshots:
                     there = self._increment_budget_bytes = 0
                     self.drop_draft()
                     await process.write_range(memory, region, half * size, blank)
+                    self.carrier.release(memory, region, done + 1)
                 # Until this memory has switched to the current snapshot, the other half is reserved for that snapshot.
                 elif draft is not None and state == self._base and (count := draft.written[memory]) < len(draft.chunks):
                     spare, chunks = draft, draft.chunks[count:]
-                    await process.write_range(memory, region, (1 - half) * size + count, chunks)
+                    await self._write_chunks(memory, draft.base, (1 - half) * size + count, chunks)
                     draft.written[memory] += len(chunks)
                     self.changed.happens()
                 else:
@@ -335,7 +334,7 @@ class Snapshots:
                 there, spare = 0 if spare is None else spare.written[memory], None
             done, chunks = self.slot, self._chunks[there:]
             self._max_written_slot = max(self._max_written_slot, done)
-            await process.write_range(memory, region, half * size + there, chunks)
+            await self._write_chunks(memory, state, half * size + there, chunks)
             there += len(chunks)
             # Write the header last, so that readers see the previous snapshot until all chunks are in place.
             await process.write(memory, NOTES, notes + half, SnapshotHeader(done, there))
@@ -348,6 +347,17 @@ class Snapshots:
             if older > 0:
                 await process.write_range(memory, region, (1 - half) * size, [Chunk(done, b"")] * older)
                 older = 0
+                self.carrier.release(memory, region, state)
+
+    async def _write_chunks(self, memory: int, base: int, first: int, chunks: Sequence[Chunk | InheritedChunk]) -> None:
+        """Write chunks of the snapshot that starts at slot ``base``, from register ``first`` on, blobs first (V2)."""
+        region = snapshot_region(self._process.id)
+        await self.carrier.pin(memory, region, base, [chunk.part for chunk in chunks])
+        named = [
+            msgspec.structs.replace(chunk, part=by_name(chunk.part)) if type(chunk.part) is Bundle else chunk
+            for chunk in chunks
+        ]
+        await self._process.write_range(memory, region, first, named)
 
     def record_complete(self, memory: int, slot: int) -> None:
         """Record that a memory has a complete snapshot up to ``slot``."""
@@ -384,7 +394,7 @@ class Snapshots:
         if applied and base <= applied:
             batches = _batches_in(chunk for chunk in chunks if chunk.slot > applied)
             return Snapshot(slot, applied, b"", batches[len(batches) - (slot - applied) :])
-        state = b"".join(chunk.part for chunk in chunks if chunk.slot == base)
+        state = _join(chunk for chunk in chunks if chunk.slot == base)
         return Snapshot(slot, base, state, _batches_in(chunk for chunk in chunks if chunk.slot > base))
 
     async def read_chunks(self, memory: int, notes: Sequence[Any], applied: int = 0) -> list[Chunk]:
@@ -401,23 +411,20 @@ class Snapshots:
             chunks[:count] = map(_original, chunks[:count])
             if chunks[0].slot <= applied:
                 break
+        for index, chunk in enumerate(chunks):
+            part = await self.carrier.fetch(memory, chunk.part)
+            if part is None:  # a newer snapshot has replaced this one
+                return []
+            chunks[index] = Chunk(chunk.slot, part)
         return chunks
 
 
-_read_batches = msgspec.msgpack.Decoder(tuple[bytes, ...]).decode
+_read_batches: Callable[[bytes], tuple[bytes, ...]] = record_decoder(tuple[bytes, ...])
 
 
-def _encode_batches(batches: Sequence[bytes]) -> Pieces:
-    """Return the MessagePack array of some batches, without copying the large ones."""
-    if max(map(len, batches), default=0) < MIN_TAIL_BYTES:
-        return Pieces([ENCODE(batches)])
-    pieces: list[Piece] = [ENCODE([None] * len(batches))[: -len(batches)]]
-    for is_large, group in groupby(batches, key=lambda batch: len(batch) >= MIN_TAIL_BYTES):
-        run = [*group]
-        pieces += (
-            [each for batch in run for each in Pieces([batch]).encoded] if is_large else [b"".join(map(ENCODE, run))]
-        )
-    return Pieces(pieces)
+def _join(chunks: Iterable[Chunk]) -> bytes:
+    parts = [chunk.part for chunk in chunks]
+    return parts[0] if len(parts) == 1 else b"".join(parts)  # joining would separate a bundle from its blobs
 
 
 def _original(chunk: Chunk | InheritedChunk) -> Chunk:
@@ -425,7 +432,7 @@ def _original(chunk: Chunk | InheritedChunk) -> Chunk:
 
 
 def _batches_in(chunks: Iterable[Chunk]) -> list[bytes]:
-    parts = (b"".join(chunk.part for chunk in group) for _, group in groupby(chunks, key=attrgetter("slot")))
+    parts = (_join(group) for _, group in groupby(chunks, key=attrgetter("slot")))
     return [batch for part in parts for batch in _read_batches(part)]
 
 

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, Protocol
 
 from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.model.process import Process
-from rayrdma.model.regions import ENCODE
+from rayrdma.replication.blobs.records import encode_record
 from rayrdma.replication.consensus.entries import Batch, LogShape, MemorySet, Request, Upgraded, read_batch
 from rayrdma.replication.consensus.interface import Moment, StateMachine
 from rayrdma.replication.consensus.log_clock import LogClock
@@ -68,7 +68,6 @@ class ReplicaState:
         snapshot_error: the error message of the last attempt to take a snapshot, or an empty string if it did not fail.
         on_applied: called with the slot, its batch and the encoded batch once it has been applied, before any client
             gets a result.
-        on_repair_snapshot: called after the leader has taken a snapshot for a follower that has diverged.
     """
 
     def __init__(
@@ -90,7 +89,6 @@ class ReplicaState:
         self.advanced = process.signal()
         self.snapshot_error = ""
         self.on_applied: Callable[[int, Batch, bytes], None] | None = None
-        self.on_repair_snapshot: Callable[[], None] = lambda: None
         self.sessions = new_sessions(
             machine,
             shape.sessions,
@@ -123,7 +121,8 @@ class ReplicaState:
         digest = 0 if sessions.executes_first or slot % self.shape.digest_every else self._digest()
         proposed = Batch(time, digest, requests, outage_ns, sessions.batch_key(slot))
         batch, answers = sessions.prepare(slot, proposed, self.limit)
-        self._stamped, data = batch, ENCODE(batch)
+        self._stamped = batch
+        data = encode_record(batch, sessions.new_blob)
         if answers is not None:
             self.uncommitted = Uncommitted(batch, data, answers)
         return batch, data
@@ -210,10 +209,6 @@ class ReplicaState:
                 self._diverged(slot)
             else:
                 self._take_full_snapshot()  # so that a new replica need not run the old class version
-        if self.sessions.is_snapshot_due:
-            self.sessions.is_snapshot_due = False
-            self._take_full_snapshot()
-            self.on_repair_snapshot()
         if self.on_applied is not None:
             self.on_applied(slot, batch, data)
         if self._held or self._after_commit:
@@ -252,7 +247,7 @@ class ReplicaState:
             return
         try:
             with self.sessions.working("a snapshot"):
-                self.snapshots.take(self.applied, self.sessions.pieces())
+                self.snapshots.take(self.applied, self.sessions.snapshot())
         except UsageError as error:  # the state is too large, or contains a value that cannot be serialized
             self.snapshot_error = str(error)
 

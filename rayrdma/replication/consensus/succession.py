@@ -1,7 +1,7 @@
 """Decides when a replica takes over the snapshots of a large state, and lets it do so without serializing the state.
 
-One replica at a time extends a snapshot. If it stops, the ring fills up. Its successor then copies the bytes of that
-snapshot into its own region, which is much faster than serializing many objects, and extends the copy.
+One replica at a time extends a snapshot. If it stops, the ring fills up. Its successor then names that snapshot's
+blobs in its own region, which is much faster than serializing many objects, and extends the copy.
 """
 
 from __future__ import annotations
@@ -14,8 +14,10 @@ COPY_BYTES_PER_MS = 50_000
 """A lower bound on the speed of serializing a state, from which a replica estimates how long another one may need."""
 FIRST_SNAPSHOT_WAIT_MS = 10.0
 """How long a replica waits for a log's first snapshot, which needs no copy of the state."""
-MIN_TAKEOVER_WAIT_MS, TAKEOVER_BYTES_PER_MS = 80.0, 500_000
-"""A replica waits this long before a takeover, plus the time that copying the snapshot's bytes takes at this speed."""
+MIN_TAKEOVER_WAIT_MS, TAKEOVER_BYTES_PER_MS = 80.0, 10_000_000
+"""A replica waits this long before a takeover, plus the time that pinning the snapshot's blobs takes at this speed."""
+POLL_INTERVAL_MS = 200.0
+"""How often a long wait checks whether the other replica's snapshot has come."""
 LEADER_WAIT_FACTOR = 2
 """How much longer the leader waits before a takeover, because its work on snapshots delays all callers."""
 
@@ -50,6 +52,11 @@ async def wait_for_other_snapshot(state: ReplicaState, is_leader: bool) -> bool:
         if state.may_bridge or await _take_over(state, wait_ms):
             return False
         wait_ms -= early_ms
+    while wait_ms > POLL_INTERVAL_MS:
+        await process.sleep(POLL_INTERVAL_MS)
+        if has_come():
+            return True
+        wait_ms -= POLL_INTERVAL_MS
     await process.sleep(wait_ms)
     return has_come()
 

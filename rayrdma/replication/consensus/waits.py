@@ -20,6 +20,7 @@ import msgspec
 
 from rayrdma.model.process import Process
 from rayrdma.model.regions import Record
+from rayrdma.replication.blobs.bundle import as_bundle, is_bundle
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.log import Replica
 
@@ -63,6 +64,8 @@ class Waiting(NamedTuple):
 
 def digest_of(answer: bytes) -> bytes:
     """Return a short hash that identifies a result."""
+    if is_bundle(answer):  # a remote caller has its self-contained form
+        answer = as_bundle(answer)
     return blake2b(answer, digest_size=8).digest()
 
 

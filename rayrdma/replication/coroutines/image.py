@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from rayrdma.model.regions import Record
+from rayrdma.replication.blobs.records import record_decoder
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.coroutines.call_table import CallOrigin, CallRecord, CallTable
 from rayrdma.replication.coroutines.scheduler import Scheduler
@@ -179,4 +180,4 @@ def _plain_digest(attribute: Any, actor: Any) -> int | None:
     return None
 
 
-read_image = msgspec.msgpack.Decoder(Image).decode
+read_image: Callable[[bytes], Image] = record_decoder(Image)

@@ -28,7 +28,9 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
-from rayrdma.model.regions import ENCODE, Piece
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.blobs.pickles import join_pickle
+from rayrdma.replication.blobs.records import encode_record
 from rayrdma.replication.consensus.interface import CLASS_VERSION, READ_MOMENT, REFUSE, TICK, UPGRADE, Call, Moment
 from rayrdma.replication.coroutines.call_table import CallOrigin, CallTable
 from rayrdma.replication.coroutines.comparison import fingerprint, is_quick_to_compare, tasks_holding
@@ -243,7 +245,7 @@ class CoroutineMachine(ActorMachine):
     def _packed_base(self) -> tuple[bytes, bytes]:
         """Return a new base without its state, and that state. If none is valid, return the suspects and no state."""
         if isinstance(found := self._find_base(), Image):
-            return ENCODE(replace(found, state=b"")), found.state
+            return encode_record(replace(found, state=b"")), found.state
         return ENCODE(_called_methods(found)), b""
 
     def _collect_base(self, pending: BackgroundCopy) -> None:
@@ -300,7 +302,7 @@ class CoroutineMachine(ActorMachine):
         assert self.scheduler is not None
         self.drop_values_cached_by_reads()
         try:
-            state = b"".join(portable_pieces(with_origins(self.value, roots)(self.value)))
+            state = join_pickle(portable_pieces(with_origins(self.value, roots)(self.value)), self.execution.new_blob)
         except Exception as error:
             check_copyable(self.value)
             raise UsageError(f"the arguments of a background task cannot be pickled: {error}") from error
@@ -377,17 +379,20 @@ class CoroutineMachine(ActorMachine):
     def snapshot(self) -> bytes:
         return super().snapshot() if self.scheduler is None else self.snapshot_as(self.version)
 
-    def pieces(self) -> Sequence[Piece]:
-        return super().pieces() if self.scheduler is None else (self.snapshot(),)
-
     def snapshot_as(self, version: bytes, pickle: Callable[[], bytes] | None = None) -> bytes:
         """Return a snapshot that names this class version. ``pickle`` replaces `pickled_state`."""
         if self.scheduler is not None and 0 < len(self.scheduler.loop.tasks) <= MAX_TASKS_FOR_EAGER_BASE:
             self._try_rebase()
-        if (image := self.image()) is not None and image.state:
-            return join_snapshot(version, image.state, image.outbox, ENCODE(replace(image, state=b"", outbox=b"")))
-        state = (pickle or self.pickled_state)()
-        return join_snapshot(version, state, self.outbox.snapshot(), b"" if image is None else ENCODE(image))
+        image = self.image()
+        if image is not None and image.state:
+            state = image.state
+            outbox = image.outbox
+            image = replace(image, state=b"", outbox=b"")
+        else:
+            state = (pickle or self.pickled_state)()
+            outbox = self.outbox.snapshot()
+        new_blob = self.execution.new_blob
+        return join_snapshot(version, state, outbox, b"" if image is None else encode_record(image, new_blob), new_blob)
 
     def restore(self, data: bytes) -> None:
         version, state, outbox, coroutines = self._split(data)
@@ -397,7 +402,7 @@ class CoroutineMachine(ActorMachine):
         if image is not None and (image.loop.roots or image.tail):
             self._finish_install(replace(image, state=state, outbox=outbox))
         elif (scheduler := self.scheduler) is not None and scheduler.loop.is_idle:
-            self._adopt(Image(record_loop(scheduler.loop, scheduler.table, ()), bytes(state), outbox))
+            self._adopt(Image(record_loop(scheduler.loop, scheduler.table, ()), state, outbox))
 
     def install(self, image: Image | None, load_value: Callable[[], Any] | None = None, outbox: bytes = b"") -> None:
         """Replace the state, and keep the class version. The other arguments apply if the image has no state."""
@@ -514,7 +519,7 @@ class CoroutineMachine(ActorMachine):
         self._pending_loop = None
         # Going through a pickle gives the new version a base, from which later snapshots start.
         origins = [(task, task.origin) for task in loop.tasks.values() if isinstance(task.origin, Origin)]
-        state = b"".join(portable_pieces(WithTasks(value, origins)))
+        state = join_pickle(portable_pieces(WithTasks(value, origins)), self.execution.new_blob)
         self.version = version
         return self.install(Image(replace(record, undoes_changes=True), state, self.outbox.snapshot()))
 

@@ -25,6 +25,7 @@ from rayrdma.replication.coroutines.call_table import (
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallCancelled, CallSuspended, Tick
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.event_loop.tasks import Task, close_coroutine
+from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS
 from rayrdma.replication.serde.awaitables import is_waiter
 from rayrdma.replication.serde.calls import error_in, pack_exception
 from rayrdma.replication.serde.values import dump
@@ -74,7 +75,7 @@ class Scheduler:
                     raise UsageError(
                         f"{method.__qualname__} returned a coroutine; make it, or its decorator, async def"
                     )
-                return dump(result, "the result")
+                return dump(result, "the result", False, RESULT_REDUCERS, self._machine.execution.new_blob)
             finally:
                 self.loop.run_until_idle()
 
@@ -211,7 +212,7 @@ class Scheduler:
         if not isinstance(outcome, StopIteration):
             return pack_exception(self._cancellation(task) if isinstance(outcome, asyncio.CancelledError) else outcome)
         try:
-            return dump(outcome.value, "the result")
+            return dump(outcome.value, "the result", False, RESULT_REDUCERS, self._machine.execution.new_blob)
         except Exception as error:
             self.loop.check_interruption(error)
             return pack_exception(error)

@@ -1,7 +1,7 @@
 """How a leader lets followers check their states, and repairs those that have diverged (rule E4 in `executor`).
 
 A digest of the state goes into a command's outcome if that is cheap, and otherwise into a later `Audit`. A follower
-that disagrees sends a `Report`. The leader then logs its state, or takes a snapshot if it is too large for the log.
+that disagrees sends a `Report`. The leader then logs its state.
 """
 
 from __future__ import annotations
@@ -12,12 +12,11 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.model.regions import Piece
+from rayrdma.replication.blobs.blob import NewBlob
 from rayrdma.replication.consensus.entries import (
     DIGEST,
     DIGEST_RESULT,
     PROOF,
-    SNAPSHOT,
     STATE,
     Audit,
     Batch,
@@ -25,11 +24,10 @@ from rayrdma.replication.consensus.entries import (
     MemorySet,
     Outcome,
 )
-from rayrdma.replication.consensus.interface import BackgroundCall
+from rayrdma.replication.consensus.interface import HUGE_SNAPSHOT_BYTES, BackgroundCall
 from rayrdma.replication.executor.budget import WorkBudget
 from rayrdma.replication.executor.commands import (
-    MAX_AUTOMATIC_STATE_BYTES,
-    MAX_LOGGED_STATE_BYTES,
+    COSTLY_CHECK_BYTES,
     Actors,
     MethodInfo,
     refusal,
@@ -38,7 +36,6 @@ from rayrdma.replication.executor.follower import Follower, read_report
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.outcomes import state_digest
-from rayrdma.replication.state_machine.unit import PICKLE_NS_PER_BYTE
 from rayrdma.replication.state_machine.verifier import Difference, MethodNames
 from rayrdma.version import DIGEST_FORMAT
 
@@ -57,8 +54,8 @@ COMMANDS_PER_LARGE_AUDIT = 1024
 MAX_AUDITS_AT_ONCE = 16
 REPAIR_TIME_DIVISOR, REPAIR_BURST_NS = 20, 1_000_000_000
 """The cap on the time that a leader spends on digests and copies of a large state for a follower that differs."""
-SNAPSHOT_NS_PER_BYTE = 2
-"""The assumed cost of a snapshot, for that cap."""
+REPAIR_NS_PER_BYTE = 2
+"""The assumed cost of logging a state, for that cap."""
 PROBATION_COMMANDS = 256
 """How many commands each get a digest after a divergence with several suspects, so that the next one has only one."""
 FOLLOWER_WAIT_NS = 250_000_000
@@ -88,6 +85,7 @@ class Host(NamedTuple):
             cannot.
         initial_state: the snapshot from which every replica starts; empty if it is unknown.
         watch_writes: returns a function that tells, once, whether this thread has written to a file since then.
+        new_blob: turns the large parts of results, states and batches into blobs.
     """
 
     key: bytes = b"\0"
@@ -96,9 +94,10 @@ class Host(NamedTuple):
     verify: bool = False
     on_diverged: Callable[[Difference], None] = lambda difference: None
     warn: Callable[[str], None] = lambda message: None
-    fork: Callable[[Callable[[], Sequence[Piece]], float], BackgroundCall | None] | None = None
+    fork: Callable[[Callable[[], bytes], float], BackgroundCall | None] | None = None
     initial_state: bytes = b""
     watch_writes: Callable[[], Callable[[], bool]] = lambda: bool
+    new_blob: NewBlob | None = None
 
 
 class Auditor(Follower):
@@ -115,6 +114,7 @@ class Auditor(Follower):
         super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots)
         self._host = host
         self.key = host.key
+        self.new_blob = self._execution.new_blob = host.new_blob
         self.initial_state = host.initial_state
         self.copies_in_background = host.fork is not None
         self._outcomes: list[Outcome | None] | None = None  # those of the batch that is being executed first
@@ -131,9 +131,6 @@ class Auditor(Follower):
         self._states_in_flight: list[str] = []  # the actors whose state the uncommitted batch carries
         self._has_verifier = False  # whether a follower has reported since a result last waited for one in vain
         self._follower_deadline_ns = 0
-        self._snapshot_slot = 0  # the slot of the last snapshot that was taken for the followers
-        self._snapshot_deadline_ns = 0  # the log time at which it counts as failed
-        self._warned: set[tuple[str, bool]] = set()
         self._warned_of_varying: set[MethodNames] = set()
         # What `Host.on_diverged` has raised. A nested call makes it the method's result, so it is raised again.
         self._step_down_error: Exception | None = None
@@ -160,7 +157,7 @@ class Auditor(Follower):
     def exempt_from_rollbacks(self, actors: Actors) -> None:
         """Make sure that no rollback replays the calls that some actors have executed so far."""
 
-    def _fork(self, function: Callable[[], Sequence[Piece]]) -> BackgroundCall | None:
+    def _fork(self, function: Callable[[], bytes]) -> BackgroundCall | None:
         fork = self._host.fork
         return None if fork is None else fork(function, BACKGROUND_TIMEOUT_S + self.size / BACKGROUND_BYTES_PER_S)
 
@@ -193,7 +190,7 @@ class Auditor(Follower):
         if info.names in self.verifier.varying:
             self._warn_of_varying_result(info, actors)
             digest = known or state_digest(lambda: self.state_digest(actors, is_transaction))
-        elif must_verify or (is_sampled and self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES)):
+        elif must_verify or (is_sampled and self.is_below(actors, COSTLY_CHECK_BYTES)):
             digest = known or state_digest(lambda: self.state_digest(actors, is_transaction))
         elif time >= self._call_digests.available_ns and info.is_user_code:
             with self._call_digests.spending(time):
@@ -228,7 +225,7 @@ class Auditor(Follower):
         if info.logged_calls >= EARLY_DIGESTS:
             return False
         # Count first, because measuring that many bytes of small objects can take a second.
-        return self.is_quick_to_digest(actors) and self.is_below(actors, MAX_LOGGED_STATE_BYTES)
+        return self.is_quick_to_digest(actors) and self.is_below(actors, HUGE_SNAPSHOT_BYTES)
 
     def _await_follower(self, actors: Actors) -> None:
         """Hold back the results of the current slot until a follower has reproduced it."""
@@ -238,7 +235,7 @@ class Auditor(Follower):
         self.unverified[self._slot] = (*self.unverified.get(self._slot, ()), *actors)
 
     def _log_state(self, actors: Actors) -> bytes:
-        """Return the state of some actors for an outcome, or empty bytes if it is unpicklable or too large."""
+        """Return the state of some actors for an outcome, or empty bytes if it cannot be copied."""
         if state := self.export_state(actors):
             self.verifier.reset(actors)
             for actor in actors:
@@ -246,34 +243,19 @@ class Auditor(Follower):
             self._states_in_flight += actors if self.unverified else ()
         return state
 
-    def _publish_state(self, actors: Actors, needs_snapshot: bool = False) -> bytes | None:
-        """Give the followers the state of some actors. Return it if it goes into the log, or None if that failed."""
+    def _publish_state(self, actors: Actors) -> bytes:
+        """Return the state that is to replace the followers' states of some actors; empty if it cannot be copied."""
         if any(map(self._is_digesting, actors)):
             self._deferred_digest = None
-        if not needs_snapshot and (actors != ("",) or self.is_below(actors, MAX_LOGGED_STATE_BYTES, is_exact=True)):
-            return self._log_state(actors) or None
-        self.is_snapshot_due = True
-        self._snapshot_slot = self._slot
-        self._snapshot_deadline_ns = (
-            self.time + REPAIR_BURST_NS + REPAIR_TIME_DIVISOR * self.size * SNAPSHOT_NS_PER_BYTE
-        )
-        self.verifier.reset(actors)
-        return b""
+        return self._log_state(actors)
 
-    def _record_findings(self, findings: Sequence[Finding], is_small: bool) -> tuple[Finding, ...]:
+    def _record_findings(self, findings: Sequence[Finding]) -> tuple[Finding, ...]:
         """Record and log the findings that are new, and return those."""
         new = tuple(finding for finding in findings if finding.method not in self.findings)
         self._add_findings(new)
         for finding in new:
-            self._warned -= {(finding.method, False), (finding.method, True)}
-            self._warn(finding, is_small)
+            self._host.warn(f"{finding.method} {finding.reason}; {_consequence(finding)}")
         return new
-
-    def _warn(self, finding: Finding, is_small: bool) -> None:
-        """Log a finding and its consequence, once. The consequence changes when the state outgrows the limit."""
-        if (finding.method, is_small) not in self._warned:
-            self._warned.add((finding.method, is_small))
-            self._host.warn(f"{finding.method} {finding.reason}; {_consequence(finding, is_small)}")
 
     def divergence_error(self, actors: Actors, what: str = "was not executed") -> StateDiverged | None:
         """Return the error with which this replica, as the leader, must fail a call to these actors, if any."""
@@ -296,14 +278,13 @@ class Auditor(Follower):
         findings = NO_FINDINGS
         if difference is not None:
             self._host.on_diverged(difference)
-            is_small = self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES)
-            findings = self._record_findings(_findings_of(difference, is_small), is_small)
-        if (state := self._publish_state(actors)) is None:
+            is_small = self.is_below(actors, COSTLY_CHECK_BYTES)
+            findings = self._record_findings(_findings_of(difference, is_small))
+        state = self._publish_state(actors)
+        if not state:
             raise refusal(UsageError("the state cannot be accepted, because it cannot be pickled; stop the actor"))
         lost = self._lost_results() if difference is not None or has_changed else None
-        return result, Outcome(
-            result, new_state=state, findings=findings, snapshot_follows=not state, lost_results=lost
-        )
+        return result, Outcome(result, new_state=state, findings=findings, lost_results=lost)
 
     def audit(self, request: Audit, slot: int) -> bytes:
         if self._outcomes is None:
@@ -325,7 +306,7 @@ class Auditor(Follower):
     def _is_slow_to_digest(self, actors: Actors) -> bool:
         if self.is_below(actors, MAX_CALL_DIGEST_BYTES):
             return False
-        return not (self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES) and self.is_quick_to_digest(actors))
+        return not (self.is_below(actors, COSTLY_CHECK_BYTES) and self.is_quick_to_digest(actors))
 
     def _deferred_outcome(self, actor: str) -> Outcome | None:
         deferred = self._deferred_digest
@@ -347,7 +328,7 @@ class Auditor(Follower):
             return None
         self._unaudited.pop(actor, None)
         if is_slow and self._begin_background_digest(actor):
-            return Outcome(digest_follows=True)
+            return Outcome(format=DIGEST_FORMAT, digest_follows=True)
         with budget.spending(self.time):
             return Outcome(state=state_digest(lambda: self.state_digest((actor,), True)), format=DIGEST_FORMAT)
 
@@ -359,29 +340,24 @@ class Auditor(Follower):
 
     def _repair(self, request: Audit) -> Outcome:
         actors = (request.actor_id,)
-        is_small = self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES, is_exact=True)
-        findings = self._record_findings(request.findings, is_small)
+        is_small = self.is_below(actors, COSTLY_CHECK_BYTES, is_exact=True)
+        findings = self._record_findings(request.findings)
         if not (is_small or self.unverified) and self.time < self._repairs.available_ns:  # followers report again
             return Outcome(findings=findings)
-        state = self._publish_state(actors, request.wants == SNAPSHOT)
-        if self.is_snapshot_due:
-            self._repairs.charge(self.time, self.size * SNAPSHOT_NS_PER_BYTE)
-        elif state:
-            self._repairs.charge(self.time, len(state) * PICKLE_NS_PER_BYTE)
-        if state is not None:
+        state = self._publish_state(actors)
+        if state:
+            self._repairs.charge(self.time, len(state) * REPAIR_NS_PER_BYTE)
             self._repaired_at[request.actor_id] = self._slot
             if is_small and any(SUSPECT_SEPARATOR in finding.method for finding in request.findings):
                 self._probation[request.actor_id] = PROBATION_COMMANDS
-        return Outcome(new_state=state or b"", findings=findings, snapshot_follows=state == b"")
+        return Outcome(new_state=state, findings=findings)
 
-    def due_audits(self, covered_slot: int = 0) -> Sequence[Audit] | None:
+    def due_audits(self) -> Sequence[Audit] | None:
         now = self.current_moment().time_ns
         audits = []
         for actor in self.verifier.take_undigested():  # the previous leader did not live to audit these
             self._unaudited.setdefault(actor, 1)
-        if self.unverified and next(iter(self.unverified)) <= self._snapshot_slot <= covered_slot:
-            self._confirm(self._snapshot_slot)
-        if self.unverified and (next(iter(self.unverified)) > self._snapshot_slot or now > self._snapshot_deadline_ns):
+        if self.unverified:
             self._follower_deadline_ns = self._follower_deadline_ns or now + FOLLOWER_WAIT_NS + 2 * (now - self.time)
             waiting = dict.fromkeys(actor for actors in self.unverified.values() for actor in actors)
             if now >= self._follower_deadline_ns:
@@ -402,9 +378,7 @@ class Auditor(Follower):
                 del self._unaudited[actor]
             elif self._must_postpone_digest(actor, now):
                 has_postponed = True
-            elif count >= COMMANDS_PER_LARGE_AUDIT or (
-                is_user_actor and self.is_below((actor,), MAX_AUTOMATIC_STATE_BYTES)
-            ):
+            elif count >= COMMANDS_PER_LARGE_AUDIT or (is_user_actor and self.is_below((actor,), COSTLY_CHECK_BYTES)):
                 audits.append(Audit(actor))
         return audits if audits or deferred or has_postponed or self.unverified else None
 
@@ -418,14 +392,14 @@ class Auditor(Follower):
             self._confirm(report.slot)
         for actor, difference in report.differences.items():
             repaired_at = self._repaired_at.get(actor, 0)
-            is_small = self.is_below((actor,), MAX_AUTOMATIC_STATE_BYTES)
-            if self.divergence_error((actor,)) or max(difference.slot - 1, report.paused_at) < repaired_at:
+            is_small = self.is_below((actor,), COSTLY_CHECK_BYTES)
+            if self.divergence_error((actor,)) or difference.slot <= repaired_at:
                 continue
             # A digest is cheaper than a repair, and may show that none is due.
-            if difference.varying and not report.paused_at and (not is_small or self._is_slow_to_digest((actor,))):
+            if difference.varying and (not is_small or self._is_slow_to_digest((actor,))):
                 audits.append(Audit(actor, PROOF))
             else:
-                audits.append(Audit(actor, SNAPSHOT if report.paused_at else STATE, _findings_of(difference, is_small)))
+                audits.append(Audit(actor, STATE, _findings_of(difference, is_small)))
         return audits
 
     def _confirm(self, last_slot: int) -> None:
@@ -458,12 +432,7 @@ def _findings_of(difference: Difference, is_small: bool) -> tuple[Finding, ...]:
     return (Finding(SUSPECT_SEPARATOR.join(names), reason),) if names else ()
 
 
-def _consequence(finding: Finding, is_small: bool) -> str:
-    if not is_small:
-        return (
-            f"every replica runs it, because the state exceeds {MAX_AUTOMATIC_STATE_BYTES >> 20} MB; add "
-            f"@rayrdma.by_state (up to {MAX_LOGGED_STATE_BYTES >> 20} MB), or do that work in the caller"
-        )
+def _consequence(finding: Finding) -> str:
     if SUSPECT_SEPARATOR in finding.method:
         return "the replica gets the leader's state, and the next divergence will show which method is at fault"
     return "from now on only the leader runs it, and each call copies the state; add @rayrdma.by_state if that is right"

@@ -16,10 +16,6 @@ from rayrdma.replication.state_machine.dry_run import pack_refusal
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.replication.state_machine.verifier import MethodNames
 
-MAX_AUTOMATIC_STATE_BYTES = 1 << 20
-"""The state size below which a method that cannot be replayed is replicated by state without being declared."""
-MAX_LOGGED_STATE_BYTES = 16 << 20
-"""The size from which no state is put into the log. ``@rayrdma.by_state`` is refused, and repairs use snapshots."""
 COSTLY_CHECK_BYTES = 1 << 20
 """The state size in bytes from which a check, which pickles the state, is too slow to be a routine precaution."""
 
@@ -40,6 +36,7 @@ class MethodInfo:
         calls: how many calls the leader has counted towards its next routine check.
         checks: how many calls the leader has checked against a savepoint.
         changes_globals: whether the last checked call changed a global, which a trial would change again.
+        has_large_trial: whether a call has had a trial, on any leader, while the state was too large for routine ones.
         logged_calls: how many calls the leader has logged for a replay.
         number: the largest integer argument that needs no further check. A larger one might be a size to allocate.
         bytes_per_call: how much the last checked call grew the state, beyond the size of its arguments.
@@ -55,6 +52,7 @@ class MethodInfo:
     calls: int = 0
     checks: int = 0
     changes_globals: bool = False
+    has_large_trial: bool = False
     logged_calls: int = 0
     number: int = 0
     bytes_per_call: int = 0
@@ -96,11 +94,11 @@ def fatal_call_error(name: str, reason: str, is_pooled: bool) -> UsageError:
     return UsageError(f"{name} was aborted and changed nothing, because it {reason}{remedy if is_pooled else ''}")
 
 
-def too_large_for_state(info: MethodInfo) -> UsageError:
-    """Return the error for a method with ``@rayrdma.by_state`` whose actor is too large for that."""
-    return UsageError(
-        f"{info.names[0]} was not executed, because @rayrdma.by_state copies the state on every call, and it exceeds "
-        f"{MAX_LOGGED_STATE_BYTES >> 20} MB; do the nondeterministic work in the caller, and pass in its result"
+def describe_copying(method: str, size: int) -> str:
+    """Return the cost of replicating a method by state, and the remedy."""
+    return (
+        f"each call of {method} pickles {size / 1e6:,.1f} MB of state, because it is replicated by state; to make it "
+        "fast, move its effect or its nondeterministic step to the caller or to a small actor"
     )
 
 

@@ -21,7 +21,7 @@ from rayrdma.replication.coroutines.protocol import CallSuspended, StateNotCopya
 from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.executor.auditor import SUSPECT_SEPARATOR, Host
-from rayrdma.replication.executor.commands import MAX_AUTOMATIC_STATE_BYTES, Actors, MethodInfo, Replaced, refusal
+from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES, Actors, MethodInfo, Replaced, refusal
 from rayrdma.replication.executor.follower import LOST_RESULT
 from rayrdma.replication.executor.stand_alone import ITSELF, SavedState, StandAloneExecutor
 from rayrdma.replication.executor.trial import reproduces
@@ -64,6 +64,7 @@ class CoroutineExecutor(StandAloneExecutor):
         super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots, host)
         self._finished: tuple[object, int] = None, 0  # the scheduler and its counter at the last call of `touched`
         self._ticks = 0
+        self._warned_of_replay: set[str] = set()
         self._on_new_state()
 
     def _on_new_state(self) -> None:
@@ -218,6 +219,8 @@ class CoroutineExecutor(StandAloneExecutor):
         """Return the refusal of a call that only the leader can run. Return None if it only needs verification."""
         if not (info.is_declared or any(name in self.findings for name in info.names)):
             return None
+        if self._falls_back_to_replay(info):
+            return None
         assert self.machine.scheduler is not None
         what = "was rolled back, except for its use of files or the network" if has_run else "was not executed"
         return refusal(
@@ -227,6 +230,21 @@ class CoroutineExecutor(StandAloneExecutor):
                 "method wait before it does anything else"
             )
         )
+
+    def _falls_back_to_replay(self, info: MethodInfo) -> bool:
+        """Return whether to replay a call, and warn, although only a waiting coroutine keeps its state from the log.
+
+        This is the one exception to G3. Release 0.2.0 accepts such a call on a large state, so it is not refused.
+        """
+        if info.is_declared or self.is_below(ITSELF, COSTLY_CHECK_BYTES):
+            return False
+        if info.method not in self._warned_of_replay:
+            self._warned_of_replay.add(info.method)
+            self._host.warn(
+                f"every replica runs {info.names[0]} while a waiting coroutine keeps the state from being copied; add "
+                "@rayrdma.by_state to have such calls refused, or let that coroutine wait before it does anything else"
+            )
+        return True
 
     def may_log_state(self, info: MethodInfo) -> bool:
         if info.method == TICK:  # ticks run all timers, so one that needs its state logged says nothing of the next
@@ -239,11 +257,13 @@ class CoroutineExecutor(StandAloneExecutor):
         if self.machine.scheduler is None:
             return by_state
         if info.method == TICK and by_state:
+            if self._blockers() and self._falls_back_to_replay(info):
+                return False
             self._prepare_tick_for_logging(self.machine.scheduler, moment)
             return True
         if info.method == TICK:
             is_suspect = any(name in self.findings for name in info.names)
-            return is_suspect and self.is_below(ITSELF, MAX_AUTOMATIC_STATE_BYTES) and not self._blockers()
+            return is_suspect and not self._blockers()
         if not (by_state and (blockers := self._blockers())):
             return by_state
         own = [*filter(self.machine.has_just_run, blockers)]
@@ -281,11 +301,11 @@ class CoroutineExecutor(StandAloneExecutor):
             return b""
         return super().export_state(actors)
 
-    def _publish_state(self, actors: Actors, needs_snapshot: bool = False) -> bytes | None:
+    def _publish_state(self, actors: Actors) -> bytes:
         if self.planner is not None and self._blockers():
             self.planner.state_needed_ns = self.time
-            return None
-        return super()._publish_state(actors, needs_snapshot)
+            return b""
+        return super()._publish_state(actors)
 
     def _accept_state(self, actors: Actors, has_changed: bool = False) -> tuple[bytes, Outcome | None]:
         if (scheduler := self.machine.scheduler) is not None:

@@ -11,12 +11,12 @@ from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.verifier import Difference
 
 
-def digest_with_cost(machine: ActorMachine) -> list[bytes]:
+def digest_with_cost(machine: ActorMachine) -> bytes:
     """Return an actor's digest and its assumed duration, as the result of a `DeferredDigest`'s background call."""
     meter = machine.execution.digest_work
     before_ns = meter.total_ns
     digest = machine.digest()
-    return [b"%d %d" % (digest, meter.total_ns - before_ns)]
+    return b"%d %d" % (digest, meter.total_ns - before_ns)
 
 
 class DeferredDigest:
@@ -45,7 +45,7 @@ class DeferredDigest:
         source = self._source
         if isinstance(source, int):
             return source
-        output = source.read(0, source.wait())
+        output = source.result()
         if not output:
             return 0
         digest, self.work_ns = map(int, output.split())

@@ -16,19 +16,20 @@ What users can rely on as a result:
         a later digest of the state matches, or a logged state replaces it. Otherwise the actor raises `StateDiverged`.
     G2  A difference that no write has revealed may go unnoticed until a digest finds it, unless ``verify=True``.
         Digests and trials only decide how soon that is. No measured duration selects them.
+    G3  A method that is found to have an effect, or to be unfit for replay, is replicated by state at any size.
 """
 
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import cache, partial
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from rayrdma.model.regions import UNLIMITED_BYTES, Piece
+from rayrdma.model.regions import UNLIMITED_BYTES
 from rayrdma.replication.consensus.entries import (
     Batch,
     Command,
@@ -39,22 +40,20 @@ from rayrdma.replication.consensus.entries import (
     Outcome,
     Request,
 )
-from rayrdma.replication.consensus.interface import ACCEPT_STATE, REFUSE, BackgroundCall, Call, Moment
+from rayrdma.replication.consensus.interface import ACCEPT_STATE, REFUSE, TRANSACTION, BackgroundCall, Call, Moment
 from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT, Sessions, replaced
 from rayrdma.replication.coroutines.planner import Planner
 from rayrdma.replication.executor.auditor import NO_FINDINGS, Auditor, Host, StateDiverged
 from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
-    MAX_AUTOMATIC_STATE_BYTES,
-    MAX_LOGGED_STATE_BYTES,
     Actors,
     MethodInfo,
     Replaced,
+    describe_copying,
     is_power_of_two,
     refusal,
-    too_large_for_state,
 )
-from rayrdma.replication.executor.trial import TRIAL_DIFFERS
+from rayrdma.replication.executor.trial import TRIAL_DIFFERS, sets_in
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 from rayrdma.replication.state_machine.outcomes import StateDigester, outcome_of, state_digest, with_all_results
 
@@ -81,7 +80,11 @@ class Savepoint(NamedTuple):
 
 
 class Executor(Auditor):
-    """The sessions of a replicated actor or a pool. They execute first as the leader, and verify as a follower."""
+    """The sessions of a replicated actor or a pool. They execute first as the leader, and verify as a follower.
+
+    Attributes:
+        copied_bytes: by method name, the size of the state that its latest call has logged, once that has been large.
+    """
 
     executes_first = True
     planner: Planner | None = None
@@ -91,6 +94,7 @@ class Executor(Auditor):
         self, machine: Any, max_sessions: int, memories: MemorySet, cache_bytes: int, eviction_slots: int, host: Host
     ) -> None:
         super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots, host)
+        self.copied_bytes: dict[str, int] = {}
         self._limit = UNLIMITED_BYTES
         self._logs_large_states: set[str] = set()  # method names, without an actor id
         self._replacements: dict[int, Replaced] = {}  # by position in that batch
@@ -102,8 +106,14 @@ class Executor(Auditor):
         """Raise `Replaced` if a command must not be executed. Return whether it has ``@rayrdma.by_state``."""
 
     @abstractmethod
-    def savepoint(self, info: MethodInfo, actors: Actors, command: Call, by_state: bool) -> Savepoint | None:
-        """Return a savepoint if this call is to be checked. A call that is replicated by state always is."""
+    def savepoint(
+        self, info: MethodInfo, actors: Actors, command: Call, by_state: bool, needs_trial: bool
+    ) -> Savepoint | None:
+        """Return a savepoint if this call is to be checked. One that is replicated by state or needs a trial is."""
+
+    @abstractmethod
+    def instance_of(self, actor: str) -> Any:
+        """Return an actor's instance, or None if it is not loaded."""
 
     @abstractmethod
     def run(self, command: Call) -> bytes:
@@ -120,9 +130,13 @@ class Executor(Auditor):
             self._cost_expiry_ns = self.time + estimate_lifetime_ns(min(self.size, MIN_BACKGROUND_BYTES))
         return self._is_slow
 
-    def in_background(self, function: Callable[[], Sequence[Piece]]) -> BackgroundCall | None:
-        is_slow = self.size >= COSTLY_CHECK_BYTES or self._is_slow
-        return self._fork(function) if self.copies_in_background and (is_slow or self._has_costly_snapshot()) else None
+    def in_background(self, function: Callable[[], bytes]) -> BackgroundCall | None:
+        if self.copies_in_background and (self._is_slow or self._is_worth_a_fork() or self._has_costly_snapshot()):
+            return self._fork(function)
+        return None
+
+    def _is_worth_a_fork(self) -> bool:
+        return self.size >= COSTLY_CHECK_BYTES
 
     def prefers_background_copy(self, min_bytes: int) -> bool:
         self._cost_expiry_ns = 0
@@ -205,17 +219,17 @@ class Executor(Auditor):
         if call is None:
             return self.run(command), None
         info, addressed = call
-        limit = MAX_LOGGED_STATE_BYTES
-        if is_declared and not (self.is_below(addressed, limit) or self.is_below(addressed, limit, is_exact=True)):
-            raise refusal(too_large_for_state(info))
         by_state = is_declared or ((bool(self.findings) or self.may_verify) and self._is_by_state(info, addressed))
         by_state = by_state and self.may_log_state(info)
-        savepoint = self.savepoint(info, addressed, command, by_state)
+        # Followers share the leader's order of sets, so only a trial shows what a restore would do with them.
+        is_due = info.is_user_code and not by_state and not info.calls & (info.calls + 1)  # call 1, 2, 4 and so on
+        needs_trial = is_due and self._needs_large_trial(info, addressed)
+        savepoint = self.savepoint(info, addressed, command, by_state, needs_trial)
         execution.effect = "is replicated by state" if by_state else ""
         execution.clock_ns = 0
         execution.other_results = []
         self._needs_state = False
-        has_written = self._host.watch_writes() if savepoint is not None and info.is_user_code else None
+        has_written = self._host.watch_writes() if is_due or (savepoint and info.is_user_code) else None
         result = self.run(command)
         if has_written is not None and has_written() and not execution.effect:
             execution.effect = "writes to a file"
@@ -235,14 +249,17 @@ class Executor(Auditor):
         if savepoint is not None:
             savepoint.check(result)
             info.checks += 1
-            if info.is_user_code and not effect and is_power_of_two(info.checks):
+            info.has_large_trial |= needs_trial
+            if needs_trial and not (effect or info.changes_globals):
+                is_sampled, digest, effect = self._try(addressed, savepoint)
+            elif info.is_user_code and not effect and is_power_of_two(info.checks):
                 is_sampled, digest, effect = self._sample(info, addressed, savepoint)
         participants = self.take_participants()
         actors = participants or addressed
         findings = NO_FINDINGS
         if effect and not by_state and info.names:
-            by_state = self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES)
-            findings = self._record_findings([Finding(name, effect) for name in info.names], by_state)
+            by_state = True
+            findings = self._record_findings([Finding(name, effect) for name in info.names])
         if by_state or self.findings:
             by_state = self.logs_state(info, command[2], by_state)
         if clock_ns > self.clock_ns:
@@ -250,6 +267,7 @@ class Executor(Auditor):
         if (by_state or self._needs_state) and (state := self._log_state(actors)):
             if len(state) > MAX_SHARED_SLOT_STATE_BYTES:
                 self._logs_large_states.add(info.method)
+            self._record_copy(info, len(state))
             return result, Outcome(result, clock_ns=clock_ns, actors=participants, new_state=state, findings=findings)
         if info.is_read:
             return result, Outcome(clock_ns=clock_ns, findings=findings) if clock_ns or findings else None
@@ -259,6 +277,8 @@ class Executor(Auditor):
         state_hash = self._digest_after(info, actors, bool(participants), is_sampled, command[2].time_ns, known)
         sent = self.sent_digest(actors)
         outcome = outcome_of(info.method, result, state_hash, sent, clock_ns, participants, findings)
+        if needs_trial and known:
+            outcome = replace(outcome, state=known, had_large_trial=True)
         if other_results or (outcome.checksum and not outcome.error):
             with self.inspecting(addressed[0]):
                 outcome = with_all_results(outcome, info.method, result, other_results)
@@ -277,10 +297,28 @@ class Executor(Auditor):
         is_slow = self._is_slow_to_digest(actors)
         if is_slow and info.checks > 1:
             return False, None, ""
-        if info.changes_globals or not self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES):
+        if info.changes_globals or not self.is_below(actors, COSTLY_CHECK_BYTES):
             return not is_slow, None, ""
+        return self._try(actors, savepoint)
+
+    def _try(self, actors: Actors, savepoint: Savepoint) -> tuple[bool, StateDigester | None, str]:
+        """Give the checked call that has just run a trial. The result is that of `_sample`."""
         digest = cache(partial(state_digest, partial(self.state_digest, actors, False)))
         return True, digest, "" if savepoint.reproduces(digest) else TRIAL_DIFFERS
+
+    def _needs_large_trial(self, info: MethodInfo, actors: Actors) -> bool:
+        """Return whether a method has yet to be tried on a state that has a set and is too large for routine trials."""
+        if info.has_large_trial or info.is_read or info.method == TRANSACTION:
+            return False
+        return not self.is_below(actors, COSTLY_CHECK_BYTES) and bool(sets_in(self.instance_of(actors[0])))
+
+    def _record_copy(self, info: MethodInfo, size: int) -> None:
+        """Record the size of the state that a call has logged, and warn once if that makes its method slow."""
+        for name in info.names:
+            if size >= COSTLY_CHECK_BYTES and name not in self.copied_bytes:
+                self._host.warn(describe_copying(name, size))
+            if size >= COSTLY_CHECK_BYTES or name in self.copied_bytes:
+                self.copied_bytes[name] = size
 
     def _abandon_rollback(self) -> StateDiverged | None:
         """Let another replica lead if a rollback has lost an earlier call. Failing that, return the error."""
@@ -293,10 +331,6 @@ class Executor(Auditor):
 
         That is so if its method is unfit for replay, or if it needs verifying and no follower is known to respond.
         """
-        is_unfit = self.findings and any(name in self.findings for name in info.names)
-        if is_unfit or (not self._has_verifier and info.names and not info.is_read and self.must_verify(actors)):
-            if self.is_below(actors, MAX_AUTOMATIC_STATE_BYTES):
-                return True
-            for name in filter(self.findings.__contains__, info.names):
-                self._warn(Finding(name, self.findings[name]), is_small=False)
-        return False
+        if any(name in self.findings for name in info.names):
+            return True
+        return not self._has_verifier and bool(info.names) and not info.is_read and self.must_verify(actors)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import nullcontext
 from functools import partial
 from typing import Any
 from zlib import crc32
@@ -17,6 +18,7 @@ from rayrdma.replication.consensus.interface import BackgroundCall, Moment
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.executor.commands import Actors, MethodInfo
 from rayrdma.replication.executor.deferred_digest import DeferredDigest
+from rayrdma.replication.serde.array_digests import old_array_digests
 from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.old_rollbacks import is_from_release
@@ -42,13 +44,11 @@ class Report(Record, frozen=True):
         slot: if there are no differences, the follower has reproduced the log up to this slot.
         differences: the actors for which the follower needs the leader's state, by actor id.
         varying: the methods whose results differ between replicas although the states are equal.
-        paused_at: the slot after which the follower has stopped to wait for a snapshot; 0 if it has not.
     """
 
     slot: int
     differences: dict[str, Difference]
     varying: tuple[MethodNames, ...] = ()
-    paused_at: int = 0
 
 
 class Follower(Sessions, ABC):
@@ -70,7 +70,6 @@ class Follower(Sessions, ABC):
         self._execution: Execution = machine.execution
         self._execution.log_time_ns = lambda: max(self.current_time_ns(), self.time, self.clock_ns)
         self._slot = 0
-        self._needs_snapshot: bool | None = None  # whether only a snapshot can repair this replica; None if unknown
         self._expected: Iterator[Outcome | None] | None = None
         self._awaited_slot = 0  # the last slot whose result the leader holds back until a follower has verified it
         self._unchecked: set[str] = set()  # the actors with such slots that this replica could not execute
@@ -169,9 +168,8 @@ class Follower(Sessions, ABC):
         for session_id, number in accepted.lost_results or ():
             if (session := self._open.get(session_id)) is not None and number in session.answers:
                 session.answers[number] = LOST_RESULT
-        if accepted.snapshot_follows:
+        if accepted.snapshot_follows:  # a restore gets here only if release 0.2.0 did not live to store that snapshot
             self.verifier.differences[""] = Difference(LACKS_STATE, self._slot, ())
-            self._needs_snapshot = True
 
     def _lost_results(self) -> tuple[tuple[int, int], ...]:
         """Return the session and number of each command for which this replica has cached `LOST_RESULT`."""
@@ -204,6 +202,7 @@ class Follower(Sessions, ABC):
             if info.is_user_code:
                 verifier.record_call(actors, info.names)
             return result
+        info.has_large_trial |= stored.had_large_trial
         digest = partial(self.state_digest, actors, bool(stored.actors))
         others = [actor for actor in changed if actor not in actors] if stored.format else ()
         label = partial(self.call_label, info, addressed)
@@ -241,9 +240,10 @@ class Follower(Sessions, ABC):
                 if self.is_deferred(actor):
                     self._deferred_digest = None
                 elif not self._begin_background_digest(actor):
-                    self._deferred_digest = DeferredDigest(
-                        state_digest(digest), actor, self.verifier.differences.get(actor)
-                    )
+                    # Release 0.2.0 gave such an outcome no format.
+                    with nullcontext() if stored.format else old_array_digests():
+                        own = state_digest(digest)
+                    self._deferred_digest = DeferredDigest(own, actor, self.verifier.differences.get(actor))
             elif stored.state and not self.is_deferred(actor):
                 self.verifier.check_digest(actor, stored, digest, slot)
         return b""
@@ -279,8 +279,6 @@ class Follower(Sessions, ABC):
         """Apply the parts of an outcome that do not depend on a replay."""
         if outcome.clock_ns > self.clock_ns:
             self.clock_ns = outcome.clock_ns
-        if outcome.snapshot_follows and self.verifier.differences:
-            self._needs_snapshot = True
         if outcome.findings:
             self._add_findings(outcome.findings)
         if outcome.new_state:
@@ -288,7 +286,6 @@ class Follower(Sessions, ABC):
 
     def on_state_replaced(self, actors: Actors) -> None:
         """Forget what was known about the earlier state of some actors, which now have a state from the log."""
-        self._needs_snapshot = None
         if any(map(self._is_digesting, actors)):
             self._deferred_digest = None
         self.verifier.reset(actors)
@@ -317,12 +314,11 @@ class Follower(Sessions, ABC):
         verifier = self.verifier
         slot = previous.slot if self._unchecked else self._awaited_slot
         if verifier.differences or slot > previous.slot or len(verifier.varying) > len(previous.varying):
-            return Report(slot, dict(verifier.differences), (*verifier.varying,), self._slot * self.awaits_snapshot)
+            return Report(slot, dict(verifier.differences), (*verifier.varying,))
         return None
 
     def on_installed(self, slot: int) -> None:
         self._slot = slot
-        self._needs_snapshot = None
 
     def extra_state(self) -> bytes:
         varying = [*self.verifier.varying, HAVE_DIGESTS] if self.verifier.varying else []

@@ -118,7 +118,14 @@ class MemberChecks:
         return member
 
     def savepoint(
-        self, info: MethodInfo, actor_id: str, command: Call, by_state: bool, full: StateTooLarge | None, limit: int
+        self,
+        info: MethodInfo,
+        actor_id: str,
+        command: Call,
+        by_state: bool,
+        needs_trial: bool,
+        full: StateTooLarge | None,
+        limit: int,
     ) -> Savepoint | None:
         """Return a savepoint if a call is to be checked.
 
@@ -138,7 +145,7 @@ class MemberChecks:
         member = pool.loaded.get(actor_id) or pool.load_member(actor_id)
         assert member is not None
         info.count_call()
-        decision = _decide(info, member, command)
+        decision = CHECK if needs_trial else _decide(info, member, command)
         # With calls in ``since``, the state cannot be pickled. Only a call that repairs it passes its check.
         if decision is SKIP and not (by_state or full or record.since):
             member.unsaved_bytes += info.bytes_per_call

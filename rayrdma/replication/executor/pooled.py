@@ -6,15 +6,14 @@ a call, the leader may log a *refusal*, which returns an error, or a *move*, whi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any
 
-import msgspec
-
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.model.regions import ENCODE, Piece
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.blobs.records import encode_record, record_decoder
 from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
 from rayrdma.replication.consensus.interface import (
     ACCEPT_STATE,
@@ -121,10 +120,10 @@ class PoolExecutor(Executor):
     def _has_costly_snapshot(self) -> bool:
         return self._pool.is_slow_to_pickle
 
-    def _fork(self, function: Callable[[], Sequence[Piece]]) -> BackgroundCall | None:
+    def _fork(self, function: Callable[[], bytes]) -> BackgroundCall | None:
         pool = self._pool
 
-        def without_markers() -> Sequence[Piece]:  # they are in shared memory, and describe the parent process
+        def without_markers() -> bytes:  # they are in shared memory, and describe the parent process
             markers = pool.markers
             pool.markers = ExecutionMarkers()
             pool.markers.suspects = markers.suspects
@@ -182,6 +181,10 @@ class PoolExecutor(Executor):
 
     def must_verify(self, actors: Actors) -> bool:
         return self._pool.may_verify and any(record.verify for record in self._records(actors))
+
+    def instance_of(self, actor: str) -> Any:
+        member = self._pool.loaded.get(actor)
+        return None if member is None else member.value
 
     def is_user_actor(self, actor: str) -> bool | None:
         record = self._pool.records.get(actor)
@@ -267,7 +270,7 @@ class PoolExecutor(Executor):
     def export_state(self, actors: Actors) -> bytes:
         for member in filter(None, map(self._pool.loaded.get, actors)):
             self._pool.pack(member)
-        return ENCODE(self._records(actors))
+        return encode_record(self._records(actors), self.new_blob)
 
     def import_state(self, data: bytes) -> Actors:
         records = _decode_records(data)
@@ -362,8 +365,11 @@ class PoolExecutor(Executor):
         size = self._pool.size + len(arguments)
         return StateTooLarge(size, self._limit) if size > self._limit else None
 
-    def savepoint(self, info: MethodInfo, actors: Actors, command: Call, by_state: bool) -> Savepoint | None:
-        return self._checks.savepoint(info, actors[0], command, by_state, self._full_error(command[1]), self._limit)
+    def savepoint(
+        self, info: MethodInfo, actors: Actors, command: Call, by_state: bool, needs_trial: bool
+    ) -> Savepoint | None:
+        full = self._full_error(command[1])
+        return self._checks.savepoint(info, actors[0], command, by_state, needs_trial, full, self._limit)
 
     def run(self, command: Call) -> bytes:
         result = self._pool.call(*command)
@@ -480,4 +486,4 @@ def _is_declared(member: Member, method: str) -> bool:
     return method.removeprefix(OUTBOX_PREFIX) in by_state_methods(cls)
 
 
-_decode_records = msgspec.msgpack.Decoder(list[MemberRecord]).decode
+_decode_records: Callable[[bytes], list[MemberRecord]] = record_decoder(list[MemberRecord])

@@ -5,17 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
 from rayrdma.model.errors import UsageError
-from rayrdma.model.regions import ENCODE
+from rayrdma.replication.blobs.records import encode_record, record_decoder
 from rayrdma.replication.consensus.entries import (
     Audit,
     Batch,
     Command,
-    CommandPart,
     MemorySet,
     Outcome,
     Request,
@@ -39,14 +38,12 @@ from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.check_policy import CHEAP_CHECK_BYTES, CHECK, MEASURE, SKIP
 from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
-    MAX_LOGGED_STATE_BYTES,
     Actors,
     MethodInfo,
     Replaced,
     fatal_call_refusal,
     not_executed,
     refusal,
-    too_large_for_state,
     watch_class,
 )
 from rayrdma.replication.executor.deferred_digest import digest_with_cost
@@ -131,6 +128,9 @@ class StandAloneExecutor(Executor):
     def must_verify(self, actors: Actors) -> bool:
         return self._host.verify
 
+    def instance_of(self, actor: str) -> Any:
+        return self.machine.value
+
     def is_user_actor(self, actor: str) -> bool | None:
         return None if actor else not type(self.machine.value).__module__.startswith("rayrdma.")
 
@@ -168,12 +168,13 @@ class StandAloneExecutor(Executor):
         self.size = max(self.size, max_bytes)
         return False
 
-    def _save(self) -> SavedState:
+    def _save(self, is_for_log: bool = False) -> SavedState:
         """Pickle the instance and the outbox. Raise UsageError, which names the attribute, if that fails."""
         machine = self.machine
         machine.drop_values_cached_by_reads()
-        pickle = pack_state if self.size >= HUGE_SNAPSHOT_BYTES else pack_loadable_state
-        saved = SavedState(pickle(machine.value), machine.outbox.snapshot())
+        # A logged state that does not load would stop every follower and every restore.
+        pickle = pack_state if self.size >= HUGE_SNAPSHOT_BYTES and not is_for_log else pack_loadable_state
+        saved = SavedState(pickle(machine.value, new_blob=self.new_blob), machine.outbox.snapshot())
         self.record_size(saved.size)
         self._instance_cost = copy_cost(saved.state) - len(saved.state)
         return saved
@@ -202,13 +203,11 @@ class StandAloneExecutor(Executor):
 
     def export_state(self, actors: Actors) -> bytes:
         try:
-            saved = (self._saved or self._save())._replace(image=self._image())
+            saved = (self._saved or self._save(is_for_log=True))._replace(image=self._image())
         except UsageError:
             return b""
-        if saved.size >= MAX_LOGGED_STATE_BYTES:  # it has grown since it was last measured
-            return b""
         self.machine.forget_calls()
-        return ENCODE(saved)
+        return encode_record(saved, self.new_blob)
 
     def import_state(self, data: bytes) -> Actors:
         self._load(_decode_saved(data))
@@ -220,16 +219,6 @@ class StandAloneExecutor(Executor):
         self._saved = None
         self._cost_expiry_ns = 0
 
-    @property
-    def awaits_snapshot(self) -> bool:
-        if (difference := self.verifier.differences.get("")) is None or (
-            difference.varying and not self._needs_snapshot
-        ):
-            return False
-        if self._needs_snapshot is None:
-            self._needs_snapshot = not self.is_below(ITSELF, MAX_LOGGED_STATE_BYTES, is_exact=True)
-        return self._needs_snapshot
-
     @contextmanager
     def working(self, task: str) -> Iterator[None]:
         self._markers.start_call("", task, 0.0)
@@ -240,6 +229,9 @@ class StandAloneExecutor(Executor):
 
     def _has_costly_snapshot(self) -> bool:
         return self.size >= CHEAP_CHECK_BYTES and is_slow_to_pickle(self.machine.value, SLOW_SNAPSHOT_BYTES)
+
+    def _is_worth_a_fork(self) -> bool:
+        return super()._is_worth_a_fork() and is_slow_to_pickle(self.machine.value)  # arrays are only hashed
 
     def prefers_background_copy(self, min_bytes: int) -> bool:
         if super().prefers_background_copy(min_bytes):
@@ -260,13 +252,11 @@ class StandAloneExecutor(Executor):
     def needs_own_slot(self, request: Request) -> bool:
         if type(request) is Command:
             return request.method == UPGRADE
-        if type(request) is CommandPart:  # a part is always alone, so the state is up to date when it is prepared
-            return self.completes_upgrade(request)
         return super().needs_own_slot(request)
 
     def prepare_unexecuted(self, slot: int, batch: Batch, limit: int) -> Batch:
         request = batch.requests[0]
-        if isinstance(request, Command | CommandPart) and (error := self.divergence_error(ITSELF)):
+        if isinstance(request, Command) and (error := self.divergence_error(ITSELF)):
             return msgspec.structs.replace(batch, requests=(replaced(request, REFUSE, pack_refusal(error)),))
         batch, _ = Sessions.prepare(self, slot, batch, limit)
         if type(upgraded := batch.requests[-1]) is Upgraded:
@@ -284,6 +274,7 @@ class StandAloneExecutor(Executor):
         if method == UPGRADE:
             self._methods = {}
             self.findings = {}
+            self.copied_bytes = {}
         return result
 
     def admit(self, call: tuple[MethodInfo, Actors] | None, command: Call) -> bool:
@@ -311,13 +302,15 @@ class StandAloneExecutor(Executor):
         self._saved = None
         return self.machine.call(*command)
 
-    def savepoint(self, info: MethodInfo, actors: Actors, command: Call, by_state: bool) -> Savepoint | None:
+    def savepoint(
+        self, info: MethodInfo, actors: Actors, command: Call, by_state: bool, needs_trial: bool
+    ) -> Savepoint | None:
         method = command[0]
         # Outbox bookkeeping runs no user code, and an actor at its size limit needs it to drain its outbox.
         if method == OUTBOX_PREFIX:
             return None
         info.count_call()
-        decision = self._decide(info, command)
+        decision = CHECK if needs_trial else self._decide(info, command)
         if decision is MEASURE:
             with suppress(UsageError):  # if the state cannot be pickled, the savepoint reports that
                 self.measure()
@@ -362,12 +355,10 @@ class StandAloneExecutor(Executor):
             try:
                 if check_class is not None:
                     check_class()
-                after = self._save()
+                after = self._save(is_for_log=by_state)
             except UsageError as error:
                 raise refusal(not_executed(type(self.machine.value), method, error)) from None
             check_policy.require_capacity(result, before.size, after.size, limit)
-            if info.is_declared and after.size >= MAX_LOGGED_STATE_BYTES:
-                raise refusal(too_large_for_state(info))
         except Replaced:
             info.calls = 0  # so that the next call is checked too
             self._roll_back(before)
@@ -396,4 +387,4 @@ def _method_info(cls: type, method: str) -> MethodInfo:
     )
 
 
-_decode_saved = msgspec.msgpack.Decoder(SavedState).decode
+_decode_saved: Callable[[bytes], SavedState] = record_decoder(SavedState)

@@ -42,8 +42,8 @@ def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine, expected: St
         copy: a copy of the actor from before the command.
         expected: returns the actor's digest, or 0 if it has none.
     """
-    sets = _sets_in(copy.value)
-    shared = {*map(id, sets and _sets_in(actor.value))}  # for example in an enum's member, which is not copied
+    sets = sets_in(copy.value)
+    shared = {*map(id, sets and sets_in(actor.value))}  # for example in an enum's member, which is not copied
     for each in sets:
         if id(each) not in shared:
             _reorder(each)
@@ -53,7 +53,8 @@ def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine, expected: St
     return state_digest(copy.digest) == expected() or not expected()
 
 
-def _sets_in(value: Any) -> list[set[Any]]:
+def sets_in(value: Any) -> list[set[Any]]:
+    """Return the sets with several elements that are among the first `MAX_SEARCHED_PARTS` parts of a value."""
     seen = {id(value): value}
     level = [value]
     while level and len(seen) < MAX_SEARCHED_PARTS:
@@ -66,7 +67,10 @@ def _sets_in(value: Any) -> list[set[Any]]:
 
 def _reorder(elements: set[Any]) -> None:
     """Change the order of a set in place. Removing elements one by one does not shrink its table."""
-    padding = [object() for _ in range(TABLE_GROWTH_FACTOR * len(elements))]
+    # The padding of a huge set would take gigabytes, so its table only has to grow at all.
+    count = min(TABLE_GROWTH_FACTOR * len(elements), MAX_SEARCHED_PARTS + 3 * len(elements))
+    padding = [object() for _ in range(count)]
     elements.update(set(padding))
     for each in padding:
         elements.remove(each)
+    elements.add(elements.pop())  # the first element may have kept its place, but the next `pop` now starts behind it

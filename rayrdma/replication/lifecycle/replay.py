@@ -1,18 +1,17 @@
 """The stored form of a batch, and the replay of stored batches in a restore.
 
-Invariant:
-    V1  A replay is reported if its exception, result or resulting state differs from the acknowledged execution.
-
+A replay is reported if its exception, result or resulting state differs from the acknowledged execution (G1).
 A restore verifies commands exactly as a follower does: see `rayrdma.replication.executor.follower`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
 from rayrdma.model.regions import Record
+from rayrdma.replication.blobs.records import record_decoder
 from rayrdma.replication.consensus.entries import Batch, Command, Outcome, read_batch
 from rayrdma.replication.consensus.outages import Outages
 from rayrdma.replication.executor.follower import Follower
@@ -32,7 +31,7 @@ class StoredBatch(Record, frozen=True):
     took_s: int = 0
 
 
-_read_stored = msgspec.msgpack.Decoder(Batch | StoredBatch).decode
+_read_stored: Callable[[bytes], Batch | StoredBatch] = record_decoder(Batch | StoredBatch)
 
 
 def read_stored_batch(data: bytes) -> tuple[Batch, int | None]:

@@ -14,7 +14,6 @@ from functools import partial
 from itertools import zip_longest
 
 from rayrdma.model.errors import RayrdmaError, UsageError
-from rayrdma.model.regions import Piece
 from rayrdma.replication.consensus.interface import (
     UPGRADE,
     BackgroundCall,
@@ -98,7 +97,7 @@ class MemberTable(MemberGroup):
     ) -> None:
         super().__init__(load, signalled, notes, clock)
         self.may_pickle = True
-        self.in_background: Callable[[Callable[[], Sequence[Piece]]], BackgroundCall | None] = lambda function: None
+        self.in_background: Callable[[Callable[[], bytes]], BackgroundCall | None] = lambda function: None
         self.on_removed: Callable[[str], None] = lambda actor_id: None
         self._marked: tuple[MemberRecord, str, bytes] | None = None  # the call that the execution marker names
         self.outbox_changes = 0
@@ -366,7 +365,7 @@ class MemberTable(MemberGroup):
         with self.pickling(member, LOAD_MEMBER_TIMEOUT_S):
             return call.wait()
 
-    def serialize_in_background(self, member: Member, function: Callable[[], Sequence[Piece]]) -> BackgroundCall | None:
+    def serialize_in_background(self, member: Member, function: Callable[[], bytes]) -> BackgroundCall | None:
         """Start a function that runs a member's pickling code on a frozen copy of this process, or return None."""
         may_run = self.may_pickle and member.record.origin not in self.markers.suspects
         return self.in_background(function) if may_run else None

@@ -17,6 +17,7 @@ from typing import Any, Protocol, TypeAlias
 from msgspec.structs import replace
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.replication.blobs.pickles import without_buffers
 from rayrdma.replication.consensus.interface import READ_MOMENT, BackgroundCall, CodeUnavailable, Moment
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key, read_class
@@ -50,6 +51,7 @@ If its second argument is True, the modules of other classes are hidden, as an u
 
 def has_pooled_handle(pickled: bytes) -> bool:
     """Return whether a pickle may contain the handle of a pooled actor."""
+    pickled = without_buffers(pickled)  # the handles of a message or a transaction are inside a byte string
     return pickled.find(b"rayrdma.actors.") >= 0 and any(module in pickled for module in _POOLED_REF_MODULES)
 
 
@@ -134,9 +136,9 @@ class Member(ExecutionUnit):
     def pickled(self) -> bytes:
         self.drop_values_cached_by_reads()
         if not self.record.watched:
-            return pack_state(self.value)
+            return pack_state(self.value, new_blob=self.execution.new_blob)
         self.use_modules()
-        return pack_loadable_state(self.value)
+        return pack_loadable_state(self.value, self.execution.new_blob)
 
     def set_checkpoint(self, state: bytes) -> None:
         super().set_checkpoint(state)

@@ -24,14 +24,15 @@ Rules:
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from itertools import islice
 from typing import Any
 
 import msgspec
 
 from rayrdma.model.errors import UsageError
-from rayrdma.model.regions import ENCODE, Piece, Record
+from rayrdma.model.regions import ENCODE, Record
+from rayrdma.replication.blobs.records import encode_record, record_decoder
 from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE, TRANSACTION, CodeUnavailable, Moment
 from rayrdma.replication.consensus.outages import downtime_ns
 from rayrdma.replication.pools.markers import ExecutionMarkers
@@ -368,11 +369,8 @@ class Pool(MemberCalls):
         for member in self.loaded.values():
             if member.unsaved_bytes:
                 self.pack(member)
-        return ENCODE(([*self.records.values()], self.classes, self.moved, self.tickets, "", self._closed))
-
-    def pieces(self) -> Sequence[Piece]:
-        """Return the snapshot as a single piece."""
-        return (self.snapshot(),)
+        state = [*self.records.values()], self.classes, self.moved, self.tickets, "", self._closed
+        return encode_record(state, self.execution.new_blob)
 
     def restore(self, data: bytes) -> None:
         """Replace the pool's state with a snapshot's. No member's code runs, because members are loaded lazily."""
@@ -383,6 +381,6 @@ class Pool(MemberCalls):
 
 EMPTY_POOL_SNAPSHOT = ENCODE(([], {}, {}, {}, "", False))
 """The snapshot of a new, empty pool."""
-_decode = msgspec.msgpack.Decoder(
+_decode: Callable[[bytes], Any] = record_decoder(
     tuple[list[MemberRecord], dict[str, PooledClass], dict[str, Departure], dict[str, dict[int, int]], str, bool]
-).decode
+)

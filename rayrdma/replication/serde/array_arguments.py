@@ -6,9 +6,9 @@ import pickle
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from io import BytesIO
 from typing import Any
 
+from rayrdma.replication.blobs.pickles import Unpickler
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES
 from rayrdma.replication.serde.refusals import LosesDetail
 from rayrdma.replication.serde.shared_arrays import bytes_at
@@ -36,6 +36,15 @@ class _Reducers(dict[type, Callable[[Any], Any] | None]):
 
 ARGUMENT_REDUCERS = _Reducers()
 """The ``reducers`` of a pickler for arguments. An array then loads as writable, even if it is from Ray's store."""
+
+
+class _ResultReducers(_Reducers):
+    def __missing__(self, kind: type) -> Callable[[Any], Any] | None:
+        return _reduce_tensor if kind is getattr(sys.modules.get("torch"), "Tensor", None) else None
+
+
+RESULT_REDUCERS = _ResultReducers()
+"""The ``reducers`` of a pickler for results. PyTorch's own pickle of a tensor has no out-of-band buffer."""
 
 
 def _reduce_array(array: Any) -> Any:
@@ -67,7 +76,7 @@ class _Storage:
         return new_storage, (self._array, False)
 
 
-class DataUnpickler(pickle.Unpickler):
+class DataUnpickler(Unpickler):
     """An unpickler that records whether it has loaded only built-in values, arrays and tensors.
 
     Attributes:
@@ -75,7 +84,7 @@ class DataUnpickler(pickle.Unpickler):
     """
 
     def __init__(self, data: bytes) -> None:
-        super().__init__(BytesIO(data))
+        super().__init__(data)
         self.is_plain_data = True
 
     def find_class(self, module: str, name: str) -> Any:

@@ -17,10 +17,12 @@ from typing import Any
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.model.source_location import protocol_source_location
+from rayrdma.replication.blobs.blob import NewBlob
+from rayrdma.replication.blobs.bundle import as_bundle, is_bundle
 from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
 from rayrdma.replication.serde.payloads import mentions, ranges_without_payloads
 from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, MissingMember
-from rayrdma.replication.serde.values import MSGPACK_TYPES, PICKLE_PREFIX, dump, load, load_received
+from rayrdma.replication.serde.values import MSGPACK_TYPES, PICKLE_PREFIX, PICKLE_PREFIXES, dump, load, load_received
 
 NO_ARGUMENTS = ENCODE(((), {}))
 """The packed form of an empty argument list. All arguments that are packed as MessagePack share its first byte."""
@@ -61,14 +63,14 @@ class MethodError(RayrdmaError, RuntimeError):
     exit_code = 65
 
 
-def pack(args: Sequence[Any] = (), kwargs: dict[str, Any] | None = None) -> bytes:
+def pack(args: Sequence[Any] = (), kwargs: dict[str, Any] | None = None, new_blob: NewBlob | None = None) -> bytes:
     """Serialize the arguments of a call for the log.
 
     Raises:
         UsageError: an argument cannot be pickled.
     """
     is_plain = MSGPACK_TYPES.issuperset(map(type, (*args, *kwargs.values()) if kwargs else args))
-    return dump((tuple(args), kwargs or {}), "the arguments", is_plain, ARGUMENT_REDUCERS)
+    return dump((tuple(args), kwargs or {}), "the arguments", is_plain, ARGUMENT_REDUCERS, new_blob)
 
 
 def largest_number(arguments: bytes) -> int:
@@ -159,11 +161,13 @@ def portable_value(value: Any) -> Any:
 
 def may_import(data: bytes) -> bool:
     """Return whether loading ``data`` may import a module, because it is a pickle that may name a class or function."""
-    return data[:1] == PICKLE_PREFIX and data.find(pickle.STACK_GLOBAL) >= 0
+    return data[:1] in PICKLE_PREFIXES and mentions(data, pickle.STACK_GLOBAL)
 
 
 def small_object_bytes(data: bytes) -> int:
     """Return the size of packed arguments without their large buffers and strings, which are quick to load."""
+    if is_bundle(data):
+        return len(as_bundle(data).outline())
     return sum(stop - start for start, stop in ranges_without_payloads(data)) if data[:1] == PICKLE_PREFIX else 0
 
 

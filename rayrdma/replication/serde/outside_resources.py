@@ -15,6 +15,7 @@ from functools import cache
 from types import FunctionType
 from typing import Any
 
+from rayrdma.replication.blobs.blob import PrivateMapping
 from rayrdma.replication.serde.definitions import names_used_by
 from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, warn_safely
 
@@ -46,7 +47,7 @@ def check_not_mapped(array: Any) -> Any:
         if getattr(owner, "mode", None) == "c":  # a copy-on-write numpy.memmap
             return NotImplemented
         owner = base
-    if isinstance(owner, _MAP_TYPES) and array.flags.writeable:
+    if isinstance(owner, _MAP_TYPES) and type(owner) is not PrivateMapping and array.flags.writeable:
         raise _refusal(
             "it is a writable array on a file or on shared memory, which writes to its copies would not reach",
             "store numpy.array(it), or store the path and open it in a method with @rayrdma.by_state",

@@ -9,6 +9,8 @@ import pickle
 import pickletools
 from collections.abc import Iterator
 
+from rayrdma.replication.blobs.bundle import BUNDLE_PREFIX, as_bundle
+
 MIN_PAYLOAD_BYTES = 1 << 16
 """The size from which a pickler writes a value outside its frames."""
 _FRAMED_HEADERS = pickle.PROTO + b"\4", pickle.PROTO + b"\5"
@@ -38,6 +40,8 @@ def ranges_without_payloads(data: bytes) -> Iterator[tuple[int, int]]:
 
 def mentions(data: bytes, name: bytes) -> bool:
     """Return whether a pickle may refer to a module or class, because it contains the name outside its payloads."""
+    if data.startswith(BUNDLE_PREFIX):
+        return as_bundle(data).outline().find(name) >= 0
     if len(data) < MIN_PAYLOAD_BYTES:
         return data.find(name) >= 0  # find() takes a third of the time of the "in" operator
     return any(data.find(name, start, stop) >= 0 for start, stop in ranges_without_payloads(data))

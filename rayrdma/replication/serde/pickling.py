@@ -17,6 +17,8 @@ from typing import Any, TypeAlias
 
 import cloudpickle
 
+from rayrdma.replication.blobs.blob import NewBlob
+from rayrdma.replication.blobs.pickles import PickleFile, Unpickler
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
 from rayrdma.replication.serde.script_classes import assign_id, reduce_member
 
@@ -99,9 +101,12 @@ def is_ordinary(kind: type) -> bool:
     return not (is_proxy or kind in METHOD_TYPES or issubclass(kind, type | FunctionType | BaseException | Enum))
 
 
-def dumps(value: Any, new_pickler: Any = CloudPickler, reducers: Reducers | None = None) -> bytes:
+def dumps(
+    value: Any, new_pickler: Any = CloudPickler, reducers: Reducers | None = None, new_blob: NewBlob | None = None
+) -> bytes:
     """Pickle a value. Use this instead of ``cloudpickle.dumps`` for anything that may hold a user's exception."""
-    pickler = new_pickler(file := BytesIO(), pickle.HIGHEST_PROTOCOL)
+    file = BytesIO() if new_blob is None else PickleFile(new_blob)
+    pickler = new_pickler(file, pickle.HIGHEST_PROTOCOL)
     if reducers is not None:
         pickler.reducers = reducers
     pickler.dump(value)
@@ -110,10 +115,10 @@ def dumps(value: Any, new_pickler: Any = CloudPickler, reducers: Reducers | None
 
 def load_keeping_classes(data: bytes) -> Any:
     """Load a pickle whose classes all exist in this process, without letting cloudpickle overwrite their attributes."""
-    return _KeepingUnpickler(BytesIO(data)).load()
+    return _KeepingUnpickler(data).load()
 
 
-class _KeepingUnpickler(pickle.Unpickler):
+class _KeepingUnpickler(Unpickler):
     def find_class(self, module: str, name: str) -> Any:
         found = super().find_class(module, name)
         return (lambda kind, _: kind) if found is cloudpickle.cloudpickle._class_setstate else found

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import gc
+import sys
 from marshal import dumps
 from operator import length_hint
 from typing import Any
 from zlib import crc32
 
+from rayrdma.replication.serde.array_digests import has_plain_elements
 from rayrdma.replication.serde.digest import MARSHAL_TYPES, MARSHAL_VERSION, MAX_ROUNDS, decompose_part, digest
 
 _CONTAINERS = frozenset({list, tuple, dict, set, frozenset})
@@ -45,6 +47,9 @@ def _is_built_in_tree(value: Any) -> bool:
 
 def _decompose_with_checksums(part: Any) -> tuple[str, Any]:
     """Decompose a part of a result. The bytes of a large one take much longer to digest than their checksum."""
+    is_array = type(part) is getattr(sys.modules.get("numpy"), "ndarray", None)
+    if is_array and part.flags.c_contiguous and has_plain_elements(part):
+        return "array", [part.dtype, part.shape, crc32(part)]  # the same result as below, without a copy
     tag, content = decompose_part(part)
     if bytes in map(type, content):
         content = [crc32(each) if type(each) is bytes else each for each in content]

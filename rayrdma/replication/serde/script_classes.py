@@ -10,7 +10,6 @@ equal enum members and dataclasses would compare unequal. Two rules prevent that
 
 from __future__ import annotations
 
-import pickle
 import secrets
 import sys
 from collections.abc import Callable, Iterable, Iterator
@@ -19,13 +18,13 @@ from enum import Enum, Flag
 from functools import lru_cache, partial, reduce
 from hashlib import blake2b
 from inspect import getattr_static
-from io import BytesIO
 from operator import or_
 from types import FunctionType
 from typing import Any, TypeAlias
 
 from cloudpickle import cloudpickle
 
+from rayrdma.replication.blobs.pickles import Unpickler
 from rayrdma.replication.serde.definitions import decompose_definition, defined_attributes, is_by_value
 from rayrdma.replication.serde.digest import digest
 
@@ -229,7 +228,7 @@ def successor_of(cls: type, kind: type) -> type | None:
     return next((each for each in reversed(candidates) if has_stable_id(each)), None)
 
 
-class ReceivingUnpickler(pickle.Unpickler):
+class ReceivingUnpickler(Unpickler):
     """Loads arguments or a result with the receiver's classes, whose code it leaves unchanged.
 
     Args:
@@ -237,7 +236,7 @@ class ReceivingUnpickler(pickle.Unpickler):
     """
 
     def __init__(self, data: bytes, kind: type | None) -> None:
-        super().__init__(BytesIO(data))
+        super().__init__(data)
         self._is_caller = kind is None
         self._table = _classes_of_caller() if kind is None else _classes_of_actor(kind)
         self._own: set[type] = set()

@@ -17,6 +17,7 @@ from types import SimpleNamespace
 from typing import Any
 from zlib import crc32
 
+from rayrdma.replication.blobs.blob import PrivateMapping
 from rayrdma.replication.serde.frames import arrays_inside
 
 MAX_COMPARED_ARRAYS = 256
@@ -90,7 +91,8 @@ def _candidates(arrays: Sequence[Any]) -> Sequence[Any]:
     for owner in arrays:
         while (base := owner.obj if type(owner) is memoryview else getattr(owner, "base", None)) is not None:
             owner = base
-        if not isinstance(owner, (ndarray, bytearray, bytes)):  # such as a tensor, which may use any array's memory
+        # Another owner, such as a tensor, may use any array's memory.
+        if not isinstance(owner, (ndarray, bytearray, bytes, PrivateMapping)):
             return arrays
         owners.append(id(owner))
     counts = Counter(owners)

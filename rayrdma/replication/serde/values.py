@@ -16,6 +16,9 @@ import msgspec
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Piece
+from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES, NewBlob
+from rayrdma.replication.blobs.bundle import BUNDLE_PREFIX, is_bundle
+from rayrdma.replication.blobs.pickles import Unpickler
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.definitions import is_importable, used_globals
 from rayrdma.replication.serde.digest import digest
@@ -33,6 +36,9 @@ MSGPACK_TYPES = frozenset({type(None), bool, int, float, str, bytes})
 """The types that MessagePack copies as faithfully as pickle does, in a quarter of the time."""
 PICKLE_PREFIX = pickle.dumps(None, pickle.HIGHEST_PROTOCOL)[:1]
 """The first byte of a pickle. No MessagePack output of `dump` starts with it, so it identifies the encoding."""
+
+PICKLE_PREFIXES = frozenset({PICKLE_PREFIX, BUNDLE_PREFIX[:1]})
+"""The first bytes of a pickle and of a bundle."""
 MAX_INSPECTED_PARTS = 100
 """The maximum number of nested values to inspect for the one that cannot be copied. Nesting may be unbounded."""
 
@@ -63,7 +69,9 @@ _exception = recreate_exception
 """The name by which pickles of release 5ff93e9 refer to `recreate_exception`."""
 
 
-def dump(value: Any, what: str, plain: bool = False, reducers: Reducers | None = None) -> bytes:
+def dump(
+    value: Any, what: str, plain: bool = False, reducers: Reducers | None = None, new_blob: NewBlob | None = None
+) -> bytes:
     """Serialize a value for other processes.
 
     Scalars use MessagePack. Other values use pickle, or cloudpickle if pickle is not enough, as for a script's classes.
@@ -72,13 +80,16 @@ def dump(value: Any, what: str, plain: bool = False, reducers: Reducers | None =
         what: a name for the value, for the error message.
         plain: whether the value holds only scalars, so that MessagePack can be used. Tuples then load as lists.
         reducers: as in `Pickler`.
+        new_blob: if given, a large value becomes a bundle, which is always a pickle.
     Raises:
         UsageError: the value cannot be pickled.
     """
     try:
         if plain or type(value) in MSGPACK_TYPES:
-            return ENCODE(value)
-        data = dumps(value, Pickler, reducers)
+            data = ENCODE(value)
+            if new_blob is None or len(data) < MIN_BLOB_BYTES:
+                return data
+        data = dumps(value, Pickler, reducers, new_blob)
         # A pickle that refers to __main__ needs cloudpickle, because other processes cannot import that module.
         if not mentions(data, b"__main__"):
             return data
@@ -86,14 +97,17 @@ def dump(value: Any, what: str, plain: bool = False, reducers: Reducers | None =
     except Exception:  # if cloudpickle fails too, its error is reported below
         pass
     try:
-        return dumps(value, reducers=reducers)
+        return dumps(value, reducers=reducers, new_blob=new_blob)
     except Exception as error:
         raise UsageError(f"{what} cannot be sent to other processes: {error}") from error
 
 
 def load(data: bytes) -> Any:
     """Deserialize a value that `dump` has serialized."""
-    return pickle.loads(data) if data[:1] == PICKLE_PREFIX else _decode(data)
+    first = data[:1]
+    if first not in PICKLE_PREFIXES:
+        return _decode(data)
+    return pickle.loads(data) if first == PICKLE_PREFIX else Unpickler(data).load()
 
 
 def load_received(data: bytes, kind: type | None = None) -> Any:
@@ -102,14 +116,14 @@ def load_received(data: bytes, kind: type | None = None) -> Any:
     Args:
         kind: the class of the actor that receives the value; None if a caller does.
     """
-    if data[:1] != PICKLE_PREFIX:
+    if data[:1] not in PICKLE_PREFIXES:
         return _decode(data)
-    return ReceivingUnpickler(data, kind).load() if mentions(data, CLASS_BY_VALUE) else pickle.loads(data)
+    return ReceivingUnpickler(data, kind).load() if mentions(data, CLASS_BY_VALUE) else load(data)
 
 
 def load_own(data: bytes) -> Any:
     """Load what this process has just dumped. `load` would give a script's classes methods with frozen globals."""
-    return load_keeping_classes(data) if data[:1] == PICKLE_PREFIX else _decode(data)
+    return load_keeping_classes(data) if data[:1] in PICKLE_PREFIXES else _decode(data)
 
 
 def load_snapshot(data: bytes) -> Any:
@@ -117,6 +131,8 @@ def load_snapshot(data: bytes) -> Any:
     try:
         return without_collections(load, data)
     except TypeError:
+        if is_bundle(data):  # that release wrote none
+            raise
         return load_repairing(data)
 
 

@@ -21,7 +21,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
-from rayrdma.model.regions import ENCODE, Piece
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.blobs.pickles import join_pickle
 from rayrdma.replication.consensus.interface import (
     CLASS_VERSION,
     HUGE_SNAPSHOT_BYTES,
@@ -31,7 +32,8 @@ from rayrdma.replication.consensus.interface import (
     CodeUnavailable,
     Moment,
 )
-from rayrdma.replication.serde.array_arguments import DataUnpickler
+from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS, DataUnpickler
+from rayrdma.replication.serde.array_digests import hashing_arrays
 from rayrdma.replication.serde.calls import (
     MISSING_CODE_ERRORS,
     error_in,
@@ -45,7 +47,15 @@ from rayrdma.replication.serde.decimal_settings import ActorDecimals
 from rayrdma.replication.serde.digest import WorkMeter, cached_property_names, decompose_part, digest
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES, mentions
 from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, MissingMember
-from rayrdma.replication.serde.values import check_copyable, dump, load, load_received, load_snapshot
+from rayrdma.replication.serde.values import (
+    check_copyable,
+    check_loads,
+    dump,
+    dump_state,
+    load,
+    load_received,
+    load_snapshot,
+)
 from rayrdma.replication.state_machine.background_copy import Fork
 from rayrdma.replication.state_machine.context import enter_context, forbidden_call_error, leave_context
 from rayrdma.replication.state_machine.dry_run import dry_run_read, pack_refusal
@@ -66,8 +76,6 @@ from rayrdma.replication.state_machine.outbox_records import (
 from rayrdma.replication.state_machine.outbox_upgrade import for_current_version
 from rayrdma.replication.state_machine.snapshot_format import (
     join_snapshot,
-    pickle_state,
-    snapshot_pieces,
     split_snapshot,
 )
 from rayrdma.replication.state_machine.upgrade import VersionLoader, convert_state, load_no_version
@@ -287,7 +295,8 @@ class ActorMachine:
             result = None if self._run_on_loop is None else self._run_on_loop(method, arguments, args, kwargs)
             if result is not None:
                 return result
-            return dump((self._methods.get(method) or self._bind_method(method))(*args, **kwargs), "the result")
+            returned = (self._methods.get(method) or self._bind_method(method))(*args, **kwargs)
+            return dump(returned, "the result", False, RESULT_REDUCERS, self.execution.new_blob)
         finally:
             decimals.leave(outer_context, value, self.moment is not READ_MOMENT)
 
@@ -417,18 +426,16 @@ class ActorMachine:
             raise
 
     def snapshot(self) -> bytes:
-        """Return the class version, state and outbox, serialized. Raise UsageError if the state cannot be pickled."""
-        return join_snapshot(self.version, self.pickled_state(), self.outbox.snapshot())
-
-    def pieces(self) -> Sequence[Piece]:
-        """Return the snapshot as consecutive pieces, without copying large ``bytes`` objects in the state."""
-        self.drop_values_cached_by_reads()
-        return snapshot_pieces(self.version, self.value, self.outbox.snapshot())
+        """Return the class version, state and outbox, serialized. Raise UsageError if the state cannot be copied."""
+        state = self.pickled_state()
+        if len(state) < HUGE_SNAPSHOT_BYTES:  # test-loading a huge state is left until it is stored
+            check_loads(self.value, state)
+        return join_snapshot(self.version, state, self.outbox.snapshot(), new_blob=self.execution.new_blob)
 
     def pickled_state(self) -> bytes:
         """Return the pickled state alone, without the class version and the outbox."""
         self.drop_values_cached_by_reads()
-        return pickle_state(self.value)
+        return join_pickle(dump_state(self.value), self.execution.new_blob)
 
     def restore(self, data: bytes) -> None:
         """Replace the class version, state and outbox with those of a snapshot.
@@ -470,9 +477,12 @@ def _unloadable(name: str, error: Exception) -> UsageError:
 
 def _digest_with_cached(value: Any, names: Iterable[str], meter: WorkMeter | None = None) -> int:
     """Return the digest of an instance, including these ``cached_property`` values, which commands may have changed."""
-    if not (kept := frozenset(names)):
-        return digest(value, None, meter)
-    return digest(value, lambda part: decompose_part(part, kept) if part is value else decompose_part(part), meter)
+    kept = frozenset(names)
+
+    def open_with_cached(part: Any) -> tuple[str, Any]:
+        return decompose_part(part, kept) if part is value else decompose_part(part)
+
+    return digest(value, hashing_arrays(open_with_cached if kept else decompose_part, meter), meter)
 
 
 def lease_seconds_held(value: Any, moment: Moment) -> float:

@@ -45,7 +45,7 @@ class AtomicMachine(ExecutionUnit):
 
     def restore_parts(self, version: bytes, data: bytes, stored_outbox: bytes) -> None:
         super().restore_parts(version, data, stored_outbox)
-        self.set_checkpoint(bytes(data))
+        self.set_checkpoint(data)
 
     def forget_calls(self, may_fork: bool = False) -> None:
         if not (may_fork and self.is_costly and self.fork is not None and self.begin_checkpoint(self.fork)):

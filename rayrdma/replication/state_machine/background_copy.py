@@ -6,12 +6,13 @@ Such a state machine keeps its old copy and all commands until the new copy has 
 from __future__ import annotations
 
 import pickle
-import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable
 from types import FunctionType
 from typing import Any, NamedTuple, TypeAlias
 
-from rayrdma.model.regions import Piece
+from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES
+from rayrdma.replication.blobs.bundle import as_bundle, is_bundle
+from rayrdma.replication.blobs.records import encode_record, record_decoder
 from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES, ranges_without_payloads
 from rayrdma.replication.serde.pickling import Pickler
@@ -23,9 +24,12 @@ INSTANCE_COST_BYTES = 256
 """The size of built-in values that takes as long to pickle as one instance of a class."""
 OBJECT_COST_BYTES = 16
 """What any container or string costs besides its size."""
-Fork: TypeAlias = Callable[[Callable[[], Sequence[Piece]], int], BackgroundCall | None]
+
+ARRAY_SPEED_FACTOR = 32
+"""How much faster a large array becomes blobs than built-in values of its size are pickled."""
+Fork: TypeAlias = Callable[[Callable[[], bytes], int], BackgroundCall | None]
 """Starts a function on a frozen copy of the process, given the state's approximate size. Returns None if it cannot."""
-_HEADER_SIZE = struct.Struct("Q")
+_decode_copy: Callable[[bytes], tuple[bytes, bytes]] = record_decoder(tuple[bytes, bytes])
 
 
 class BackgroundCopy(NamedTuple):
@@ -40,15 +44,11 @@ class BackgroundCopy(NamedTuple):
 
     def header(self) -> bytes:
         """Return the data that accompanies the state."""
-        return self.call.read(_HEADER_SIZE.size, self._state_offset())
+        return _decode_copy(self.call.result())[0]
 
     def state(self) -> bytes:
         """Return the pickled state."""
-        return self.call.read(self._state_offset(), self.call.wait())
-
-    def _state_offset(self) -> int:
-        size: int = _HEADER_SIZE.unpack(self.call.read(0, _HEADER_SIZE.size))[0]
-        return _HEADER_SIZE.size + size
+        return _decode_copy(self.call.result())[1]
 
 
 def begin_copy(
@@ -61,12 +61,8 @@ def begin_copy(
             the parent.
         size: the approximate size of the state in bytes.
     """
-
-    def pieces() -> Sequence[bytes]:
-        header, state = capture()
-        return _HEADER_SIZE.pack(len(header)), header, state
-
-    return None if (call := fork(pieces, size)) is None else BackgroundCopy(call, position)
+    call = fork(lambda: encode_record(capture()), size)
+    return None if call is None else BackgroundCopy(call, position)
 
 
 def copy_cost(state: bytes) -> int:
@@ -77,7 +73,12 @@ def copy_cost(state: bytes) -> int:
     if len(state) >= MIN_BACKGROUND_BYTES:  # it is costly in any case, and counting would read all of it
         return len(state)
     cost = len(state)
-    for span in ranges_without_payloads(state) if cost >= MIN_PAYLOAD_BYTES else [(0, cost)]:
+    spans: Iterable[tuple[int, int]] = [(0, cost)]
+    if is_bundle(state):
+        state = as_bundle(state).outline()
+    elif cost >= MIN_PAYLOAD_BYTES:
+        spans = ranges_without_payloads(state)
+    for span in spans:
         cost += OBJECT_COST_BYTES * state.count(pickle.MEMOIZE, *span)
         for opcode in pickle.NEWOBJ, pickle.REDUCE:
             cost += INSTANCE_COST_BYTES * state.count(opcode + pickle.MEMOIZE, *span)
@@ -104,7 +105,9 @@ class _Budget:
         self._remaining_bytes = max_bytes
 
     def write(self, piece: Any) -> None:
-        self.charge(memoryview(piece).nbytes)
+        size = memoryview(piece).nbytes
+        is_large_array = type(piece) is pickle.PickleBuffer and size >= MIN_BLOB_BYTES
+        self.charge(size // ARRAY_SPEED_FACTOR if is_large_array else size)
 
     def charge(self, size: int) -> None:
         self._remaining_bytes -= size

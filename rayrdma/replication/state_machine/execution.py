@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from rayrdma.replication.blobs.blob import NewBlob
 from rayrdma.replication.serde.digest import WorkMeter
 
 
@@ -29,6 +30,7 @@ class Execution:
         unreproduced: the actor id and method of each earlier call that a rollback has replayed with another result.
         digest_work: what the digests of the state machine's actors have cost so far.
         log_time_ns: returns the current log time. None if there is no log.
+        new_blob: turns the large parts of results and snapshots into blobs.
     """
 
     __slots__ = (
@@ -41,6 +43,7 @@ class Execution:
         "is_replay",
         "log_time_ns",
         "logged_clock_ns",
+        "new_blob",
         "other_results",
         "sources",
         "unreproduced",
@@ -59,6 +62,7 @@ class Execution:
         self.other_results: list[bytes] = []
         self.unreproduced: list[tuple[str, str]] = []
         self.log_time_ns: Callable[[], int] | None = None
+        self.new_blob: NewBlob | None = None
 
     @contextmanager
     def replaying(self) -> Iterator[None]:

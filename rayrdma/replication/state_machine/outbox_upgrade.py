@@ -11,6 +11,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.blobs.pickles import without_buffers
 from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
 from rayrdma.replication.serde.calls import Raised, may_import
 from rayrdma.replication.serde.conversion import missing_field_error, with_classes_of
@@ -106,7 +107,7 @@ def _load_call_arguments(message: Message, kind: type | None = None) -> tuple[li
 
 def _load(data: bytes, kind: type | None) -> Any:
     value = load(data)
-    return with_classes_of(kind, value) if kind is not None and _CLASS_BY_VALUE in data else value
+    return with_classes_of(kind, value) if kind is not None and _CLASS_BY_VALUE in without_buffers(data) else value
 
 
 def _is_loadable(message: Message) -> bool:
@@ -124,7 +125,7 @@ def for_current_version(message: Message, kind: type) -> Message:
     enum member would not equal the new one, and a dataclass would lack its new defaults and methods.
     """
     for field in "arguments", "answer":
-        if _CLASS_BY_VALUE in (data := getattr(message, field)):
+        if _CLASS_BY_VALUE in without_buffers(data := getattr(message, field)):
             # On failure, keep the original bytes. The call then uses the value as it was sent, or fails to load it.
             with suppress(Exception):
                 message = replace(message, **{field: dump(_load(data, kind), "a message", reducers=ARGUMENT_REDUCERS)})

@@ -16,14 +16,16 @@ import msgspec
 from msgspec.structs import replace
 
 from rayrdma.legacy import MOVED_NAMES
+from rayrdma.replication.blobs.bundle import is_bundle
 from rayrdma.replication.consensus.entries import Finding, Outcome
 from rayrdma.replication.consensus.interface import TICK, TRANSACTION, UPGRADE, CodeUnavailable
+from rayrdma.replication.serde.array_digests import old_array_digests
 from rayrdma.replication.serde.calls import error_class_name, error_in
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.python_versions import HAS_OTHER_PICKLES, native_digests
 from rayrdma.replication.serde.result_digest import result_digest
-from rayrdma.replication.serde.values import PICKLE_PREFIX, load, load_own
+from rayrdma.replication.serde.values import PICKLE_PREFIX, PICKLE_PREFIXES, dump, load, load_own
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Receipt
 from rayrdma.version import DIGEST_FORMAT
 
@@ -77,7 +79,7 @@ def outcome_of(
 
 def with_all_results(outcome: Outcome, method: str, result: bytes, other_results: Sequence[bytes]) -> Outcome:
     """Extend an `outcome_of` to a large pickled result, and to the command's other results. This may run user code."""
-    is_large_pickle = outcome.checksum and not outcome.error and result[:1] == PICKLE_PREFIX
+    is_large_pickle = outcome.checksum and not outcome.error and result[:1] in PICKLE_PREFIXES
     return replace(
         outcome,
         value_digest=_value_digest(method, result) if is_large_pickle else 0,
@@ -127,8 +129,11 @@ def has_digest(state: StateDigester, expected: int) -> bool:
     """Return whether a state has a digest, even one that an earlier release has computed."""
     if state_digest(state) == expected:
         return True
-    with native_digests():
-        return HAS_OTHER_PICKLES and state_digest(state) == expected
+    with old_array_digests():
+        if state_digest(state) == expected:
+            return True
+        with native_digests():
+            return HAS_OTHER_PICKLES and state_digest(state) == expected
 
 
 def compare_results(method: str, stored: Outcome, result: bytes) -> str:
@@ -159,8 +164,11 @@ def _has_stored_value(method: str, stored: Outcome, result: bytes) -> bool:
         return True
     if stored.value_digest and stored.format == DIGEST_FORMAT:
         return _value_digest(method, result) == stored.value_digest
+    if is_bundle(result):  # the release that has stored the checksum had no blobs
+        with suppress(Exception):
+            return _has_stored_value(method, stored, dump(load_own(result), "the result"))
     # Another release has stored no comparable digest, and checksums differ even between the pickles of equal values.
-    return stored.value_digest != 0 and result[:1] == PICKLE_PREFIX
+    return stored.value_digest != 0 and result[:1] in PICKLE_PREFIXES
 
 
 def compare_other_results(stored: Outcome, results: Sequence[bytes]) -> str:

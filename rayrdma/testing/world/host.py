@@ -9,7 +9,7 @@ import os
 import signal
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator, MutableMapping, Sequence
+from collections.abc import Callable, Iterator, MutableMapping
 from pathlib import Path
 from typing import NoReturn
 
@@ -21,7 +21,7 @@ from rayrdma.actors.replicated.node.ray_user import trust_ray_user
 from rayrdma.actors.replicated.replica import watchdog
 from rayrdma.clusters.capacity import bytes_available
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.model.regions import Piece
+from rayrdma.testing.world.blob_locks import BlobLocks
 from rayrdma.testing.world.kernel import Fiber, Kernel, Node, Process
 from rayrdma.testing.world.linker import Linker, NotSimulated
 from rayrdma.testing.world.modules import forked_child
@@ -48,6 +48,7 @@ class Host:
         """Replace the framework's system calls."""
         kernel = self._kernel
         self._shared_memory.install(linker)
+        BlobLocks(kernel).install(linker)
         Subprocesses(kernel).install(linker)
 
         linker.replace(os, "getpid", lambda: kernel.current.process.pid)
@@ -148,11 +149,11 @@ def _no_device(allow_limit: bool = False) -> str:
 class _ForkedCall:
     """A `ForkedCall`. Its function runs at once, but the result becomes available only after `FORKED_CALL_NS`."""
 
-    def __init__(self, kernel: Kernel, function: Callable[[], Sequence[Piece]]) -> None:
+    def __init__(self, kernel: Kernel, function: Callable[[], bytes]) -> None:
         self._kernel, self._ready_ns = kernel, kernel.now_ns + FORKED_CALL_NS
         try:
             with forked_child(kernel.process):
-                self._result = b"".join(function())
+                self._result = function()
         except Exception:
             self._result = b""
 
@@ -163,8 +164,9 @@ class _ForkedCall:
         self._ready_ns = 0
         return len(self._result)
 
-    def read(self, start: int, stop: int) -> bytes:
-        return self._result[start:stop]
+    def result(self) -> bytes:
+        self.wait()
+        return self._result
 
 
 class _Mutex:

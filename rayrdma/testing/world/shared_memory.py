@@ -15,6 +15,7 @@ import shutil
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path, PosixPath
 from types import SimpleNamespace
 from typing import Any, ClassVar
@@ -25,7 +26,7 @@ from rayrdma.testing.world.clock import START_OF_TIME_NS
 from rayrdma.testing.world.kernel import FIRST_DESCRIPTOR, Kernel, Node, WaitQueue
 from rayrdma.testing.world.linker import Linker, framework_modules
 from rayrdma.testing.world.volatile_disk import os_error
-from rayrdma.transports import SHARED_MEMORY
+from rayrdma.transports import SHARED_MEMORY, blob_files
 from rayrdma.transports.ownership import read_private
 
 CAPACITY_BYTES = 4 << 30
@@ -75,6 +76,8 @@ class SharedMemory:
         linker.replace(os, "statvfs", self._statvfs)
         linker.replace(fcntl, "flock", self._flock)
         linker.replace(mmap, "mmap", self._map)
+        linker.patch(blob_files, "create_file", partial(self._create_blob_file, blob_files.create_file))
+        linker.patch(blob_files, "free_space", lambda path: (self._statvfs(path).f_bavail, CAPACITY_BYTES))
 
     def wipe(self, node: Node) -> None:
         """Remove all files of a node."""
@@ -128,6 +131,12 @@ class SharedMemory:
     def _open(self, path: str | Path, flags: int, mode: int = 0o777) -> int:
         self._kernel.checkpoint()
         return self._kernel.open_descriptor(_OpenFile(os.open(path, flags, mode), self._file_closed))
+
+    def _create_blob_file(self, create: Callable[[str], int], path: str) -> int:
+        # No other fiber runs here, because a simulated fork, which must be atomic, creates blobs too.
+        if self._kernel.process.node in self._full:
+            raise os_error(errno.ENOSPC)
+        return create(path)
 
     def _read_private(self, path: Path) -> bytes:
         """Read a file without checking its owner, because a simulated node has only one user."""

@@ -38,7 +38,7 @@ def applied_by_who_is_behind(log: type[ReplicatedLog]) -> int:
             await process.write(REUSED, NOTES, 0, 5)
             snapshots = Snapshots(process, shape, lived=False)
             state = Sessions(RegisterMachine(process), shape.sessions, MemorySet(0, tuple(process.memories)), 0, 1)
-            snapshots.take(4, (state.snapshot(),))
+            snapshots.take(4, state.snapshot())
             await snapshots.write(SNAPSHOT, 0)
 
     with closing(Kernel(Left, ("",) * 3, 3, Constant(), [Crash(memory=CRASHED)])) as kernel:

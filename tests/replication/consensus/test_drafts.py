@@ -57,8 +57,10 @@ class Drafting(Protocol):
             await process.sleep(rng.choice([1, 3, 30]))
             draft, choice = snapshots.draft, rng.random()
             if draft is not None and rest and choice < 0.6:
-                snapshots.extend_draft(rest[:30])
-                draft.is_complete = not (rest := rest[30:])
+                snapshots.fill_draft(rest)
+                rest = b""
+            elif draft is not None and not (rest or draft.is_complete) and choice < 0.6:
+                draft.is_complete = True
             elif draft is not None and choice > 0.95:
                 snapshots.drop_draft()
             elif draft is None and choice < 0.4:
@@ -72,7 +74,7 @@ class Drafting(Protocol):
             else:
                 slot += rng.randint(1, 3)
                 if choice > 0.9 or not snapshots.add(slot, batches(snapshots.slot + 1, slot)):
-                    snapshots.take(slot, [state_after(slot)])
+                    snapshots.take(slot, state_after(slot))
                 elif draft is None:
                     rest = state_after(snapshots.begin_draft().base)
                 elif snapshots.draft is None:

@@ -1,4 +1,4 @@
-"""V1: a replay that differs from the acknowledged execution is reported, and no other replay is."""
+"""G1: a replay that differs from the acknowledged execution is reported, and no other replay is."""
 
 import sys
 from itertools import count
@@ -13,10 +13,10 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import mutate
 from rayrdma.replication.consensus.entries import Audit, Batch, Command, MemorySet, Open, Outcome
+from rayrdma.replication.consensus.interface import HUGE_SNAPSHOT_BYTES
 from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT
 from rayrdma.replication.executor import auditor, executor, factory, follower, stand_alone
 from rayrdma.replication.executor.auditor import Host
-from rayrdma.replication.executor.commands import MAX_LOGGED_STATE_BYTES
 from rayrdma.replication.lifecycle import replay
 from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.serde.values import dump
@@ -27,7 +27,7 @@ from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Mess
 from tests.mutation import rejecting_missing_names
 
 LIBRARY = SimpleNamespace(function=None)
-LARGE_BYTES = MAX_LOGGED_STATE_BYTES
+LARGE_BYTES = HUGE_SNAPSHOT_BYTES
 
 
 class Ledger:
@@ -105,7 +105,7 @@ CASES = [
 def check(create_sessions):
     for calls, first, later, digests, expected in CASES:
         found = differences(calls, first, later, digests, create_sessions)
-        assert [each.startswith(f"replaying {expected}") for each in found] == [True] * bool(expected), f"V1: {found}"
+        assert [each.startswith(f"replaying {expected}") for each in found] == [True] * bool(expected), f"G1: {found}"
 
 
 def test_exactly_the_replays_that_differ_are_reported():

@@ -26,7 +26,7 @@ TICKS = itertools.count()
 
 class Fork:
     def __init__(self, function, rng):
-        self._intact = b"".join(function())
+        self._intact = function()
         self._result, self._polls_left = self._intact * (rng.random() < 0.9), rng.randrange(8)
 
     def poll(self):
@@ -37,8 +37,9 @@ class Fork:
         self._result, self._polls_left = self._intact, 0  # a failed checkpoint has its own test
         return len(self._result)
 
-    def read(self, start, stop):
-        return self._result[start:stop]
+    def result(self):
+        self.wait()
+        return self._result
 
 
 @pytest.fixture(autouse=True)
@@ -93,7 +94,7 @@ class Clocked:
 
 class EndlessFork(Fork):
     def __init__(self, function):
-        self._intact, self._polls_left = b"".join(function()), math.inf
+        self._intact, self._polls_left = function(), math.inf
 
 
 def test_a_rollback_replays_no_call_from_before_a_checkpoint():

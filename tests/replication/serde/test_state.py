@@ -29,7 +29,7 @@ class State:
 
 def through_snapshot(value):
     machine = ActorMachine(value)
-    machine.restore(b"".join(machine.pieces()))
+    machine.restore(machine.snapshot())
     return machine.value
 
 

@@ -2,11 +2,8 @@
 
 from itertools import count
 
-import pytest
-
 from rayrdma.replication.consensus.entries import Open
 from rayrdma.replication.consensus.interface import ACCEPT_STATE
-from rayrdma.replication.executor import auditor
 from tests.replication.pool_members import LedActor
 
 OUTSIDE = count()
@@ -18,8 +15,7 @@ class Dice:
         return self.drawn
 
 
-@pytest.mark.parametrize("needs_snapshot", [False, True])
-def test_a_former_leader_keeps_neither_its_result_nor_its_state(monkeypatch, needs_snapshot):
+def test_a_former_leader_keeps_neither_its_result_nor_its_state():
     log = LedActor(Dice)
     former = log.sessions
     former.savepoint = lambda *call: None
@@ -28,9 +24,7 @@ def test_a_former_leader_keeps_neither_its_result_nor_its_state(monkeypatch, nee
     assert former.cached_result(draw) is not None
 
     log.sessions = log.follower()
-    if needs_snapshot:
-        monkeypatch.setattr(auditor, "MAX_LOGGED_STATE_BYTES", 1)
     log.ask(ACCEPT_STATE)
     former.apply(len(log.log), log.log[-1])
     assert former.cached_result(draw) is None
-    assert former.awaits_snapshot if needs_snapshot else former.machine.digest() == log.sessions.machine.digest()
+    assert former.machine.digest() == log.sessions.machine.digest()

@@ -109,7 +109,7 @@ class Channel:
         return self._in_flight < self._window and self._in_flight_bytes < MAX_WINDOW_BYTES and not self._is_reading
 
     def _on_response(self, call: DirectCall, on_response: OnResponse, size: int, sent_at: float, response: Any) -> None:
-        is_large = type(response) is bytes and len(response) * self._window > MAX_WINDOW_BYTES
+        is_large = isinstance(response, bytes) and len(response) * self._window > MAX_WINDOW_BYTES
         if (now := monotonic()) > sent_at + TARGET_LATENCY_S or is_large:
             if sent_at > self._shrunk_at:
                 self._window, self._shrunk_at = max(MIN_WINDOW, self._window // 2), now

@@ -114,7 +114,8 @@ class ResultForwarder:
             return
         call, relay, receipt, count = entry
         assert call.outcome is not None
-        packed = call.outcome if isinstance(call.outcome, bytes) else pack_exception(call.outcome)
+        # Ray would take a `Bundle` for plain bytes, and so drop its blobs.
+        packed = bytes(call.outcome) if isinstance(call.outcome, bytes) else pack_exception(call.outcome)
         if count > 1 and not call.has_failed:
             try:
                 item_of(packed, 0, count)

@@ -96,9 +96,9 @@ class HandleQueue:
         if has_object_refs(args, kwargs):
             dependencies = object_refs_in(args, kwargs)
             args, kwargs = with_values(args, kwargs, dict.fromkeys(dependencies))
-        arguments = ref.spec.pack(args, kwargs)
+        arguments = ref.spec.pack(args, kwargs, ref.callers.new_blob)
         if len(arguments) > MIN_PARKED_BYTES and sender.backlog_bytes > MAX_BACKLOG_BYTES:
-            dependencies[None], arguments = ray.put(arguments), b""
+            dependencies[None], arguments = ray.put(bytes(arguments)), b""
         call = DirectCall(ref, method, arguments, ref.spec.skips_log(method))
         call.dependencies = dependencies or None
         # Without the hooks, Ray may lack this private id. It then cancels the relay's task with its parent.
@@ -182,7 +182,7 @@ class HandleQueue:
 
     def _on_response(self, call: DirectCall, response: Any) -> None:
         self._in_channel -= 1
-        if type(response) is bytes and not may_have_raised(response):
+        if isinstance(response, bytes) and not may_have_raised(response):
             self._release(call)
             call.finish(response)
         elif response is None and self._bounced:
@@ -193,15 +193,15 @@ class HandleQueue:
             self._resume()
 
     def _on_unusual_response(self, call: DirectCall, response: Any) -> None:
-        if isinstance(response, self._gone_errors) or (type(response) is bytes and raised_in(response, NotHere)):
+        if isinstance(response, self._gone_errors) or (isinstance(response, bytes) and raised_in(response, NotHere)):
             call.is_sent = isinstance(response, Exception)
-            if type(response) is bytes and not call.is_read and self._channel is not None:
+            if isinstance(response, bytes) and not call.is_read and self._channel is not None:
                 self._channel.report_departure(call, response)
             return self._bounced.append((call, response if isinstance(response, Exception) else NotHere()))
         self._release(call)
         try:
             if not isinstance(response, bytes | BaseException) or (
-                type(response) is bytes and raised_in(response, CallSuspended)
+                isinstance(response, bytes) and raised_in(response, CallSuspended)
             ):
                 result(response)
         except CallSuspended as suspended:
@@ -209,7 +209,7 @@ class HandleQueue:
         except Exception as error:
             response = error
         call.finish(response)
-        if type(response) is bytes and raised_in(response, CallCancelled):
+        if isinstance(response, bytes) and raised_in(response, CallCancelled):
             self._refuse_backlog_if_over_limit(call, response)
 
     def _refuse_backlog_if_over_limit(self, cancelled: DirectCall, response: bytes) -> None:
@@ -242,7 +242,7 @@ class HandleQueue:
             arguments = resolved.pop(None, call.arguments)
             if resolved:
                 args, kwargs = load(arguments)
-                arguments = call.ref.spec.pack(*with_values(args, kwargs, resolved))
+                arguments = call.ref.spec.pack(*with_values(args, kwargs, resolved), call.ref.callers.new_blob)
             call.arguments, call.dependencies = arguments, None
         except (Exception, asyncio.CancelledError) as error:
             self._fail(call, error)

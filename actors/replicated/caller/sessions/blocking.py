@@ -183,13 +183,13 @@ class LogClient:
     def _try_once(self, request: Any, timeout: float | None, replica: InProcessReplica | None) -> bytes | _Attempt:
         """Make a request's first attempt, on ``replica`` if possible. Return the method's result if there is one."""
         response = None if replica is None else replica.try_execute(request)
-        if type(response) is bytes:
+        if isinstance(response, bytes):
             return response
         message, started_at = ClientRequest(next(self._numbers), request), monotonic()
         self._failover.on_progress(started_at)
         if response is None:
             reply = self._attempt(message, math.inf if timeout is None else started_at + timeout)
-            if type(reply) is Response and type(reply.answer) is bytes:
+            if type(reply) is Response and isinstance(reply.answer, bytes):
                 return reply.answer
         elif isinstance(response, AskAgain):
             reply = Redirect(message.number, self._failover.replica)

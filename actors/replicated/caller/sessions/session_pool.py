@@ -23,8 +23,9 @@ from rayrdma.actors.replicated.caller.sessions.async_session import AsyncSession
 from rayrdma.actors.replicated.caller.sessions.blocking import InProcessReplica
 from rayrdma.actors.replicated.caller.sessions.group_client import GroupClient
 from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.node.dialing import Dialer
+from rayrdma.actors.replicated.node.dialing import Dialer, LocalDialer
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.blobs.blob import NewBlob, blob_in_heap
 from rayrdma.replication.client.session import AbandonedCommands
 from rayrdma.replication.consensus.waits import WaitCall
 
@@ -41,12 +42,15 @@ class SessionPool:
         replica: the actor's replica in this process, or None if there is none.
         instance_id: identifies the actor's log, which changes when the actor is restored or leaves its pool of
             actors. All session pools with the same id settle each other's abandoned commands.
+    Attributes:
+        new_blob: puts the large parts of a call's arguments where a leader on this node can map them.
     """
 
     def __init__(
         self, name: str, dialer: Dialer, replica: InProcessReplica | None = None, instance_id: str = ""
     ) -> None:
         self._name, self._dialer = name, dialer
+        self.new_blob: NewBlob = dialer.directory.blobs.put if isinstance(dialer, LocalDialer) else blob_in_heap
         self._abandoned = abandoned_commands(instance_id)
         self.forked()
         self.replica = replica

@@ -55,7 +55,7 @@ class Post:
     def after(self, seconds):
         """The notes once all is delivered, by a replica that has just begun with a snapshot."""
         digest = self.machine.digest()
-        self.machine.restore(b"".join(self.machine.pieces()))
+        self.machine.restore(self.machine.snapshot())
         assert self.machine.digest() == digest
         self.time += seconds
         receipts = self.ask(FallDue())

@@ -27,7 +27,7 @@ class Unloadable(PooledRef):
             reads=reads, is_read_only=reads.get, skips_log=reads.get, pack=pack_checked_arguments, origin="0"
         )
         self.spec.is_property = lambda name: False
-        self.callers = SimpleNamespace(call=self.call)
+        self.callers = SimpleNamespace(call=self.call, new_blob=None)
 
     def call(self, method: str, arguments: bytes, reads: bool, *_: Any) -> bytes:
         return pack_exception(NotHere() if reads else ModuleNotFoundError("No module named 'shop'"))

@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.live, pytest.mark.filterwarnings("ignore:.*use of fork
 def result_of(function, timeout_s=30):
     call = fork_call(function, timeout_s)
     wait_for(lambda: call.poll() is not None, "the child's exit")
-    return call.read(0, call.poll())
+    return call.result()
 
 
 def is_running(pid):
@@ -33,39 +33,39 @@ def is_running(pid):
 
 
 def test_a_child_that_nobody_polls_leaves_no_zombie():
-    call = fork_call(lambda: [b"result"], 30)
+    call = fork_call(lambda: b"result", 30)
     process = Path(f"/proc/{call._running[0]}")
     wait_for(lambda: not process.exists(), "the child to be reaped")
-    assert call.read(0, call.poll()) == b"result"
+    assert call.result() == b"result"
 
 
 def test_the_child_sees_the_state_at_the_fork():
     items = [b"first", bytes(1 << 20)]
-    call = fork_call(lambda: time.sleep(0.1) or items, 30)
+    call = fork_call(lambda: time.sleep(0.1) or b"".join(items), 30)
     items[0] = b"later"
     wait_for(lambda: call.poll() is not None, "the child's exit")
-    assert (call.poll(), call.read(1, 6)) == (5 + (1 << 20), b"irst\0")
+    assert (call.poll(), call.result()[1:6]) == (5 + (1 << 20), b"irst\0")
 
 
 def test_a_child_that_would_read_shared_memory_fails():
     with mmap.mmap(-1, 4096) as shared:
-        assert result_of(lambda: [shared[:8]]) == b""
+        assert result_of(lambda: shared[:8]) == b""
 
 
 def test_a_child_cannot_use_the_files_of_its_parent(tmp_path):
     with open(tmp_path / "file", "wb", buffering=0) as file:
-        assert result_of(lambda: [b"%d" % file.write(b"text")]) == b""
+        assert result_of(lambda: b"%d" % file.write(b"text")) == b""
     assert (tmp_path / "file").read_bytes() == b""
 
 
 def test_the_output_of_a_child_is_discarded(capfd):
-    assert result_of(lambda: [b"%d" % os.write(descriptor, b"text") for descriptor in (1, 2)]) == b"44"
+    assert result_of(lambda: b"".join(b"%d" % os.write(descriptor, b"text") for descriptor in (1, 2))) == b"44"
     assert capfd.readouterr() == ("", "")
 
 
 @pytest.mark.filterwarnings("default")
 def test_a_child_leaves_a_warning_to_its_parent():
-    assert result_of(lambda: warnings.warn("lossy", stacklevel=1) or [b"result"]) == b""
+    assert result_of(lambda: warnings.warn("lossy", stacklevel=1) or b"result") == b""
 
 
 @pytest.mark.parametrize("failure", [lambda: 1 / 0, sys.exit, signal.pause, lambda: (b"part", None)])
@@ -75,7 +75,7 @@ def test_a_failure_gives_no_result(failure):
 
 def test_a_process_does_not_fork_without_free_memory(monkeypatch):
     monkeypatch.setattr(forked_call, "bytes_available", lambda: 1 << 20)
-    assert fork_call(lambda: [b"result"], 30) is None
+    assert fork_call(lambda: b"result", 30) is None
 
 
 def test_dropping_a_call_ends_its_child():
@@ -111,7 +111,7 @@ from rayrdma.actors.replicated.common.forked_call import fork_call
 from rayrdma.replication.serde.digest import digest
 torch.set_num_threads(2)
 weights = torch.zeros(1000, 1000) + 1
-call = fork_call(lambda: [b"%d" % digest(weights)], 10)
-assert call.read(0, call.wait()) == b"%d" % digest(weights)
+call = fork_call(lambda: b"%d" % digest(weights), 10)
+assert call.result() == b"%d" % digest(weights)
 """
     subprocess.run([sys.executable, "-c", program], check=True)

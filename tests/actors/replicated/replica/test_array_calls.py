@@ -3,16 +3,14 @@
 import time
 from collections import deque
 from contextlib import suppress
-from unittest.mock import Mock
 
 import numpy as np
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
+from rayrdma.replication.consensus import leader
 from rayrdma.replication.consensus.leader import Leader
 from rayrdma.replication.consensus.snapshots import Snapshots
-from rayrdma.replication.serde.values import dump_state, load
 from rayrdma.replication.state_machine import actor_machine
 
 MB = 1_000_000
@@ -81,21 +79,15 @@ def test_an_argument_that_reads_the_clock_is_loaded_in_its_call(world, pool):
 def test_the_ring_stays_small_and_a_restarted_replica_has_every_array(world, nodes, size):
     sizes, begin_slot = [], Leader.begin_slot
     world.linker.patch(Leader, "begin_slot", lambda *args: sizes.append(len(args[2])) or begin_slot(*args))
+    world.linker.patch(leader, "MAX_RING_BLOB_BYTES", 16 * MB)
     buffer, count = rayrdma.replicated(Buffer).remote(), 24 * MB // size
     for value in range(count):
         buffer.add(np.full(size, value, np.uint8))
-    assert max(sum(sizes[start : start + 256]) for start in range(len(sizes))) < 19 * MB
+    assert max(sum(sizes[start : start + 256]) for start in range(len(sizes))) < 17 * MB + size
     for _ in range(2):
         world.kernel.kill(world.kernel.processes[buffer.status().leader.pid])
         assert buffer.totals()[0] == [value * size for value in range(count - 4, count)]
         time.sleep(5)
-
-
-def test_a_snapshot_does_not_change_with_an_array_of_the_state():
-    snapshots, state = Snapshots(Mock(memories=range(3)), shape_for(NO_LIMIT), lived=False), Buffer()
-    snapshots.take(1, dump_state(state))
-    state.step()  # before any memory has been written
-    assert not load(b"".join(snapshots._chunks[0].part.pieces)).weights.any()
 
 
 @pytest.mark.slow

@@ -1,22 +1,21 @@
-"""A call with large arguments enters the log in turns. Other callers may overtake it, but its own caller's may not."""
+"""Large arguments are distributed before their call. Other callers may overtake it, but its own caller's may not."""
 
 import asyncio
 import os
-import time
 
 import pytest
 import ray
 
 import rayrdma
 from rayrdma.actors.replicated.caller.remote.ray_hooks import SWITCH
-from rayrdma.replication.consensus import entries, requests
+from rayrdma.replication.blobs.blob import blob_in_heap
+from rayrdma.replication.consensus.carrier import ARGUMENTS, Carrier
 from rayrdma.replication.consensus.interface import StateTooLarge
-from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.serde.calls import pack
 from tests.actors.replicated.directory.test_name_races import wait_for
 from tests.simulated import in_client
 
-TURN_BYTES, LARGE = 100_000, 1_500_000
+LARGE = 1_500_000
 pytestmark = pytest.mark.parametrize("pool", [None, "pool"])
 on_any_nodes = pytest.mark.parametrize("nodes", [pytest.param(n, marks=pytest.mark.world(nodes=n)) for n in (1, 3)])
 
@@ -37,24 +36,26 @@ class Blobs:
 
 
 @pytest.fixture
-def turns(world):
-    """Make each turn small and slow, and return a list with an item for each turn so far."""
-    taken, admit = [], requests.RequestQueue.admit_turn
-    world.linker.patch(requests, "TURN_BYTES", TURN_BYTES)
-    world.linker.patch(entries, "MAX_SLOTS_PER_REQUEST", 1)
-    world.linker.patch(
-        requests.RequestQueue, "admit_turn", lambda queue: time.sleep(0.01) or taken.append(admit(queue))
-    )
-    return taken
+def transfers(world):
+    """Make each distribution slow, and return a list with an item for each that has begun."""
+    begun, distribute = [], Carrier.distribute
+
+    async def distribute_slowly(carrier, memories, region, *args):
+        begun.extend([region] if region == ARGUMENTS else [])
+        await carrier.process.sleep(150)
+        return await distribute(carrier, memories, region, *args)
+
+    world.linker.patch(Carrier, "distribute", distribute_slowly)
+    return begun
 
 
 @pytest.mark.sampled
 @on_any_nodes
-def test_other_callers_do_not_wait_for_a_large_call(world, turns, pool, nodes):
+def test_other_callers_do_not_wait_for_a_large_call(world, transfers, pool, nodes):
     blobs = rayrdma.replicated(pool=pool)(Blobs).remote()
     blobs.add(b"")
     large = in_client(world, blobs.add, bytes(LARGE))
-    wait_for(lambda: turns)
+    wait_for(lambda: transfers)
     blobs.add(b"x")
     assert blobs.sizes() == [0, 1]
     large.result()
@@ -65,7 +66,7 @@ def test_other_callers_do_not_wait_for_a_large_call(world, turns, pool, nodes):
 @on_any_nodes
 @pytest.mark.parametrize("size", [1_000, LARGE])
 @pytest.mark.parametrize("path", ["direct", "ray", "call_async"])
-def test_a_callers_own_calls_keep_their_order(world, turns, pool, nodes, path, size):
+def test_a_callers_own_calls_keep_their_order(world, transfers, pool, nodes, path, size):
     world.kernel.process.environ[SWITCH] = str(int(path == "direct"))
     blobs = rayrdma.replicated(pool=pool)(Blobs).remote()
     calls = [(blobs.sizes,), (blobs.add, bytes(size)), (blobs.add, b"x")] * 3
@@ -81,36 +82,30 @@ def test_a_callers_own_calls_keep_their_order(world, turns, pool, nodes, path, s
     assert results[::3] == [[], [size, 1], [size, 1] * 2]
 
 
-def test_a_large_call_executes_once_if_the_leader_dies_between_its_turns(world, turns, pool):
+def test_a_large_call_executes_once_if_the_leader_dies_while_it_is_distributed(world, transfers, pool):
     blobs = rayrdma.replicated(pool=pool)(Blobs).remote()
     leader, large = blobs.status().leader.pid, in_client(world, blobs.add, bytes(LARGE))
-    wait_for(lambda: len(turns) > 2)
+    wait_for(lambda: transfers)
     os.kill(leader, 9)
     large.result()
     assert blobs.sizes() == [LARGE]
 
 
-def test_a_measurement_between_the_turns_does_not_hide_a_large_call_from_the_limit(world, turns, pool):
+def test_the_blobs_of_a_call_count_towards_the_limit(world, transfers, pool):
     blobs = rayrdma.replicated(pool=pool, state_bytes=2_000_000)(Blobs).remote()
     for _ in range(10):
         blobs.add(bytes(70_000))
-    apply_part = Sessions._apply_part
-
-    def measure_first(sessions, part, *args):
-        if part.index == part.parts - 1:
-            sessions.measure()
-        return apply_part(sessions, part, *args)
-
-    world.linker.patch(Sessions, "_apply_part", measure_first)
     with pytest.raises(StateTooLarge):
         blobs.add(bytes(LARGE))
 
 
-def test_a_retry_of_an_executed_call_does_not_log_its_arguments_again(world, turns, pool):
+def test_a_retry_of_an_executed_call_does_not_log_its_arguments_again(world, transfers, pool):
     blobs, issued = rayrdma.replicated(pool=pool)(Blobs).remote(), []
     with blobs._info.callers.borrow() as client:
-        response = client.command("add" + blobs._info.method_suffix, pack((bytes(LARGE),)), issued=issued)
-        turns.clear()
+        response = client.command(
+            "add" + blobs._info.method_suffix, pack((bytes(LARGE),), {}, blob_in_heap), issued=issued
+        )
+        transfers.clear()
         assert client.ask(issued[0]) == response
-    assert len(turns) == 1
+    assert not transfers
     assert blobs.sizes() == [LARGE]

@@ -40,7 +40,7 @@ class Large:
 def break_forks(world, failure):
     """Make the replicas' forks fail in the named way, or leave them alone for None."""
     fork = protocol.fork_call
-    forks = {None: fork, "no fork": lambda *_: None, "failed child": lambda _, timeout_s: fork(list, timeout_s)}
+    forks = {None: fork, "no fork": lambda *_: None, "failed child": lambda _, timeout_s: fork(bytes, timeout_s)}
     world.linker.patch(protocol, "fork_call", forks[failure])
 
 

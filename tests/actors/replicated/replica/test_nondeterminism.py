@@ -17,7 +17,7 @@ import ray
 
 import rayrdma
 from rayrdma import StateDiverged, UsageError
-from rayrdma.replication.consensus.leader import Leader
+from rayrdma.replication.consensus.leader import MAX_RING_BLOB_BYTES
 from rayrdma.replication.state_machine.methods import by_state_methods
 from rayrdma.testing import SimulatedCluster
 
@@ -237,16 +237,8 @@ def test_a_declared_method_needs_no_follower(cluster, pool, method):
 def test_large_states_do_not_fill_the_ring(cluster):
     notes = create(None, "notes", 1 << 20)
     before, items = notes.status().applied, [notes.add_declared() for _ in range(20)]
-    assert notes.status().applied - before >= 20 * 15
+    assert notes.status().applied - before >= 20 * (1 << 20) * 256 / MAX_RING_BLOB_BYTES
     assert_lasts(cluster, notes, items)
-
-
-@pytest.mark.slow
-def test_a_declared_method_is_refused_on_a_huge_state(cluster):
-    notes = create(None, "notes", HUGE)
-    with pytest.raises(UsageError, match=r"^Notes\.add_declared was not executed, because .* exceeds 16 MB; do the"):
-        notes.add_declared()
-    assert notes.get() == []
 
 
 @pytest.mark.sampled
@@ -282,25 +274,19 @@ def test_a_rare_divergence_of_the_state_alone_is_found_by_an_audit_and_then_name
     assert_lasts(cluster, notes, notes.get())
 
 
-@pytest.fixture
-def slot_sizes(monkeypatch):
-    """The sizes of the batches that leaders propose."""
-    sizes, begin_slot = [], Leader.begin_slot
-    monkeypatch.setattr(Leader, "begin_slot", lambda *args: sizes.append(len(args[-1])) or begin_slot(*args))
-    return sizes
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("padding", [2 << 20, HUGE])
-def test_a_large_state_is_repaired_with_a_warning(cluster, caplog, slot_sizes, padding):
+def test_a_large_state_is_repaired_with_a_warning(cluster, caplog, padding):
     notes = create(None, "notes", padding)
     notes.add(0)
     items = [0, notes.add_process()]
     cluster.advance(5)
     status = notes.status()
-    assert any("Notes.add_process is not deterministic" in each and "exceeds 1 MB" in each for each in caplog.messages)
+    assert any(
+        "Notes.add_process is not deterministic" in each and "only the leader" in each for each in caplog.messages
+    )
     assert status.whole
-    assert (sum(slot_sizes) > 1 << 20) == (padding < HUGE), "only a huge state must not go through the log"
+    items.append(notes.add_process())
     assert_lasts(cluster, notes, items)
 
 
@@ -336,14 +322,13 @@ def test_verify_works_on_a_huge_state(replicas):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("padding", [0, 2 << 20])
-def test_a_state_that_has_just_become_huge_is_repaired_by_a_snapshot(cluster, slot_sizes, padding):
+def test_a_state_that_has_just_become_huge_is_repaired(cluster, padding):
     notes = create(None, "notes", padding)
     for size in *[padding] * 6, HUGE:
         notes.grow(size)
     items = [notes.add_process()]
-    slot_sizes.clear()
     cluster.advance(5)
-    assert (notes.status().whole, sum(slot_sizes) < 1 << 20) == (True, True)
+    assert notes.status().whole
     assert_lasts(cluster, notes, items)
 
 
@@ -378,25 +363,22 @@ def test_a_cached_property_that_is_not_pickled_is_not_compared(cluster, pool):
 
 
 @pytest.mark.sampled
-def test_outgrowing_the_replication_by_state_causes_a_warning(cluster, tmp_path, caplog):
+def test_a_state_that_becomes_slow_to_copy_causes_one_warning(cluster, tmp_path, caplog):
     notes = create()
     notes.write(str(tmp_path / "file"), "a")
     notes.grow(2 << 20)
     for text in "bc":
         notes.write(str(tmp_path / "file"), text)
-    assert sum("Notes.write opens a file; every replica runs it" in message for message in caplog.messages) == 1
+    assert sum("each call of Notes.write pickles 2.1 MB" in message for message in caplog.messages) == 1
 
 
 @pytest.mark.sampled
-def test_a_declared_method_cannot_grow_the_state_beyond_its_limit(cluster):
+def test_a_declared_method_may_leave_a_huge_state(cluster):
     notes = create()
-    with pytest.raises(UsageError, match="exceeds 16 MB"):
-        notes.load(HUGE)
-    notes.grow(HUGE)
-    with pytest.raises(UsageError, match="exceeds 16 MB"):
-        notes.load(0)
-    notes.grow(0)
-    notes.load(1)
+    notes.load(HUGE)
+    cluster.kill_leader(notes)
+    notes.load(HUGE)
+    assert notes.status().copied_bytes["Notes.load"] > HUGE
 
 
 @pytest.mark.sampled
