@@ -21,6 +21,7 @@ from rayrdma.actors.laboratory.call_benchmark import (
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.results.result import versions
 
+from .arrays import arrays
 from .calls import DURABLE_DIRECTORY, GUARANTEES, measure_kill, time_calls
 from .figures import Bench, Figure, against, figure
 from .raft import raft
@@ -30,11 +31,11 @@ from .terminal import show_tables
 from .waits import waits
 
 IDLE_ROW_NAMES = f"of a processor, idle: {REPLICA_COUNT} plain Ray actors", "of a processor, idle: a replicated actor"
-PARTS = 5
+PARTS = 6
 
 
 def compare(progress: Callable[[str, int, int], None]) -> Bench:
-    """Measure calls, start time, idle CPU use, wake-up latency and the effect of ``kill -9``.
+    """Measure calls, start time, idle CPU use, wake-up latency, large arrays and the effect of ``kill -9``.
 
     Args:
         progress: called with the current part's name, the number of finished parts, and the total.
@@ -60,7 +61,9 @@ def compare(progress: Callable[[str, int, int], None]) -> Bench:
         figures += starts()
         progress("waits", 3, PARTS)
         figures += waits()
-        progress("kill -9", 4, PARTS)
+        progress("large arrays", 4, PARTS)
+        figures += arrays()
+        progress("kill -9", 5, PARTS)
         with raft(led_here=False) as syncobj:
             for each in *actors, syncobj, *others:
                 figures += measure_kill(each, runner)

@@ -2,6 +2,7 @@ import msgspec
 import pytest
 
 from rayrdma.benchmarks.arena import DECISION_ROW_NAME, MEMORIES, MEMORY_SETS, ShmFixture
+from rayrdma.benchmarks.arrays import arrays
 from rayrdma.benchmarks.bench import shared_memory, simulator
 from rayrdma.benchmarks.carriers import direct_call
 from rayrdma.benchmarks.explorer import explorer
@@ -78,3 +79,11 @@ def test_every_process_of_the_arena_decides_in_two_delays(tmp_path) -> None:  # 
 def test_a_bench_is_one_json_object() -> None:
     bench = Bench([Figure("x", 1.0, None, "1/s")], {"python": "3"})
     assert msgspec.json.decode(msgspec.json.encode(bench), type=Bench) == bench
+
+
+@pytest.mark.live
+@pytest.mark.slow
+def test_large_arrays_are_measured_beside_a_plain_actor(on_ray: str) -> None:
+    figures = arrays([1], rounds=1)
+    assert [each.name.partition(": ")[2] for each in figures] == ["a write", "a read", "a write by ObjectRef"]
+    assert all(each.ratio > 0 for each in figures)
