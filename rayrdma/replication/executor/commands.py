@@ -36,7 +36,7 @@ class MethodInfo:
         calls: how many calls the leader has counted towards its next routine check.
         checks: how many calls the leader has checked against a savepoint.
         changes_globals: whether the last checked call changed a global, which a trial would change again.
-        has_large_trial: whether a call has had a trial, on any leader, while the state was too large for routine ones.
+        large_trials: how many calls have had a trial, on any leader, while the state was too large for routine ones.
         logged_calls: how many calls the leader has logged for a replay.
         number: the largest integer argument that needs no further check. A larger one might be a size to allocate.
         bytes_per_call: how much the last checked call grew the state, beyond the size of its arguments.
@@ -52,7 +52,7 @@ class MethodInfo:
     calls: int = 0
     checks: int = 0
     changes_globals: bool = False
-    has_large_trial: bool = False
+    large_trials: int = 0
     logged_calls: int = 0
     number: int = 0
     bytes_per_call: int = 0
@@ -119,6 +119,20 @@ def watch_class(cls: type, info: MethodInfo) -> Callable[[], None]:
             info.changes_globals = True
             warn_safely(f"a method of {cls.__name__} changes {name}, which is not replicated; {setting.remedy}")
         check_class_attributes_unchanged(attributes)
+
+    return check
+
+
+def watch_for_trial(cls: type, info: MethodInfo) -> Callable[[bytes], None]:
+    """Return the check of a savepoint that only serves a trial. It refuses nothing, but may rule the trial out."""
+    check_class = watch_class(cls, info)
+
+    def check(result: bytes) -> None:
+        try:
+            check_class()
+        except UsageError as error:
+            info.changes_globals = True
+            warn_safely(str(error))
 
     return check
 

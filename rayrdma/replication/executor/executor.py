@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import cache, partial
 from typing import Any, NamedTuple
 
@@ -59,6 +59,8 @@ from rayrdma.replication.state_machine.outcomes import StateDigester, outcome_of
 
 MAX_SHARED_SLOT_STATE_BYTES = 1 << 12
 """A method that has logged a larger state than this gets a slot to itself, so that a batch never holds many states."""
+REPEATED_TRIAL_BYTES = 8 << 20
+"""How much large state a method's trials cover after its first, which may not have used the set."""
 MIN_COST_AGE_NS, COST_AGE_NS_PER_BYTE = 250_000_000, 4000
 
 
@@ -109,7 +111,7 @@ class Executor(Auditor):
     def savepoint(
         self, info: MethodInfo, actors: Actors, command: Call, by_state: bool, needs_trial: bool
     ) -> Savepoint | None:
-        """Return a savepoint if this call is to be checked. One that is replicated by state or needs a trial is."""
+        """Return a savepoint if this call is to be checked, as one that is replicated by state is, or to be tried."""
 
     @abstractmethod
     def instance_of(self, actor: str) -> Any:
@@ -224,6 +226,7 @@ class Executor(Auditor):
         # Followers share the leader's order of sets, so only a trial shows what a restore would do with them.
         is_due = info.is_user_code and not by_state and not info.calls & (info.calls + 1)  # call 1, 2, 4 and so on
         needs_trial = is_due and self._needs_large_trial(info, addressed)
+        info.large_trials += needs_trial
         savepoint = self.savepoint(info, addressed, command, by_state, needs_trial)
         execution.effect = "is replicated by state" if by_state else ""
         execution.clock_ns = 0
@@ -249,9 +252,9 @@ class Executor(Auditor):
         if savepoint is not None:
             savepoint.check(result)
             info.checks += 1
-            info.has_large_trial |= needs_trial
             if needs_trial and not (effect or info.changes_globals):
-                is_sampled, digest, effect = self._try(addressed, savepoint)
+                with suppress(Exception):  # a huge state may not load, which its next stored snapshot reports
+                    is_sampled, digest, effect = self._try(addressed, savepoint)
             elif info.is_user_code and not effect and is_power_of_two(info.checks):
                 is_sampled, digest, effect = self._sample(info, addressed, savepoint)
         participants = self.take_participants()
@@ -307,10 +310,12 @@ class Executor(Auditor):
         return True, digest, "" if savepoint.reproduces(digest) else TRIAL_DIFFERS
 
     def _needs_large_trial(self, info: MethodInfo, actors: Actors) -> bool:
-        """Return whether a method has yet to be tried on a state that has a set and is too large for routine trials."""
-        if info.has_large_trial or info.is_read or info.method == TRANSACTION:
+        """Return whether a method is to be tried on a state that has a set and is too large for routine trials."""
+        if info.is_read or info.method == TRANSACTION or self.is_below(actors, COSTLY_CHECK_BYTES):
             return False
-        return not self.is_below(actors, COSTLY_CHECK_BYTES) and bool(sets_in(self.instance_of(actors[0])))
+        if info.large_trials and not self.is_below(actors, REPEATED_TRIAL_BYTES // info.large_trials):
+            return False
+        return bool(sets_in(self.instance_of(actors[0])))
 
     def _record_copy(self, info: MethodInfo, size: int) -> None:
         """Record the size of the state that a call has logged, and warn once if that makes its method slow."""

@@ -20,6 +20,7 @@ from rayrdma.replication.executor.commands import (
     not_executed,
     refusal,
     watch_class,
+    watch_for_trial,
 )
 from rayrdma.replication.executor.executor import Savepoint
 from rayrdma.replication.executor.trial import copy_for_trial, reproduces
@@ -145,13 +146,20 @@ class MemberChecks:
         member = pool.loaded.get(actor_id) or pool.load_member(actor_id)
         assert member is not None
         info.count_call()
-        decision = CHECK if needs_trial else _decide(info, member, command)
+        decision = _decide(info, member, command)
         # With calls in ``since``, the state cannot be pickled. Only a call that repairs it passes its check.
         if decision is SKIP and not (by_state or full or record.since):
+            savepoint = self._begin_trial(info, member, command, limit) if needs_trial else None
             member.unsaved_bytes += info.bytes_per_call
-            return None
+            return savepoint
         check_class = watch_class(member.use_modules(), info) if decision is CHECK else None
         return self._begin_check(info, member, command, check_class, full, limit)
+
+    def _begin_trial(self, info: MethodInfo, member: Member, command: Call, limit: int) -> Savepoint:
+        """Return a savepoint that allows a trial, and never rolls its call back."""
+        savepoint = self._begin_check(info, member, command, None, None, limit)
+        self._saved = None
+        return savepoint._replace(check=watch_for_trial(member.use_modules(), info))
 
     def _begin_check(
         self,

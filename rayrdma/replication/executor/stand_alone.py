@@ -45,6 +45,7 @@ from rayrdma.replication.executor.commands import (
     not_executed,
     refusal,
     watch_class,
+    watch_for_trial,
 )
 from rayrdma.replication.executor.deferred_digest import digest_with_cost
 from rayrdma.replication.executor.executor import Executor, Savepoint, estimate_lifetime_ns
@@ -310,20 +311,25 @@ class StandAloneExecutor(Executor):
         if method == OUTBOX_PREFIX:
             return None
         info.count_call()
-        decision = CHECK if needs_trial else self._decide(info, command)
+        decision = self._decide(info, command)
         if decision is MEASURE:
             with suppress(UsageError):  # if the state cannot be pickled, the savepoint reports that
                 self.measure()
             decision = self._decide(info, command)
-        if decision is SKIP and not by_state:
+        is_checked = decision is not SKIP or by_state
+        if not (is_checked or needs_trial):
             return None
         cls = type(self.machine.value)
         try:
             before = (self._saved or self._save())._replace(image=self._savepoint_image())
         except UsageError as error:
+            if not is_checked:
+                return None
             info.calls = 0
             raise refusal(not_executed(cls, method, error)) from None
         self.machine.forget_calls()
+        if not is_checked:
+            return Savepoint(watch_for_trial(cls, info), partial(self._reproduces, command, before))
         check_class = watch_class(cls, info) if decision is CHECK else None
         check = partial(self._check, info, command, before, check_class, by_state)
         return Savepoint(check, partial(self._reproduces, command, before))

@@ -67,6 +67,12 @@ class Frontier:
     def size(self):
         return len(self.todo)
 
+    def take_if(self, wanted):
+        return wanted and self.todo.pop()
+
+    def keep(self, create):
+        self.kept = create()
+
     def write(self, path, words):
         with open(path, "a") as file:
             file.write(f"{words}\n")
@@ -74,6 +80,11 @@ class Frontier:
     @rayrdma.by_state
     def declared(self, path, words):
         self.write(path, words)
+
+
+class Unloadable:
+    def __reduce__(self):
+        return int, ("not a number",)
 
 
 def sample(value, size=MB // 2):
@@ -215,7 +226,7 @@ def test_a_large_set_hands_out_each_element_once(world, pool):
 
 
 def test_a_new_leader_does_not_repeat_the_trial_of_a_large_state(world):
-    frontier, trials, try_call = rayrdma.replicated(Frontier).remote(2 * MB), [], Executor._try
+    frontier, trials, try_call = rayrdma.replicated(Frontier).remote(9 * MB), [], Executor._try
     frontier.add(10)
     time.sleep(3)
     world.linker.patch(Executor, "_try", lambda *args: trials.append(1) or try_call(*args))
@@ -248,3 +259,21 @@ def test_a_backup_contains_its_blobs(world):
     backup = backups._stand_alone_backup(world.disk.path, "it", None)
     copy = backups._read_backup(bytes(encode_record(backup)))
     assert blobs_of(copy.snapshot.batches)[id_of(sample(4))].content == sample(4).data
+
+
+@pytest.mark.parametrize("pool", [None, "pool"])
+def test_a_call_that_leaves_the_set_alone_is_not_the_last_one_to_be_tried(world, pool):
+    frontier = rayrdma.replicated(pool=pool)(Frontier).remote(2 * MB)
+    frontier.add(100)
+    for wanted in False, True:
+        frontier.take_if(wanted)
+    assert [*frontier.status().nondeterministic] == ["Frontier.take_if"]
+
+
+@pytest.mark.parametrize("create", [Unloadable, lambda: (each for each in "ab")], ids=["unloadable", "generator"])
+def test_the_trial_of_a_large_state_refuses_nothing(world, create):
+    frontier = rayrdma.replicated(Frontier).remote(17 * MB)
+    frontier.add(10)
+    frontier.keep(create)
+    assert frontier.size.options(timeout=1)() == 10
+    frontier.keep(int)
