@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Container, Iterable, Sequence
+from random import Random
 
 from rayrdma.replication.blobs.blob import Blob, id_of
 from rayrdma.replication.blobs.bundle import blob_ids_in, blobs_of, is_bundle, lacks_blobs, with_blobs
@@ -32,6 +33,9 @@ RETAINED_SNAPSHOTS = 2
 """The snapshots that an epoch retains besides its first: the newest, and a fallback in case that is damaged."""
 BLOBS_PER_READ = 32
 """How many blobs are read in one operation, which a bucket does concurrently."""
+
+VERIFIED_PER_SNAPSHOT = 8
+"""How many of the blobs that a snapshot reuses it reads back. Otherwise a damaged one would never be replaced."""
 
 
 def horizon_of(names: Sequence[str]) -> int:
@@ -51,6 +55,8 @@ def write_blobs(epoch: int, slot: int, values: Iterable[bytes], is_snapshot: boo
         ids = " ".join(blobs).encode()
         yield Put(f"{epoch:08}/{slot:020}-{id_of(ids)}.names", ids)
         reusable = yield from _reusable_ids((yield List(epoch)), blobs)
+    if is_snapshot:
+        reusable -= yield from _damaged_in_sample(epoch, slot, reusable)
     if reusable:
         yield Sync(epoch)  # their writers may not have synced the directory yet (K7)
     new = [blob for blob in blobs.values() if blob.id not in reusable]
@@ -61,6 +67,11 @@ def write_blobs(epoch: int, slot: int, values: Iterable[bytes], is_snapshot: boo
 
 def _files_with(names: Iterable[str], ids: Container[str]) -> list[re.Match[str]]:
     return [match for match in map(BLOB_FILE.fullmatch, names) if match and match[2] in ids]
+
+
+def _damaged_in_sample(epoch: int, slot: int, ids: set[str]) -> Steps[set[str]]:
+    sample = Random(slot).sample(sorted(ids), min(len(ids), VERIFIED_PER_SNAPSHOT))
+    return (yield from BlobReader(epoch).read({*sample}))
 
 
 def _reusable_ids(names: Sequence[str], wanted: Container[str]) -> Steps[set[str]]:
@@ -109,7 +120,12 @@ class BlobReader:
 
     def attach(self, values: Sequence[bytes]) -> Steps[list[bytes | None]]:
         """Return stored snapshots or batches together with their blobs, or None for one whose blobs are not intact."""
-        wanted = {each for value in filter(lacks_blobs, values) for each in blob_ids_in(value)} - self._blobs.keys()
+        yield from self.read({each for value in filter(lacks_blobs, values) for each in blob_ids_in(value)})
+        return [with_blobs(value, self._blobs.get) for value in values]
+
+    def read(self, ids: set[str]) -> Steps[set[str]]:
+        """Read some blobs, and return the ids of those that are missing or damaged."""
+        wanted = ids - self._blobs.keys()
         names = (yield List(self._epoch)) if wanted else ()
         files = _files_with(sorted(names), wanted)
         for start in range(0, len(files), BLOBS_PER_READ):
@@ -120,4 +136,4 @@ class BlobReader:
         if unread := min(wanted - self._blobs.keys(), default=""):
             damaged = (f"the blob {match[0]} is damaged" for match in files if match[2] == unread)
             self.problem = next(damaged, f"the blob {unread} of epoch {self._epoch} is missing")
-        return [with_blobs(value, self._blobs.get) for value in values]
+        return wanted - self._blobs.keys()

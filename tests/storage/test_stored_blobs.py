@@ -71,7 +71,7 @@ def in_steps(storage, steps):
 
 def overtake_a_writer(module):
     """Stop a writer after each of its operations, while the blob that it reuses passes the horizon."""
-    for writer_steps, collector_steps in product(range(7), range(12)):
+    for writer_steps, collector_steps in product(range(9), range(12)):
         storage = Storage()
         for slot, state in enumerate([b"empty", naming(1)]):
             run_storage_steps(storage, module.write_snapshot(1, slot, state))
@@ -135,3 +135,11 @@ def test_a_lost_blob_is_named(slot, fate):
         storage.files[name] = [b"other"]
     with pytest.raises(JournalIncomplete, match=f"the blob .*{name[-37:-5]}.* is {fate}"):
         run_storage_steps(storage, REAL.read_epoch(1))
+
+
+def test_later_snapshots_replace_a_damaged_blob():
+    storage, _ = sliding_window()
+    storage.files[max(files_by_slot(BLOB_FILE, storage.files))] = [b"other"]
+    for slot in range(53, 57):
+        run_storage_steps(storage, REAL.write_snapshot(1, slot, naming(*range(43, 53))))
+    assert run_storage_steps(storage, REAL.read_epoch(1)).slot == 56
