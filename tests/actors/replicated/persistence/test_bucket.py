@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+import numpy as np
 import pytest
 from ray.exceptions import GetTimeoutError
 
@@ -97,3 +98,24 @@ def test_a_pool_is_found_in_a_bucket_by_the_name_of_one_of_its_objects(on_ray: s
     assert shop.sell(2) == 3
     shop.stop()
     wait_for(lambda: not running_actor_names(), "the pool to end, which takes its storage")
+
+
+@pytest.mark.slow
+def test_large_arrays_are_stored_in_a_bucket_once_and_restored(on_ray: str, server: Server, tmp_path: Path) -> None:
+    class Samples:
+        def __init__(self):
+            self.arrays = []
+
+        def add(self, *arrays):
+            self.arrays.extend(arrays)
+            return [int(array.sum()) for array in self.arrays]
+
+    stored = rayrdma.replicated(storage_path=server.uri, flush_seconds=0)(Samples).options(name="samples")
+    samples = stored.remote()
+    for number in 1, 2, 3, 2:
+        samples.add(np.full(100_000, number))
+    assert len([*tmp_path.rglob("*.blob")]) == 3
+    lose("samples", samples.status().leader.pid)
+    samples = stored.remote()
+    assert samples.add() == [100_000, 200_000, 300_000, 200_000]
+    samples.stop()
