@@ -137,15 +137,15 @@ def test_a_snapshot_that_is_much_work_is_taken_in_the_background(cls, method, sh
     assert not sessions.is_slow_to_copy()
     machine.call("fill", pack((shape,)), Moment(1, 1, key=b"key"))
     machine.call(method, NO_ARGUMENTS, Moment(2, 2, key=b"key"))
-    assert sessions.measure().size < MIN_BACKGROUND_BYTES
+    assert len(sessions.measure()) < MIN_BACKGROUND_BYTES
     assert sessions.prefers_background_copy(2 * MIN_BACKGROUND_BYTES) == is_slow
-    assert (sessions.in_background(sessions.pieces) is not None) == is_slow
+    assert (sessions.in_background(sessions.snapshot) is not None) == is_slow
 
 
 def test_a_replica_that_takes_no_snapshots_still_measures_its_state_in_the_background():
     (actor := filled("tuples")).start("wait")
     sessions = create_sessions(actor.machine, 9, MemorySet(0, (0,)), 1 << 20, 1 << 20, Host(fork=Forks()))
-    assert sessions.in_background(sessions.pieces) is not None
+    assert sessions.in_background(sessions.snapshot) is not None
 
 
 @pytest.mark.parametrize(("shape", "forks"), [("instances", 1), ("tuples", 0)])
