@@ -92,7 +92,7 @@ def test_the_command_says_that_too_many_were_lost(private: tuple[str, Path], tmp
     mark, _ = private
     run = start(*ENDLESS, "--json", "--out", str(tmp_path))
     await_first_phase(run, tmp_path)
-    os.kill(shard_pids(mark)[0], signal.SIGKILL)
+    os.kill(wait_for(lambda: shard_pids(mark), "a shard")[0], signal.SIGKILL)
     output, errors = run.communicate()
     assert (run.returncode, errors) == (2, "")
     result = json.loads(output)
@@ -107,7 +107,7 @@ def test_ctrl_c_is_one_line_and_leaves_nothing(private: tuple[str, Path], tmp_pa
     mark, _ = private
     run = start(*ENDLESS, "--json", "--out", str(tmp_path))
     await_first_phase(run, tmp_path)
-    assert len(shard_pids(mark)) == 2
+    wait_for(lambda: len(shard_pids(mark)) == 2, "both shards")
     os.killpg(run.pid, signal.SIGINT)
     output, errors = run.communicate()
     assert (run.returncode, output, errors) == (130, "", "rayrdma: interrupted\n")
