@@ -119,20 +119,26 @@ def _read_epoch_at(epoch: int, time: float, time_of: Callable[[bytes], float]) -
     if not (snapshots := files_by_slot(SNAPSHOT_FILE, names)):
         raise FileVanished
     named, _, streams = yield from _read_streams(files_by_slot(STREAM_FILE, names))
-    blobs = BlobReader(epoch)
-    attached = yield from blobs.attach([*named.values()])
-    batches = {slot: batch for slot, batch in zip(named, attached, strict=True) if batch is not None}
-    if later := [slot for slot, batch in batches.items() if time_of(batch) > time]:
+    times = {}
+    for slot, batch in named.items():
+        # Each batch has a reader of its own, because the blobs of the whole history may not fit in memory.
+        (attached,) = yield from BlobReader(epoch).attach([batch])
+        if attached is not None:
+            times[slot] = time_of(attached)
+    if later := [slot for slot in times if times[slot] > time]:
         last = min(later) - 1
         # `last` is the right slot only if its own time is known not to be later, so its batch must still exist.
-        is_certain = last in batches or last == min(snapshots.values())
+        is_certain = last in times or last == min(snapshots.values())
     else:
         last, is_certain = max((*named, *snapshots.values())), True
     earlier = {name: slot for name, slot in snapshots.items() if slot <= last}
+    blobs = BlobReader(epoch)
     slot, state = yield from _read_snapshot(epoch, earlier, blobs)
-    if not is_certain or not {*range(slot + 1, last + 1)} <= {*batches}:
+    needed = yield from blobs.attach([named[each] for each in range(slot + 1, last + 1) if each in named])
+    batches = tuple(each for each in needed if each is not None)
+    if not is_certain or len(batches) < last - slot:
         raise JournalIncomplete(blobs.problem or "the state at that time is no longer stored")
-    return StoredState(epoch, slot, state, tuple(batches[each] for each in range(slot + 1, last + 1)), streams)
+    return StoredState(epoch, slot, state, batches, streams)
 
 
 def read_heartbeat(epoch: int) -> Steps[SignOfLife | None]:
