@@ -47,7 +47,7 @@ PATHS = {
     "a replica takes over another's snapshot": RecoveryPath("snapshots.Snapshots.take_over"),
     "the log moves to other memories": RecoveryPath("log.Replica._leave_memories"),
     # Blobs
-    "arguments are distributed before their command": RecoveryPath("leader.Leader.distribute_arguments"),
+    "arguments are distributed before their command": RecoveryPath("large_commands.distribute_arguments"),
     "a replica fetches a blob that its node lacks": RecoveryPath("blob_carrier.BlobCarrier._download"),
     "a node cannot pin a blob": RecoveryPath("carrier.Carrier.pin"),
     "the storage is searched for unnamed blobs": RecoveryPath("stored_blobs.delete_unnamed_blobs"),

@@ -16,33 +16,28 @@ from enum import Enum, auto
 from functools import partial
 from typing import Any
 
-from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.operations import OPERATION_DELAYS
 from rayrdma.model.outcomes import ACK, NAK, Outcome
 from rayrdma.model.permissions import exclusive_writer
 from rayrdma.model.quorums import majority
 from rayrdma.model.tasks import Completion, Event, Signal
-from rayrdma.replication.blobs.blob import blob_in_heap
-from rayrdma.replication.blobs.bundle import Bundle, by_name, is_bundle, lacks_blobs, moved_into
-from rayrdma.replication.consensus.carrier import ARGUMENTS
+from rayrdma.replication.blobs.bundle import Bundle, by_name, is_bundle, lacks_blobs
 from rayrdma.replication.consensus.entries import (
     LOG,
     NOTES,
     NOTES_PER_PROCESS,
     PUBLISHED_COMMIT_OFFSET,
     Batch,
-    Command,
     Entry,
     Request,
     read_batch,
 )
-from rayrdma.replication.consensus.interface import REFUSE
+from rayrdma.replication.consensus.large_commands import distribute_arguments, release_entries
 from rayrdma.replication.consensus.reads import PendingReads
 from rayrdma.replication.consensus.requests import RequestQueue, ResultCallback
-from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, replaced
+from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused
 from rayrdma.replication.consensus.state import ReplicaState
 from rayrdma.replication.consensus.succession import wait_for_other_snapshot
-from rayrdma.replication.serde.calls import pack, pack_exception
 
 FIRST_TERM_NUMBER = 1
 """The number of process 0's first term, which is the only term that starts without a takeover."""
@@ -424,6 +419,9 @@ class Leader:
             executed = self.state.uncommitted
             if not (self.requests.waiting or self._empty_slots_due or executed):
                 return self._became_idle.happens()
+            if self.last >= self._space_check_slot:
+                # A snapshot covers the slots before the ring, and no later leader adopts them (V4).
+                release_entries(self.state, self.memories.memories, self.commit - self.ring + 1)
             if self.last >= self._space_check_slot and not self.has_free_slot():
                 return self.state.clock.begin_wait()
             if not self.may_execute():
@@ -441,22 +439,9 @@ class Leader:
         while True:
             while not self.requests.backlog:
                 await self._has_backlog.next()
-            self.requests.admit(await self.distribute_arguments(self.requests.backlog[0]))
+            command = self.requests.backlog[0]
+            self.requests.admit(await distribute_arguments(self.state, self.memories.memories, self.last + 1, command))
             self.propose()
-
-    async def distribute_arguments(self, command: Command) -> Command:
-        """Return a command whose blobs are on a majority, or else the refusal to log in its place."""
-        if not is_bundle(command.arguments):
-            return command
-        arguments = moved_into(command.arguments, self.state.sessions.new_blob or blob_in_heap)
-        problem = await self.carrier.distribute(self.memories.memories, ARGUMENTS, self.last + 1, arguments)
-        if not problem:
-            return replaced(command, command.method, arguments)
-        for memory in self.memories.memories:  # the blobs that did fit must not keep their nodes full
-            self.carrier.release(memory, ARGUMENTS, self.last + 2)
-        # Only the log knows whether an earlier attempt has been executed, so the refusal goes through it.
-        error = EnvironmentProblem(f"the call with {len(arguments)} bytes of arguments was not executed: {problem}")
-        return replaced(command, REFUSE, pack((pack_exception(error),)))
 
     def may_execute(self) -> bool:
         """Return False if this process has evidently been deposed, so that it executes nothing that it must undo.
@@ -526,9 +511,6 @@ class Leader:
 
     def has_free_slot(self) -> bool:
         """Return whether the next slot may be written: a snapshot must cover the slot that it overwrites (L7)."""
-        for memory in self.memories.memories:  # a snapshot covers these slots, and no later leader adopts them (V4)
-            for region in LOG, ARGUMENTS:
-                self.carrier.release(memory, region, self.commit - self.ring + 1)
         # These memories hold no slot up to `base`, so those slots need no snapshot.
         covered = max(self.base, self.state.snapshots.covered(self.memories.memories))
         self._space_check_slot = covered + self.ring - self.ring // 4

@@ -1,0 +1,42 @@
+"""Places the blobs of a leader's commands on the nodes of its memories, and releases them (rules V2 and V4)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.blobs.blob import blob_in_heap
+from rayrdma.replication.blobs.bundle import is_bundle, moved_into
+from rayrdma.replication.consensus.carrier import ARGUMENTS
+from rayrdma.replication.consensus.entries import LOG, Command
+from rayrdma.replication.consensus.interface import REFUSE
+from rayrdma.replication.consensus.sessions import replaced
+from rayrdma.replication.consensus.state import ReplicaState
+from rayrdma.replication.serde.calls import pack, pack_exception
+
+
+async def distribute_arguments(state: ReplicaState, memories: Sequence[int], slot: int, command: Command) -> Command:
+    """Return a command whose blobs are on a majority, or else the refusal to log in its place.
+
+    Args:
+        slot: the earliest slot that the command can get.
+    """
+    if not is_bundle(command.arguments):
+        return command
+    carrier = state.snapshots.carrier
+    arguments = moved_into(command.arguments, state.sessions.new_blob or blob_in_heap)
+    problem = await carrier.distribute(memories, ARGUMENTS, slot, arguments)
+    if not problem:
+        return replaced(command, command.method, arguments)
+    for memory in memories:  # the blobs that did fit must not keep their nodes full
+        carrier.release(memory, ARGUMENTS, slot + 1)
+    # Only the log knows whether an earlier attempt has been executed, so the refusal goes through it.
+    error = EnvironmentProblem(f"the call with {len(arguments)} bytes of arguments was not executed: {problem}")
+    return replaced(command, REFUSE, pack((pack_exception(error),)))
+
+
+def release_entries(state: ReplicaState, memories: Sequence[int], below: int) -> None:
+    """Release the blobs of the entries and arguments before a slot."""
+    for memory in memories:
+        for region in LOG, ARGUMENTS:
+            state.snapshots.carrier.release(memory, region, below)
