@@ -12,8 +12,6 @@ import ray
 import rayrdma
 from rayrdma.actors.replicated.persistence import backups
 from rayrdma.replication.blobs.blob import id_of
-from rayrdma.replication.blobs.bundle import blobs_of
-from rayrdma.replication.blobs.records import encode_record
 from rayrdma.replication.consensus import leader
 from rayrdma.replication.executor.executor import Executor
 from rayrdma.testing.replicas import Replicas
@@ -254,11 +252,14 @@ def test_a_pooled_handle_is_found_in_large_arguments(world):
     assert second.all() == [40_000]
 
 
-def test_a_backup_contains_its_blobs(world):
-    stored(world, Buffer).add(sample(4))
-    backup = backups._stand_alone_backup(world.disk.path, "it", None)
-    copy = backups._read_backup(bytes(encode_record(backup)))
-    assert blobs_of(copy.snapshot.batches)[id_of(sample(4))].content == sample(4).data
+def test_a_backup_is_restored_after_the_original_blobs_are_gone(world, tmp_path):
+    buffer = stored(world, Buffer)
+    buffer.add(sample(4))
+    backups.back_up(world.disk.path, "it", tmp_path / "backup")
+    buffer.stop()
+    backups.restore(world.disk.path, "copy", tmp_path / "backup")
+    (restored,) = rayrdma.get_actor("copy", storage_path=world.disk.path).all()
+    assert np.array_equal(restored, sample(4))
 
 
 @pytest.mark.parametrize("pool", [None, "pool"])
