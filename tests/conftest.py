@@ -62,3 +62,9 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
 
         runs, *_ = simulator(seconds=1)
         terminalreporter.write_line(f"the simulator makes {runs.p50:,.0f} runs a second on this machine")
+
+
+@pytest.fixture
+def without_frames(monkeypatch):
+    """Behave as on a Python whose frames cannot be copied, so that only ordinary bases are taken (rule F5)."""
+    monkeypatch.setattr("rayrdma.replication.frames.layout.is_supported", lambda: False)

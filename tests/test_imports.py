@@ -17,8 +17,8 @@ import rayrdma
 
 ROOT = Path(__file__).parents[1]
 REPLICATION = (
-    *("blobs", "event_loop", "serde", "consensus", "state_machine", "coroutines", "pools", "client", "executor"),
-    *("lifecycle", "harness"),
+    *("blobs", "event_loop", "serde", "frames", "consensus", "state_machine", "coroutines", "pools", "client"),
+    *("executor", "lifecycle", "harness"),
 )
 FRAMEWORK = (
     *("common", "determinism", "node", "code", "spec", "persistence", "caller/sessions", "caller/refs"),

@@ -113,6 +113,10 @@ class CallOrigin:
         self.record, self.is_queued = record, False
         self._value, self._semaphores, self._loaded = value, semaphores, loaded
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle the origin for a base that is taken from the frames. Stored pickles name this class."""
+        return CallOrigin, (self.record, self._value, self._semaphores), {"is_queued": self.is_queued}
+
     def start(self) -> Coroutine[Any, Any, Any]:
         """Call the method, and return its coroutine."""
         cls: type = type(self._value)

@@ -18,6 +18,7 @@ from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.event_loop.origins import Origin, TheActor
 from rayrdma.replication.event_loop.tasks import Task
+from rayrdma.replication.frames.loading import link
 from rayrdma.replication.serde.awaitables import AWAITABLE_TYPES, WithTasks
 from rayrdma.replication.serde.digest import decompose_part, digest
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
@@ -47,6 +48,7 @@ class LoopRecord(Record, frozen=True):
         children: the numbers of the tasks that each task has created in its latest step.
         timers: the deadlines and numbers of each task's timers.
         undoes_changes: whether running the roots again changes attributes of the instance, which are then reset.
+        has_frames: whether the state's pickle holds the coroutines themselves, so that nothing runs again.
     """
 
     table: CallTable
@@ -55,6 +57,7 @@ class LoopRecord(Record, frozen=True):
     children: dict[int, list[int]] = msgspec.field(default_factory=dict)
     timers: dict[int, list[tuple[float, int]]] = msgspec.field(default_factory=dict)
     undoes_changes: bool = False
+    has_frames: bool = False
 
 
 class Image(Record, frozen=True):
@@ -102,6 +105,17 @@ def with_origins(actor: Any, roots: Collection[Task]) -> Callable[[Any], WithTas
     """Return a function that adds the origins of an actor's background tasks to its state, for pickling."""
     origins = [(task, task.origin.substituted(actor, TheActor)) for task in roots if isinstance(task.origin, Origin)]
     return lambda state: WithTasks(state, origins)
+
+
+def resume_frames(scheduler: Scheduler, record: LoopRecord) -> None:
+    """Make the coroutines that were loaded with a state wait as they did."""
+    loop = scheduler.loop
+    loop.next_number = record.next_number
+    with loop.running(scheduler):
+        link(loop)
+    for task in loop.tasks.values():
+        if isinstance(task.origin, CallOrigin):
+            scheduler.calls[task.origin.record.ticket] = task
 
 
 def run_again(machine: ActorMachine, scheduler: Scheduler, record: LoopRecord) -> None:

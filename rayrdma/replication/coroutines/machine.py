@@ -4,14 +4,15 @@ Rules:
     W1  Coroutines run on a deterministic event loop inside the state machine. A command starts one, and runs the loop
         until it is idle. Every replica therefore holds the same suspended calls, and a failover needs nothing special.
     W2  A command cancels a call whose caller has cancelled it, has timed out or has died.
-    W3  A coroutine cannot be pickled. A *base* is the state without its waiters, and the list of the calls and tasks,
+    W3  An ordinary *base* is the state without its waiters, and the list of the calls and tasks,
         which a restore runs again from their first lines. A base is valid only if a copy that was restored from it
         equals the live actor. A snapshot is the last valid base, and the *tail* of commands since then.
         The routine bases of a large state, or of one with many objects, are taken and checked in the background.
-    W4  The tail is limited. At the limit the leader holds new calls back, so that running ones can finish. It then
-        cancels the calls, and restarts the background tasks, that still *block* a new base. See `planner`.
+    W4  The tail is limited. At the limit, the base is taken from the coroutines' frames (see `replication.frames`). If
+        that fails too, the leader holds new calls back, so that running ones can finish. It then cancels the calls,
+        and restarts the background tasks, that still *block* a new base. See `planner`.
     W5  Awaiting anything outside the actor is refused.
-    W6  Replication by state, and an upgrade, need a base without a tail.
+    W6  Replication by state needs a base without a tail, and an upgrade an ordinary one.
 """
 
 from __future__ import annotations
@@ -37,9 +38,11 @@ from rayrdma.replication.coroutines.comparison import fingerprint, is_quick_to_c
 from rayrdma.replication.coroutines.image import (
     Image,
     LoopRecord,
+    Root,
     attribute_digests,
     read_image,
     record_loop,
+    resume_frames,
     run_again,
     undo_changes,
     with_origins,
@@ -58,6 +61,8 @@ from rayrdma.replication.coroutines.validation import can_restart, validate
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.event_loop.origins import Origin
 from rayrdma.replication.event_loop.tasks import Task
+from rayrdma.replication.frames import layout
+from rayrdma.replication.frames.capture import find_obstacles, frame_pieces
 from rayrdma.replication.serde.awaitables import WithTasks, loading_into
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.instance import load_state, pack_state
@@ -81,6 +86,7 @@ from rayrdma.replication.state_machine.upgrade import convert_state
 MAX_TASKS_FOR_EAGER_BASE = 256
 """Up to this many tasks, every snapshot tries a new base. With more, only the tail's own schedule does."""
 MAX_FORCED_EVICTIONS = 16
+REMEDY = "wait on an event or a queue in self, and keep progress in self instead of in local variables"
 _DISCARDED_MOMENT = Moment(1, 0, key=b"discarded")
 
 
@@ -90,6 +96,7 @@ class CoroutineMachine(ActorMachine):
     Attributes:
         scheduler: the host of the event loop; None if the actor has never needed one.
         tail: the commands since the last valid base.
+        obstacles: why the frames of each of the latest `blockers` cannot be copied, with the remedy, if that is known.
     """
 
     scheduler: Scheduler | None = None
@@ -109,13 +116,17 @@ class CoroutineMachine(ActorMachine):
         self.close()
         super()._set_state(value, version)
         self.tail, self._base, self._blockers = Tail(), None, None
+        self.obstacles: dict[Task, str] = {}
         self.scheduler = self._run_on_loop = None
         cls: type = type(value)
         if offers_async_methods(cls) or (record is not None and (record.table.last_ticket or record.roots)):
             loop, record = loop or new_loop(self), record or LoopRecord(CallTable())
             self.scheduler, self._run_on_loop = Scheduler(self, loop, record.table.copy()), self._execute_on_loop
             self._close_loop = weakref.finalize(self, _discard, loop)
-            run_again(self, self.scheduler, record)
+            if record.has_frames:
+                resume_frames(self.scheduler, record)
+            else:
+                run_again(self, self.scheduler, record)
         return None
 
     def close(self) -> None:
@@ -213,12 +224,12 @@ class CoroutineMachine(ActorMachine):
             UsageError: the state cannot be pickled.
         """
         if self._blockers is None:
-            self._blockers = self._rebase()
+            self._blockers = self._rebase(may_use_frames=True)
         return self._blockers
 
     def _try_rebase(self) -> None:
         try:
-            is_blocked = bool(self.blockers())
+            is_blocked = bool(self._blockers or self._rebase(self.tail.is_at_limit))
         except UsageError:  # the next snapshot reports it
             is_blocked = True
         if is_blocked:
@@ -244,9 +255,9 @@ class CoroutineMachine(ActorMachine):
 
     def _packed_base(self) -> tuple[bytes, bytes]:
         """Return a new base without its state, and that state. If none is valid, return the suspects and no state."""
-        if isinstance(found := self._find_base(), Image):
+        if isinstance(found := self._find_base(self.tail.is_at_limit), Image):
             return encode_record(replace(found, state=b"")), found.state
-        return ENCODE(_called_methods(found)), b""
+        return ENCODE(_called_methods(found) if self.tail.is_at_limit else []), b""
 
     def _collect_base(self, pending: BackgroundCopy) -> None:
         """Adopt the pending base if it has arrived and is valid. If it has failed or is overdue, try a base here."""
@@ -272,19 +283,41 @@ class CoroutineMachine(ActorMachine):
         """Return whether the suspect calls have ended at the tail's limit, where the leader holds new calls back."""
         return bool(self.tail.suspects) and self.tail.is_full and not self.has_suspect_calls()
 
-    def _rebase(self) -> list[Task]:
+    def _rebase(self, may_use_frames: bool) -> list[Task]:
         if self.scheduler is None or not self.tail.commands:
             return []
         self.tail.suspects = []
-        if isinstance(found := self._find_base(), Image):
+        if isinstance(found := self._find_base(may_use_frames), Image):
             self._adopt(found)
             return []
-        if self._has_costly_base():
+        if self._has_costly_base() and may_use_frames:
             self.tail.suspects = _called_methods(found)
         return found
 
-    def _find_base(self) -> Image | list[Task]:
+    def _find_base(self, may_use_frames: bool) -> Image | list[Task]:
         """Return a valid base of the current state, or else the roots that prevent one."""
+        assert self.scheduler is not None
+        found = self._find_ordinary_base()
+        if isinstance(found, Image) or not (may_use_frames and layout.is_supported()):
+            return found
+        with suppress(Exception):  # the search below finds the cause
+            return self._capture_frames(self.scheduler)
+        reasons = find_obstacles(self.value, self.scheduler.loop)
+        families = self.scheduler.roots().values()
+        self.obstacles = {each[0]: reasons[task.number] for each in families for task in each if task.number in reasons}
+        # Without the roots that fail in both ways, one of the two kinds of base may be possible.
+        return [root for root in found if root in self.obstacles] or [*self.obstacles] or found
+
+    def _capture_frames(self, scheduler: Scheduler) -> Image:
+        loop = scheduler.loop
+        state = join_pickle(frame_pieces(self.value, loop), self.execution.new_blob)
+        with loading_into(ReplicatedLoop()):
+            load_snapshot(state)  # a base that does not load would stop every follower and every restore
+        roots = [Root(number, family[0].label) for number, family in scheduler.roots().items()]
+        record = LoopRecord(scheduler.table.copy(), loop.next_number, roots, has_frames=True)
+        return Image(record, state, self.outbox.snapshot())
+
+    def _find_ordinary_base(self) -> Image | list[Task]:
         scheduler = self.scheduler
         assert scheduler is not None
         if scheduler.loop.is_idle:
@@ -341,7 +374,13 @@ class CoroutineMachine(ActorMachine):
 
         restarted = [task.number for task in evicted if is_restarted(task) and task.gate is None]
         aborted = [task.number for task in evicted if not is_restarted(task)]
+        if remedy := "".join(map(self.remedy_for, self.blockers()[:1])):
+            reason = f"{reason}; {remedy}"
         return Tick(abort=aborted, restart=restarted, force=force, reason=reason)
+
+    def remedy_for(self, blocker: Task) -> str:
+        """Return what keeps one of the `blockers` from being copied, and how to avoid that."""
+        return self.obstacles.get(blocker, REMEDY)
 
     def has_just_run(self, task: Task) -> bool:
         """Return whether a task has taken a step in the latest command."""
@@ -433,7 +472,9 @@ class CoroutineMachine(ActorMachine):
             return super().try_upgrade(arguments, moment)
         try:
             origins = [family[0] for family in scheduler.roots().values() if isinstance(family[0].origin, Origin)]
-            for task in self.blockers() or [task for task in origins if task.origin.has_nested_function]:  # type: ignore[union-attr]
+            found = self._find_ordinary_base() if scheduler.loop.tasks else []
+            blockers = [] if isinstance(found, Image) else found
+            for task in blockers or [task for task in origins if task.origin.has_nested_function]:  # type: ignore[union-attr]
                 raise _not_upgraded(scheduler.name(task))
         except UsageError as error:
             return pack_refusal(error)

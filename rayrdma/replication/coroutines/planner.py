@@ -35,10 +35,8 @@ MAX_DEFERRAL_NS, DEFERRAL_POLL_NS = 5_000_000_000, 5_000_000
 RETRY_DELAY_NS = 5_000_000_000
 """The pause after a refused tick that no cancellation can avoid."""
 CALLER_LOST = "its caller has stopped polling for the result"
-REMEDY = "wait on an event or a queue in self, and keep progress in self instead of in local variables"
 STATE_NEEDED = (
-    "a repair or a task that uses files or the network needs the actor's state, "
-    f"and this wait prevents a copy; {REMEDY}"
+    "a repair or a task that uses files or the network needs the actor's state, and this wait prevents a copy"
 )
 
 
@@ -214,7 +212,7 @@ class Planner:
         if is_early:
             return None
         limit = f"{tail.MAX_TAIL_COMMANDS:,} commands or {tail.MAX_TAIL_BYTES >> 20} MB"
-        reason = f"no snapshot of the actor was possible for {limit} while it waited; {REMEDY}"
+        reason = f"no snapshot of the actor was possible for {limit} while it waited"
         reason = reason if machine.tail.is_full else STATE_NEEDED
         force = bool(self._evicted) and now_ns >= self._force_ns
         is_new = any(task not in self._evicted for task in machine.blockers())

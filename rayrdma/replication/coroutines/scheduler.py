@@ -50,7 +50,6 @@ class Scheduler:
 
     Attributes:
         calls: the tasks of the unfinished calls, by ticket.
-        semaphores: enforce the table's limits.
         finished: a counter that grows whenever a suspended call finishes. Each change re-evaluates all polls.
         with_effect: the tasks whose timers have caused the first outside effect of the latest tick.
     """
@@ -60,7 +59,8 @@ class Scheduler:
         self.loop, self.table, self.finished = loop, table, 0
         self.calls: dict[int, Task] = {}
         self.with_effect: list[Task] = []
-        self.semaphores = {group: asyncio.Semaphore(limit) for group, limit in table.limits.items()}
+        for group, limit in table.limits.items():
+            loop.semaphores.setdefault(group, asyncio.Semaphore(limit))
         if not machine.decimals.is_default:  # otherwise each task creates its own, as under asyncio
             for context in loop.context, *(task.context for task in loop.tasks.values()):
                 context.run(setcontext, machine.decimals.context)
@@ -104,7 +104,7 @@ class Scheduler:
     def add_call(self, number: int, record: CallRecord, loaded: Any = None) -> Task:
         """Create the parked task of a call."""
         task = self.calls[record.ticket] = self.loop.task_numbered(number)
-        task.origin, task.label = CallOrigin(record, self._machine.value, self.semaphores, loaded), record.method
+        task.origin, task.label = CallOrigin(record, self._machine.value, self.loop.semaphores, loaded), record.method
         return task
 
     def tick(self, tick: Tick) -> None:

@@ -68,10 +68,20 @@ class Tail(History[Call]):
 
     def postpone(self) -> None:
         """Record that a new base was not valid. One is still taken as soon as the loop is idle."""
-        self._due, self.pending = self.length + self._interval, None
+        self._due = self.length + self._interval
+        # A background attempt from before the limit has not tried the frames.
+        if self.length - (0 if self.pending is None else self.weight) < MAX_TAIL_COMMANDS:
+            self._due = min(self._due, MAX_TAIL_COMMANDS)
+        self.pending = None
+
+    @property
+    def is_at_limit(self) -> bool:
+        """Whether the next base may be taken from the frames."""
+        return self.length >= MAX_TAIL_COMMANDS
 
     @property
     def is_full(self) -> bool:
         """Whether the tail has reached its limit."""
-        expects_base = self.pending is not None and not self.suspects
+        # The next command starts a base that is due, on every replica, and in the background if it is costly.
+        expects_base = (self.pending is not None or self.length >= self._due) and not self.suspects
         return self.length >= MAX_TAIL_COMMANDS * (PENDING_LIMIT_FACTOR if expects_base else 1)

@@ -93,6 +93,9 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         steps: how many steps of tasks have run in this process.
         current: the task that is running.
         generators: the async generators that have started, and still exist.
+        loaded_frames: the other generators and the coroutines that were loaded from their frames, and still exist.
+        unlinked: the steps that remain before such coroutines can continue.
+        semaphores: enforce ``max_concurrency``, by the name of the concurrency group.
         stored_children, stored_timers: while a snapshot is restored, the numbers of the tasks, and the deadlines and
             numbers of the timers, that each task is about to create again.
     """
@@ -108,6 +111,9 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         self.stored_children: dict[int, deque[int]] = {}
         self.stored_timers: dict[int, deque[tuple[float, int]]] = {}
         self.generators: WeakSet[Any] = WeakSet()
+        self.loaded_frames: WeakSet[Any] = WeakSet()
+        self.unlinked: list[Callable[[], object]] = []
+        self.semaphores: dict[str, asyncio.Semaphore] = {}
         self.host: Any = None
         self._deadlines: list[tuple[float, int]] = []  # a heap, which may still have entries of cancelled timers
         self._interruption: BaseException | None = None
@@ -126,7 +132,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
             if outer is not None and outer_task is not None:
                 asyncio._leave_task(outer, outer_task)
             asyncio._set_running_loop(self)
-            sys.set_asyncgen_hooks(self.generators.add, self._finalize_generator)
+            sys.set_asyncgen_hooks(self.generators.add, self.finalize_generator)
             yield
         finally:
             self._last_time_ns, self.host = host.now_ns(False), None
@@ -148,12 +154,12 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
                     raise self._interruption
         return not ready
 
-    def _finalize_generator(self, generator: Any) -> None:
+    def finalize_generator(self, generator: Any) -> None:
         """Let an async generator that a method has abandoned run its ``finally`` blocks, as asyncio does."""
         if self.host is not None and asyncio._get_running_loop() is self:
             self.create_task(generator.aclose()).label = generator.__name__
         elif not self._is_closed:  # the garbage collector has run between commands
-            self.ready.append(asyncio.Handle(self._finalize_generator, (generator,), self, self.context.copy()))
+            self.ready.append(asyncio.Handle(self.finalize_generator, (generator,), self, self.context.copy()))
 
     def fire_timers(self, now: float, skipped: Container[int] = ()) -> Iterator[list[Task]]:
         """Fire the timers that are due, the earliest first. The loop becomes idle between different deadlines.
@@ -220,6 +226,8 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
             while self.tasks:
                 if (coroutine := self.tasks.popitem()[1].coroutine) is not None:
                     close_coroutine(coroutine)
+            for generator in [*self.loaded_frames]:  # one that is part of a cycle would be collected at any time
+                close_coroutine(generator)
         finally:
             asyncio._set_running_loop(outer)
         for container in self.parked, self.ready, self.timers:
@@ -238,11 +246,16 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         timer = self.timers[number] = Timer(when, callback, args, self, self._within_actor(context))
         timer.number, timer.owner, timer.delay = number, owner, delay
         if len(self._deadlines) > 2 * len(self.timers):
-            self._deadlines = [(each.when(), each.number) for each in self.timers.values()]
-            heapify(self._deadlines)
+            self.replace_timers(self.timers)
         else:
             heappush(self._deadlines, (when, number))
         return timer
+
+    def replace_timers(self, timers: dict[int, Timer]) -> None:
+        """Make these the only timers, given by number."""
+        self.timers = timers
+        self._deadlines = [(each.when(), each.number) for each in timers.values()]
+        heapify(self._deadlines)
 
     def _within_actor(self, context: Context | None) -> Context:
         """Return the context for a task or a callback. An empty one gets the variables with which calls start."""

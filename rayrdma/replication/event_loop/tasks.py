@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Coroutine, Generator
+from collections.abc import Coroutine, Generator, Iterator, Sequence
 from contextlib import suppress
 from contextvars import Context
 from sys import _getframe
@@ -43,8 +43,10 @@ class Task(asyncio.Task[Any]):
     # The instance's dictionary holds only the user's attributes.
     __slots__ = (
         *("began", "children", "context", "coroutine", "gate", "is_doomed", "label", "last_step", "number", "origin"),
-        "restarts",
+        *("restarts", "_first_step", "_stored_wait"),
     )
+
+    _first_step: asyncio.Handle
 
     def __init__(
         self, loop: Any, number: int, context: Context, coroutine: Coroutine[Any, Any, Any] | None = None
@@ -55,6 +57,7 @@ class Task(asyncio.Task[Any]):
         self.began: Any = None
         self.last_step, self.restarts, self.is_doomed = 0, False, False
         self.children: list[int] = []
+        self._stored_wait: Iterator[Any] | None = None  # see `continue_after`
         super().__init__(_Driver(self, loop), loop=loop, name=f"Task-{number}", context=context)
         self._log_destroy_pending = False
         loop.tasks[number] = self
@@ -85,6 +88,25 @@ class Task(asyncio.Task[Any]):
         loop: Any = self.get_loop()
         if loop.parked.pop(self.number, None) is not None and self.gate is not None and not self.gate.done():
             self.gate.set_result(None)
+
+    def continue_after(self, future: asyncio.Future[Any] | None, cancelling: int, message: Sequence[Any]) -> None:
+        """Make a task whose frames were loaded wait for a future again, or for the loop's next pass.
+
+        asyncio offers no way to set a task's state, so the task takes one step in which its coroutine does not run.
+
+        Args:
+            cancelling: the result that the method of this name is to have.
+            message: the message of a cancellation that the coroutine has yet to see, as one item; otherwise empty.
+        """
+        for _ in range(cancelling):
+            super().cancel()
+        self._stored_wait = iter([None]) if future is None else future.__await__()
+        self._first_step._run()
+        self._stored_wait = None
+        del self._first_step
+        if message:
+            super().cancel(*message)
+            self.uncancel()
 
     def _park(self, loop: Any) -> None:
         self.gate, self.coroutine, self.began, self.restarts = asyncio.Future(loop=loop), None, None, False
@@ -140,6 +162,8 @@ class _Driver(Coroutine[Any, Any, Any]):
 
     def _step(self, error: BaseException | None) -> Any:
         task, loop = self._task, self._loop
+        if task._stored_wait is not None:
+            return next(task._stored_wait)
         if task.gate is not None:
             if error is None and not task.gate.done():
                 return next(task.gate.__await__())

@@ -21,7 +21,7 @@ from rayrdma.replication.coroutines.protocol import CallSuspended, StateNotCopya
 from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.executor.auditor import SUSPECT_SEPARATOR, Host
-from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES, Actors, MethodInfo, Replaced, refusal
+from rayrdma.replication.executor.commands import Actors, MethodInfo, Replaced, refusal
 from rayrdma.replication.executor.follower import LOST_RESULT
 from rayrdma.replication.executor.stand_alone import ITSELF, SavedState, StandAloneExecutor
 from rayrdma.replication.executor.trial import reproduces
@@ -40,10 +40,7 @@ CLEANUP_LIMIT_FACTOR, CLEANUP_MARGIN_BYTES = 2, 1 << 16
 
 The factor covers a node without free memory, on which the limit is half of the state's size.
 """
-UNREPEATABLE_STEP = (
-    "it waits after work that only the leader can do, such as file access; let a loop wait before that work, or "
-    "schedule the work with rayrdma.send(self.method, every=seconds)"
-)
+UNREPEATABLE_STEP = "it waits after work that only the leader can do, such as file access"
 STATE_ACCEPTED = "the actor's state diverged while the call waited, and was then accepted"
 
 
@@ -64,7 +61,6 @@ class CoroutineExecutor(StandAloneExecutor):
         super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots, host)
         self._finished: tuple[object, int] = None, 0  # the scheduler and its counter at the last call of `touched`
         self._ticks = 0
-        self._warned_of_replay: set[str] = set()
         self._on_new_state()
 
     def _on_new_state(self) -> None:
@@ -219,32 +215,15 @@ class CoroutineExecutor(StandAloneExecutor):
         """Return the refusal of a call that only the leader can run. Return None if it only needs verification."""
         if not (info.is_declared or any(name in self.findings for name in info.names)):
             return None
-        if self._falls_back_to_replay(info):
-            return None
         assert self.machine.scheduler is not None
         what = "was rolled back, except for its use of files or the network" if has_run else "was not executed"
         return refusal(
             (StateNotCopyable if is_temporary else UsageError)(
                 f"{info.names[0]} {what}, because it is replicated by state, and the state cannot be copied "
-                f"while {self.machine.scheduler.name(blocker)} waits; {'try again later, or ' * is_temporary}let that "
-                "method wait before it does anything else"
+                f"while {self.machine.scheduler.name(blocker)} waits{' (try again later)' * is_temporary}; "
+                f"{self.machine.remedy_for(blocker)}"
             )
         )
-
-    def _falls_back_to_replay(self, info: MethodInfo) -> bool:
-        """Return whether to replay a call, and warn, although only a waiting coroutine keeps its state from the log.
-
-        This is the one exception to G3. Release 0.2.0 accepts such a call on a large state, so it is not refused.
-        """
-        if info.is_declared or self.is_below(ITSELF, COSTLY_CHECK_BYTES):
-            return False
-        if info.method not in self._warned_of_replay:
-            self._warned_of_replay.add(info.method)
-            self._host.warn(
-                f"every replica runs {info.names[0]} while a waiting coroutine keeps the state from being copied; add "
-                "@rayrdma.by_state to have such calls refused, or let that coroutine wait before it does anything else"
-            )
-        return True
 
     def may_log_state(self, info: MethodInfo) -> bool:
         if info.method == TICK:  # ticks run all timers, so one that needs its state logged says nothing of the next
@@ -257,8 +236,6 @@ class CoroutineExecutor(StandAloneExecutor):
         if self.machine.scheduler is None:
             return by_state
         if info.method == TICK and by_state:
-            if self._blockers() and self._falls_back_to_replay(info):
-                return False
             self._prepare_tick_for_logging(self.machine.scheduler, moment)
             return True
         if info.method == TICK:

@@ -80,7 +80,7 @@ class _Pass(dict[type, Reducer | None]):
     """
 
     def __init__(self, is_strict: bool, flattened: Flattened | None = None, blocks: Blocks | None = None) -> None:
-        self._is_strict, self._flattened, self._blocks = is_strict, flattened, blocks
+        self.is_strict, self._flattened, self._blocks = is_strict, flattened, blocks
         self.ordinary: set[type] = set()
         self.arrays: list[Any] = []
         self._storages: dict[tuple[int, int], TensorStorage] = {}
@@ -134,7 +134,7 @@ class _Pass(dict[type, Reducer | None]):
         try:
             reduced = reducer(part)
         except LosesDetail as loss:
-            if self._is_strict:
+            if self.is_strict:
                 raise
             self.losses.setdefault(f"{loss}; {loss.advice}", part)
             return NotImplemented
@@ -235,6 +235,14 @@ def _pickler(new_pickler: NewPickler, write: Callable[[Any], object], reducers: 
     pickler = new_pickler(SimpleNamespace(write=write), pickle.HIGHEST_PROTOCOL)
     pickler.reducers, pickler.ordinary = reducers, reducers.ordinary
     return pickler
+
+
+def trial_pickler(instance: Any, new_pickler: NewPickler) -> Any:
+    """Return a pickler for the parts of an actor that discards its output. It skips what it has pickled before."""
+    reducers = _Pass(is_strict=False)
+    reducers.instance = instance
+    reducers.actor_class = type(instance)
+    return _pickler(new_pickler, id, reducers)
 
 
 def _is_too_deep(error: Exception) -> bool:

@@ -384,7 +384,7 @@ def test_a_blocking_background_task_is_restarted(is_stubborn):
     actor.restore()
     actor.sleep(2.5)
     assert (actor.value.log, actor.value.task.done()) == ([0, 1, 0, 1], False)
-    assert actor.table.failures[0] == "the background task _count was restarted from its first line, because of a test"
+    assert "task _count was restarted from its first line, because of a test; wait on" in actor.table.failures[0]
 
 
 def test_evicting_the_holder_of_a_lock_and_its_successors_releases_it():

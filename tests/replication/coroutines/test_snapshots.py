@@ -6,6 +6,7 @@ import pytest
 
 from rayrdma.replication.coroutines import comparison, frames
 from rayrdma.replication.coroutines.protocol import CallSuspended
+from rayrdma.replication.frames import liveness
 from rayrdma.replication.serde.calls import error_class_name, error_in, unpack
 from tests.replication.coroutines import patterns
 from tests.replication.coroutines.driver import Driven
@@ -57,7 +58,7 @@ def without_comparison(monkeypatch):
 
 
 def without_variables(monkeypatch):
-    monkeypatch.setattr(frames, "is_read_later", lambda *_: False)
+    monkeypatch.setattr(liveness, "is_read_later", lambda *_: False)
 
 
 def without_aliases(monkeypatch):

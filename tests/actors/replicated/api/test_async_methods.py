@@ -236,6 +236,7 @@ def test_a_message_with_a_callback_cannot_wait(cluster, box):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("without_frames")
 def test_a_full_tail_lets_short_calls_finish_and_evicts_the_rest(cluster, box, monkeypatch, caplog):
     monkeypatch.setattr(tail, "MAX_TAIL_COMMANDS", 30)
     box.start("_count")
@@ -255,6 +256,7 @@ def test_a_full_tail_lets_short_calls_finish_and_evicts_the_rest(cluster, box, m
     assert failure in caplog.text
 
 
+@pytest.mark.usefixtures("without_frames")
 def test_replication_by_state_works_beside_waiting_calls_and_is_refused_beside_a_blocker(cluster, box):
     waiting, blocker = box.get.remote(), box.progress.remote(1.0)
     box.note_pid()
@@ -270,6 +272,7 @@ def test_replication_by_state_works_beside_waiting_calls_and_is_refused_beside_a
     assert (ray.get(waiting), box.entries(), len(entries)) == ("item", entries, 1)
 
 
+@pytest.mark.usefixtures("without_frames")
 def test_a_call_that_waits_after_an_effect_is_rolled_back(box):
     with pytest.raises(rayrdma.UsageError, match="let that method wait before it does anything else"):
         box.read_file_then_wait()
@@ -288,6 +291,7 @@ def test_only_the_leader_runs_the_effects_of_a_background_task(cluster, box):
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("seconds", [1.5, None])
+@pytest.mark.usefixtures("without_frames")
 def test_a_timer_with_an_effect_waits_for_a_blocker_but_not_for_ever(cluster, box, seconds):
     box.start("_wait_then_read")
     blocker = box.progress.remote(seconds)
@@ -323,6 +327,7 @@ def test_a_cancelled_call_that_never_reached_the_log_blocks_no_later_one(box):
     assert ray.get(box.bump.remote(), timeout=30) is None
 
 
+@pytest.mark.usefixtures("without_frames")
 def test_a_background_task_that_waits_after_an_effect_is_refused(cluster, box):
     with pytest.raises(rayrdma.UsageError, match="while the background task _read_then_wait waits"):
         box.start("_read_then_wait")

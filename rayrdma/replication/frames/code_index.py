@@ -1,0 +1,74 @@
+"""Identifies the code of a frame by a hash, and finds it again in a loaded module or function (rule F2)."""
+
+from __future__ import annotations
+
+import gc
+from functools import lru_cache
+from importlib.util import MAGIC_NUMBER
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
+
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.serde.digest import digest
+
+Definition = tuple[CodeType, dict[str, Any]]
+"""Some code, and the globals with which it runs."""
+
+
+@lru_cache(maxsize=4096)
+def code_hash(code: CodeType) -> int:
+    """Return a hash of all that a frame depends on, including the version of Python, but not of line numbers."""
+    constants = [code_hash(each) if type(each) is CodeType else each for each in code.co_consts]
+    names = code.co_name, code.co_names, code.co_varnames, code.co_cellvars, code.co_freevars
+    return digest((MAGIC_NUMBER, code.co_code, code.co_exceptiontable, code.co_stacksize, names, constants))
+
+
+def definitions_in(owner: type | ModuleType) -> dict[CodeType, dict[str, Any]]:
+    """Return the code that a class or a module defines, also inside its functions, each with its globals."""
+    module = owner.__name__ if isinstance(owner, ModuleType) else owner.__module__
+    definitions: dict[CodeType, dict[str, Any]] = {}
+    seen: set[int] = set()
+    found = [*vars(owner).values(), *getattr(owner, "__bases__", ())]
+    for part in found:  # the loop appends to the list
+        if id(part) in seen:
+            continue
+        seen.add(id(part))
+        kind = type(part)
+        if kind is FunctionType:
+            definitions |= dict.fromkeys(_with_nested(part.__code__), part.__globals__)
+            found += gc.get_referents(*part.__closure__ or ())  # what a decorator has wrapped
+        elif issubclass(kind, type) and vars(part).get("__module__") == module:
+            found += [*vars(part).values(), *part.__bases__]
+        elif kind in (property, staticmethod, classmethod):
+            found += gc.get_referents(part)
+    return definitions
+
+
+def _with_nested(code: CodeType) -> list[CodeType]:
+    return [code, *(inner for each in code.co_consts if type(each) is CodeType for inner in _with_nested(each))]
+
+
+@lru_cache(maxsize=1024)
+def code_in_module(module: ModuleType, name: str, expected_hash: int) -> CodeType | None:
+    """Return the code of this qualified name and hash that a module defines, if any."""
+    own = (code for code, namespace in definitions_in(module).items() if namespace is vars(module))
+    return next((code for code in own if code.co_qualname == name and code_hash(code) == expected_hash), None)
+
+
+def find_definition(home: ModuleType | FunctionType, name: str, expected_hash: int) -> Definition:
+    """Return the definition of a stored frame. Stored pickles refer to this function by name.
+
+    Args:
+        home: the module that defines the code, or a function with that code, which was pickled by value.
+    Raises:
+        UsageError: the loaded code differs.
+    """
+    if isinstance(home, ModuleType):
+        if (code := code_in_module(home, name, expected_hash)) is not None:
+            return code, vars(home)
+    elif code_hash(home.__code__) == expected_hash:
+        return home.__code__, home.__globals__
+    raise UsageError(
+        f"a coroutine was stored while it waited in {name}, whose code differs here; run the actor with the Python "
+        "and the libraries that stored it, until its waiting calls and tasks have finished"
+    )

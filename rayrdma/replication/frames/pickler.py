@@ -1,0 +1,206 @@
+"""A pickler for frames, and for asyncio's objects together with the coroutines that wait for them."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import pickle
+import sys
+from collections import OrderedDict
+from collections.abc import Callable
+from contextvars import Context, ContextVar
+from operator import methodcaller
+from types import CellType, CodeType, FunctionType, MethodType, NoneType, TracebackType
+from typing import Any
+
+from rayrdma.replication.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.event_loop.tasks import Task
+from rayrdma.replication.frames import layout, loading
+from rayrdma.replication.frames.code_index import code_hash, code_in_module, definitions_in, find_definition
+from rayrdma.replication.frames.liveness import is_live
+from rayrdma.replication.serde.awaitables import PRIMITIVE_TYPES, attributes_of, user_variables
+from rayrdma.replication.serde.definitions import is_by_value, is_importable
+from rayrdma.replication.serde.pickling import CloudPickler
+from rayrdma.replication.serde.refusals import CannotKeep
+
+_VIEWS: tuple[Any, ...] = {}.keys(), {}.values(), {}.items(), OrderedDict()
+DETACHED_ITERATOR_TYPES = {type(iter(set())), *map(type, map(iter, _VIEWS)), *map(type, map(reversed, _VIEWS))}
+"""The iterators that pickle turns into lists, which no longer follow their containers."""
+_FUNCTION_ATTRIBUTES = "__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__"
+_EXCEPTION_LINKS = "__cause__", "__context__", "__suppress_context__"
+
+
+class EndOfState:
+    """Marks where the instance ends in a pickle. What follows belongs only to coroutines, and is subject to rule F3."""
+
+
+class Reduced:
+    """Pickles as the result of a call."""
+
+    def __init__(self, function: Callable[..., Any], *args: Any) -> None:
+        self._reduced = function, args
+
+    def __reduce__(self) -> Any:
+        return self._reduced
+
+
+class FramePickler(CloudPickler):
+    """Pickles the content of one loop, whose actor has the class ``cls``. An unfinished task is only named."""
+
+    def __init__(self, cls: type, loop: ReplicatedLoop, file: Any, protocol: int) -> None:
+        super().__init__(file, protocol)
+        self._loop = loop
+        self._class_globals = definitions_in(cls)
+        self._definitions: dict[tuple[CodeType, int], Reduced] = {}
+        self._homes: set[FunctionType] = set()
+        self._is_strict = False
+
+    def reducer_override(self, part: Any) -> Any:
+        kind = type(part)
+        if kind is EndOfState:
+            self._is_strict = self.reducers.is_strict = True  # type: ignore[union-attr]
+            return NoneType, ()
+        if self._is_strict and kind in DETACHED_ITERATOR_TYPES:
+            raise CannotKeep("it iterates over a dict or a set", "iterate over list(...) of it")
+        if kind in layout.PREFIXES:
+            return self._reduce_frame(part)
+        if kind is FunctionType and part.__closure__ and part not in self._homes and not is_importable(part):
+            attributes = {name: getattr(part, name) for name in _FUNCTION_ATTRIBUTES}
+            return _filled(loading.new_function, (self._definition(part), part.__closure__), attributes)
+        if kind is CellType:
+            return _filled(loading.new_cell, (), {"cell_contents": each for each in gc.get_referents(part)})  # noqa: B035
+        if kind is MethodType and type(part.__func__) is FunctionType and _is_overridden(part):
+            return loading.new_method, (part.__func__, part.__self__)
+        if kind is Context:
+            return _filled(loading.new_context, (), self._variables(part), loading.fill_context)
+        if issubclass(kind, BaseException):
+            return self._reduce_exception(part)
+        reduced = _reduce_awaitable(part)
+        return super().reducer_override(part) if reduced is NotImplemented else reduced
+
+    def _reduce_frame(self, owner: Any) -> Any:
+        if layout.is_finished(owner):
+            return loading.new_frame, (self._definition(FunctionType(_EMPTY_CODE[type(owner)], {})),)
+        state = owner.__name__, owner.__qualname__, *live_frame(owner)
+        return _filled(loading.new_frame, (self._definition(layout.function_of(owner)),), state, loading.fill_frame)
+
+    def _definition(self, function: FunctionType) -> Reduced:
+        """Return what loads as a function's code and globals."""
+        code = function.__code__
+        # Each load of a script's class gives it new globals, so an old frame would store another copy of them.
+        namespace = self._class_globals.get(code, function.__globals__)
+        key = code, id(namespace)
+        if key not in self._definitions:
+            home = self._home(code, namespace)
+            self._definitions[key] = Reduced(find_definition, home, code.co_qualname, code_hash(code))
+        return self._definitions[key]
+
+    def _home(self, code: CodeType, namespace: dict[str, Any]) -> Any:
+        name = str(namespace.get("__name__"))
+        # The few coroutines of rayrdma are stored with their code, so that a later version is free to change them.
+        module = None if name == "__main__" or name.startswith("rayrdma.") else sys.modules.get(name)
+        is_importable_code = module is not None and vars(module) is namespace and not is_by_value(module)
+        if is_importable_code and code_in_module(module, code.co_qualname, code_hash(code)):
+            return module
+        home = FunctionType(code, namespace, closure=tuple(CellType() for _ in code.co_freevars))
+        self._homes.add(home)
+        return home
+
+    def _variables(self, context: Context) -> list[tuple[Any, Any]]:
+        names = user_variables(context, self._loop.context)
+        own = [variable for variable in context if variable.name in names]
+        return [(None if each.name == "decimal_context" else each, context[each]) for each in own]
+
+    def _reduce_exception(self, error: BaseException) -> Any:
+        reduced = super().reducer_override(error)
+        if reduced is NotImplemented:
+            reduce = self.dispatch_table.get(type(error), methodcaller("__reduce_ex__", pickle.HIGHEST_PROTOCOL))
+            reduced = reduce(error)
+        function, arguments, state, *_ = *reduced, None
+        links = {name: getattr(error, name) for name in _EXCEPTION_LINKS}
+        return _filled(function, arguments, (state, links), loading.fill_exception)
+
+
+def live_frame(owner: Any) -> layout.Frame:
+    """Return the frame of an unfinished coroutine or generator, with None for each variable that it no longer needs."""
+    frame = layout.read_frame(owner)
+    code = layout.code_of(owner)
+    for index, name in enumerate(code.co_varnames):
+        value = frame.slots[index]
+        if type(value) not in (CellType, layout.Bits) and not is_live(code, frame.instruction, name, value):
+            frame.slots[index] = None
+    return frame
+
+
+def callbacks_of(future: Any) -> list[Any]:
+    """Return a pending future's callbacks in their stored form."""
+    return [as_wakeup(callback) or (callback, context) for callback, context in future._callbacks or ()]
+
+
+def as_wakeup(callback: Any) -> loading.Wakeup | None:
+    """Return the stored form of a callback that resumes a task, and None for any other callback."""
+    task: Any = getattr(callback, "__self__", None)
+    if type(task) is not Task or getattr(callback, "__name__", "task_wakeup") != "task_wakeup":
+        return None
+    # A parked task has no coroutine that would find its gate cancelled.
+    must_cancel = task._must_cancel or (task.gate is not None and task.gate.cancelled())  # type: ignore[attr-defined]
+    return loading.Wakeup(task, task.cancelling(), [task._cancel_message] * must_cancel)  # type: ignore[attr-defined]
+
+
+def _reduce_awaitable(part: Any) -> Any:
+    kind = type(part)
+    if issubclass(kind, (asyncio.Handle, *PRIMITIVE_TYPES)):  # a state's pickler would drop their waiters
+        return part.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+    if issubclass(kind, asyncio.Future) and not part.done() and isinstance(part.get_loop(), ReplicatedLoop):
+        if kind is Task:
+            return loading.new_task, (part.number, part.context)
+        state = attributes_of(part), callbacks_of(part)
+        return _filled(loading.new_pending_future, (kind,), state, loading.fill_pending_future)
+    if kind is TracebackType:  # as in any pickled exception
+        return NoneType, ()
+    if kind is ContextVar:
+        return _reduce_context_variable(part)
+    if kind.__name__ in ("FutureIter", "coroutine_wrapper"):
+        return methodcaller("__await__"), tuple(each for each in gc.get_referents(part) if each is not kind)
+    is_generator_step = kind.__name__ in ("async_generator_asend", "async_generator_athrow")
+    if is_generator_step and layout.step_state(part).value == layout.ITERATING:
+        generator, *arguments = gc.get_referents(part)
+        return loading.resume_generator_step, (generator, kind.__name__.endswith("athrow") and not arguments)
+    return NotImplemented
+
+
+def _reduce_context_variable(variable: ContextVar[Any]) -> Any:
+    for module_name, module in [*sys.modules.items()]:
+        for name, value in [*getattr(module, "__dict__", {}).items()] if module_name != "__main__" else ():
+            if value is variable:
+                return getattr, (module, name)
+    raise CannotKeep(f"no module has the context variable {variable.name}", "define it at the top of a module")
+
+
+def _is_overridden(method: MethodType) -> bool:
+    """Return whether a method's name leads to another one, as for a method from ``super()``."""
+    found = getattr(type(method.__self__), method.__name__, None)
+    return type(found) is FunctionType and found.__code__ != method.__func__.__code__
+
+
+def _filled(create: Any, arguments: tuple[Any, ...], state: Any, fill: Any = loading.set_attributes) -> tuple[Any, ...]:
+    """Return a result of ``__reduce__`` that sets the state after the object exists, so that cycles can be loaded."""
+    return create, arguments, state, None, None, fill
+
+
+async def _coroutine() -> None:
+    pass
+
+
+def _generator() -> Any:
+    yield
+
+
+async def _async_generator() -> Any:
+    yield
+
+
+_EMPTY_CODE = dict(
+    zip(layout.PREFIXES, (_coroutine.__code__, _generator.__code__, _async_generator.__code__), strict=True)
+)
+"""For each type that owns a frame, code that can stand for that of a finished instance."""
