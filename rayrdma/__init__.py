@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from rayrdma.actors.replicated.api.errors import CallCancelled, HeadLost, StateDiverged, StateNotCopyable
     from rayrdma.actors.replicated.api.handle import Handle, get_actor
     from rayrdma.actors.replicated.api.joined import Joined
+    from rayrdma.actors.replicated.api.local import local
     from rayrdma.actors.replicated.api.messages import cancel, send
     from rayrdma.actors.replicated.api.replicated_class import ReplicatedClass
     from rayrdma.actors.replicated.api.status_types import MailStatus, PoolStatus, ReplicaStatus, Status, TaskStatus
@@ -67,6 +68,7 @@ _MODULES = {
     "actors.replicated.api.replicated_class": "ReplicatedClass",
     "actors.replicated.api.status_types": "MailStatus PoolStatus ReplicaStatus Status TaskStatus",
     "actors.replicated.api.transactions": "together transaction",
+    "actors.replicated.api.local": "local",
     "actors.replicated.api.messages": "cancel send",
     "actors.replicated.api.config": "init",
     "checks.observation": "Check Observation Violation",
@@ -149,6 +151,7 @@ __all__ = [
     "exclusive_writer",
     "get_actor",
     "init",
+    "local",
     "majority",
     "make_topology",
     "now",

@@ -50,7 +50,7 @@ MOVED_MODULES = {
     "actors.objects.inside": "actors.replicated.directory.ray_client",
     "actors.objects.joined": "actors.replicated.api.joined",
     "actors.objects.large_specs": "actors.replicated.spec.spec_store",
-    "actors.objects.lasting": "actors.replicated.code.reference_check",
+    "actors.objects.lasting": "actors.replicated.outside.references",
     "actors.objects.leases": "actors.replicated.primitives.locks",
     "actors.objects.limits": "actors.replicated.spec.limits",
     "actors.objects.local_replica": "actors.replicated.replica.runner",

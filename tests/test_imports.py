@@ -21,7 +21,7 @@ REPLICATION = (
     *("executor", "lifecycle", "harness"),
 )
 FRAMEWORK = (
-    *("common", "determinism", "node", "code", "spec", "persistence", "caller/sessions", "caller/refs"),
+    *("common", "determinism", "outside", "node", "code", "spec", "persistence", "caller/sessions", "caller/refs"),
     *("caller/remote", "caller", "replica", "hosting", "services", "directory", "api", "primitives"),
 )
 LAYERS: tuple[tuple[str, ...], ...] = (

@@ -12,11 +12,11 @@ import inspect
 import pkgutil
 import sys
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from functools import cache, partial
 from types import FunctionType
-from typing import Any
+from typing import Any, NamedTuple
 
 import ray
 
@@ -44,7 +44,7 @@ SUBMITTERS = (
     "ray.actor.ActorClass._remote",
     "ray.actor.ActorHandle._actor_method_call",
 )
-"""If Ray lacks these names, a replicated method that starts a task, creates an actor or calls one is not rejected."""
+"""If Ray lacks these names, ``.remote()`` calls to replicated actors return the ObjectRefs of a relay."""
 ACTOR_TABLE = "ray._private.state.actors"
 """If Ray lacks this name, `actor_entry` raises. A replicated actor then cannot store a Ray actor's handle, and messages
 to a dead Ray actor stay in the outbox.
@@ -253,3 +253,36 @@ def actor_entry(actor: Any) -> dict[str, Any]:
             "install an older Ray"
         )
     return dict(table(identifier.hex()))
+
+
+class MethodFacts(NamedTuple):
+    """The defaults of a Ray actor's method, and whether it accepts the ``number`` of a message."""
+
+    num_returns: int | str
+    retries: int
+    takes_number: bool
+
+
+class ActorFacts(NamedTuple):
+    """What is known of a Ray actor. ``name`` is empty if it has none."""
+
+    actor_id: str
+    class_name: str
+    name: str
+    methods: dict[str, MethodFacts]
+
+
+def accepts_number(parameters: Iterable[inspect.Parameter]) -> bool:
+    """Return whether a function with these parameters accepts the keyword argument ``number``."""
+    return any(each.name == "number" or each.kind is each.VAR_KEYWORD for each in parameters)
+
+
+def actor_facts(actor: Any) -> ActorFacts:
+    """Return the facts about an actor, from its handle and from Ray's control store."""
+    methods = {}
+    for name, parameters in actor._ray_method_signatures.items():
+        method = getattr(actor, name)
+        if hasattr(method, "remote"):  # the handle's own attributes, such as __init__, hide methods
+            methods[name] = MethodFacts(method._num_returns, method._max_task_retries or 0, accepts_number(parameters))
+    class_name = actor._ray_actor_creation_function_descriptor.class_name
+    return ActorFacts(actor._actor_id.hex(), class_name, actor_entry(actor).get("Name", ""), methods)

@@ -163,6 +163,8 @@ def _status_rows(status: Status) -> Iterator[tuple[str, str]]:
     if (tasks := status.tasks).calls or tasks.background or tasks.failed:
         calls, background = sum(tasks.calls.values()), sum(tasks.background.values())
         yield "tasks", f"{calls:,} suspended calls, {background:,} background tasks, {tasks.failed:,} failed"
+    for wait, count in tasks.awaiting.items():
+        yield "waiting", f"{wait} ({count:,})"
     for failure in tasks.failures:
         yield "failed", failure
     if (messages := status.messages).due or messages.timers or messages.failed:

@@ -34,6 +34,7 @@ from rayrdma.actors.replicated.directory.lookup import NamedActor, find_or_resto
 from rayrdma.actors.replicated.directory.ray_proxy import hook_ray_kill, publish_proxy, withdraw_proxy
 from rayrdma.actors.replicated.directory.recovery import router_for
 from rayrdma.actors.replicated.node.shared_credentials import share_credentials
+from rayrdma.actors.replicated.outside.calls import add_call
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
 from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, check_actor_name
@@ -42,7 +43,7 @@ from rayrdma.actors.replicated.spec.status import Status
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.state_machine.context import forbid_in_method, in_released_command, in_replicated_method
-from rayrdma.replication.state_machine.outbox_records import Receiver
+from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver
 from rayrdma.steady_clock import monotonic
 from rayrdma.storage.journal import Moved
 
@@ -82,6 +83,10 @@ class Handle(Generic[T_co]):
     def _receiver(self) -> Receiver:
         """What identifies the actor in a message."""
         return receiver_of(self._info)
+
+    def _default_returns(self, method: str) -> int:
+        """Return a method's ``num_returns``, without contacting the actor."""
+        return dict(self._spec.returns).get(method, 1)
 
     @property
     def __ray_terminate__(self) -> Termination:
@@ -336,6 +341,10 @@ class Method(Generic[T_co]):
             An ObjectRef of the method's result. If ``num_returns`` is above 1, a list with one for each item of the
             result; if it is 0, None.
         """
+        count: int | None
+        if in_replicated_method():
+            count = self._handle._default_returns(self._name) if self._num_returns is None else self._num_returns
+            return add_call(OutsideCall(self._handle._receiver, self._name), args, kwargs, count if count >= 0 else 1)
         router, count = self._handle._router, self._num_returns
         if count is None:
             count = dict(returns).get(self._name, 1) if (returns := router.ref.spec.returns) else 1
@@ -352,8 +361,8 @@ def get_actor(
 
     If the actor is not running but exists in storage, for example from an earlier cluster, it is restored first.
 
-    Inside a replicated method, the result can only be used as the receiver of `send`. The name is then resolved when
-    the message is delivered, so the actor need not exist yet.
+    Inside a replicated method, the result offers only ``.remote()`` and `send`. The name is then resolved when
+    the call is delivered, so the actor need not exist yet.
 
     Args:
         name: the actor's name, or its full name such as ``vision::inventory``.

@@ -156,7 +156,9 @@ def join_actor(router: CallRouter, leads: bool, previous: LocalReplica | None = 
         rejoin = None if spec.storage is None else partial(join_actor, current, leads)
         try:
             log_dir = ref.log_directory()
-            replica = LocalReplica(log_dir, spec, partial(log_dir.membership.claim_id, leads), directory=DIRECTORY)
+            replica = LocalReplica(
+                log_dir, spec, partial(log_dir.membership.claim_id, leads), directory=DIRECTORY, name=ref.name
+            )
         except EnvironmentProblem as error:
             ref.follow()  # raises if the whole actor is gone
             if previous is not None:

@@ -20,17 +20,22 @@ import cloudpickle
 from ray.actor import ActorMethod
 from ray.remote_function import RemoteFunction
 
+from rayrdma.actors.ray_support.ray_private import accepts_number
 from rayrdma.actors.replicated.api.call_targets import resolve_call_target
 from rayrdma.actors.replicated.api.handle import Method
-from rayrdma.actors.replicated.code.reference_check import check_no_transient_refs
 from rayrdma.actors.replicated.directory.lookup import NamedMethod
+from rayrdma.actors.replicated.outside.handles import DurableMethod, durable_handle
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.inputs import pack_settled
 from rayrdma.replication.serde.values import PICKLE_PREFIX, load
-from rayrdma.replication.state_machine.context import MethodContext, command_context
-from rayrdma.replication.state_machine.outbox import MAX_PENDING_MESSAGES
+from rayrdma.replication.state_machine.context import (
+    MethodContext,
+    check_outbox_capacity,
+    command_context,
+    next_message_name,
+)
 from rayrdma.replication.state_machine.outbox_records import ITSELF, Message, Receiver, Timer
 
 MIN_PERIOD_S, MAX_SEND_DELAY_S = 0.001, 1e9
@@ -76,14 +81,10 @@ def send(
     receiver, message = _build_message(
         context, *resolve_call_target(method, args, kwargs), _pack_callback(context, then)
     )
-    if context.pending_at_start + len(context.outgoing) >= MAX_PENDING_MESSAGES:
-        raise UsageError(
-            f"this actor already has {MAX_PENDING_MESSAGES:,} pending messages. "
-            "Run `rayrdma status` to see which receiver is behind."
-        )
-    time, seed = context.moment.time_ns, context.moment.seed
-    name = f"{time:016x}-{seed:020x}-{len(context.outgoing):05x}"
-    context.outgoing.append(Timer(name, time + delay, period, receiver, message, _digest(receiver, message)))
+    check_outbox_capacity(context)
+    name = next_message_name(context)
+    due_ns = context.moment.time_ns + delay
+    context.outgoing.append(Timer(name, due_ns, period, receiver, message, _digest(receiver, message)))
     return name
 
 
@@ -156,7 +157,7 @@ def _pack_callback(context: MethodContext, then: Any) -> tuple[str, bytes] | Non
             "then= must be a method of this actor, such as self.paid or functools.partial(self.paid, order)"
         )
     _check_signature(method, (*args, None), kwargs, " followed by the message's result")
-    return name, pack(args, kwargs)
+    return name, pack_settled(args, kwargs, "then=")
 
 
 def _check_signature(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], hint: str = "") -> None:
@@ -170,6 +171,8 @@ def _build_message(
     context: MethodContext, method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], then: tuple[str, bytes] | None
 ) -> tuple[Receiver, Message]:
     callee = b""
+    if isinstance(method, ActorMethod):
+        method = getattr(durable_handle(method._actor), method._method_name)
     if name := _own_method_name(context, method):
         receiver = ITSELF
         _check_signature(method, args, kwargs)
@@ -179,20 +182,19 @@ def _build_message(
         receiver, name = Receiver(method.object), method.name
     elif isinstance(method, RemoteFunction):
         receiver, callee = Receiver(method._function_name, plain=True), cloudpickle.dumps(method)
-        _check_number_parameter(receiver.name, inspect.signature(method._function).parameters.values(), kwargs)
-    elif isinstance(method, ActorMethod):
-        receiver, name = Receiver(repr(method._actor), plain=True), method._method_name
-        callee = cloudpickle.dumps(method._actor)
-        _check_number_parameter(name, method._signature, kwargs)
+        _check_number_parameter(
+            receiver.name, accepts_number(inspect.signature(method._function).parameters.values()), kwargs
+        )
+    elif isinstance(method, DurableMethod):
+        receiver, name = Receiver(repr(method.handle), plain=True), method.name
+        callee = cloudpickle.dumps(method.handle)
+        _check_number_parameter(name, method.handle._rayrdma_facts.methods[name].takes_number, kwargs)
     else:
         raise UsageError(
             f"cannot send a message to this {type(method).__name__}. Pass an actor's method, such as self.remind or "
             "account.charge, or a function with @ray.remote, without .remote or .options."
         )
-    arguments = pack(args, kwargs)
-    # Another replicated actor may write the arguments to storage, so they must stay valid in a later cluster.
-    if receiver != ITSELF and not receiver.plain:
-        check_no_transient_refs((args, kwargs), arguments, "a message", stored=True)
+    arguments = pack_settled(args, kwargs, "rayrdma.send")
     return receiver, Message(name, arguments, then, callee)
 
 
@@ -209,8 +211,8 @@ def _digest(receiver: Receiver, message: Message) -> int:
     return crc32(ENCODE((receiver, message.method, data)))
 
 
-def _check_number_parameter(name: str, parameters: Any, kwargs: dict[str, Any]) -> None:
-    if "number" in kwargs or not any(each.name == "number" or each.kind is each.VAR_KEYWORD for each in parameters):
+def _check_number_parameter(name: str, takes_number: bool, kwargs: dict[str, Any]) -> None:
+    if "number" in kwargs or not takes_number:
         raise UsageError(
             f"{name} may receive a message twice, so rayrdma passes the message's number to it. Give it a last "
             "parameter 'number', and do not pass that to send()."

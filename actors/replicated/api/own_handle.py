@@ -43,6 +43,9 @@ class OwnHandle(Handle):
     def _receiver(self) -> Receiver:
         return Receiver(*self._address)
 
+    def _default_returns(self, method: str) -> int:
+        return 1
+
     @cached_property
     def _router(self) -> CallRouter:
         forbid_call_in_method()

@@ -43,7 +43,6 @@ from rayrdma.actors.replicated.code.class_inspection import (
     returns_of,
 )
 from rayrdma.actors.replicated.code.constructor import construct, construction_loop
-from rayrdma.actors.replicated.code.reference_check import check_no_transient_refs
 from rayrdma.actors.replicated.common.ray_tasks import get_result
 from rayrdma.actors.replicated.directory.create import (
     NewMember,
@@ -59,6 +58,7 @@ from rayrdma.actors.replicated.directory.ray_client import run_in_cluster
 from rayrdma.actors.replicated.directory.ray_proxy import check_ray_name_is_free, publish_proxy
 from rayrdma.actors.replicated.node.shared_credentials import hide_credentials
 from rayrdma.actors.replicated.node.transport import AUTO, Transport, validated_transport
+from rayrdma.actors.replicated.outside.context import running_machine
 from rayrdma.actors.replicated.persistence.storage_config import (
     check_seconds_options,
     check_storage_path,
@@ -79,7 +79,7 @@ from rayrdma.replication.pools.member_table import MAX_MEMBER_BYTES
 from rayrdma.replication.serde.instance import pack_initial_state
 from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.serde.values import check_copyable, check_globals
-from rayrdma.replication.state_machine.context import forbid_call_in_method
+from rayrdma.replication.state_machine.context import forbid_in_method, in_replicated_method
 from rayrdma.storage.paths import storage_path_of
 
 logger = logging.getLogger(__name__)
@@ -243,13 +243,15 @@ class ReplicatedClass(ClassStandIn[T_co]):
                 is replaced by its value.
             **kwargs: keyword arguments for the constructor.
         Raises:
-            UsageError: the initial state cannot be pickled, holds a reference that may not last (such as an ObjectRef),
-                or is too large; the constructor has started a thread that uses the instance;
+            UsageError: the initial state cannot be pickled, or is too large; the constructor has started a thread
+                that uses the instance;
                 ``storage_path`` is set but the actor has no name; ``call_deadline`` is set but ``pool`` is not; the
                 name belongs to an actor of another class; or the cluster has too few nodes.
             ValueError: the name is taken and ``get_if_exists`` is False, as with Ray actors.
         """
-        forbid_call_in_method()
+        if in_replicated_method():
+            running_machine("replicated actors")  # a release's command gets the error that it got then
+            forbid_in_method("create a replicated actor")
         check_storage_path(self._storage_path)
         if self._settings.call_deadline and not self._shares:
             raise UsageError(
@@ -281,7 +283,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
             check_copyable(value, is_strict=True)
             limits = {} if loop is None else concurrency_limits(self._kind, dict(self._settings.ray.concurrency))
             first = dump_with_code(value) if loop is None else loop.first_snapshot(value, limits)
-        first = self._validated_state(value, first, storage)
+        first = self._validated_state(first)
         code = bundle_class(self._kind, self._reads, value)
         ref = self._create_stand_alone(name, replace(self._build_spec(first, code, storage, space), origin=actor_id))
         return self._make_handle(ref, code.version)
@@ -319,14 +321,12 @@ class ReplicatedClass(ClassStandIn[T_co]):
             return spec
         return replace(spec, machines=(*dict.fromkeys((affinity.node_id, *spec.machines)),)[: len(spec.machines)])
 
-    def _validated_state(self, value: Any, first: bytes, storage: Storage | None) -> bytes:
-        """Return ``first``, the pickle of the initial state ``value``, after validating it.
+    def _validated_state(self, first: bytes) -> bytes:
+        """Return ``first``, the pickle of the initial state, after checking its size.
 
         Raises:
-            UsageError: the state holds a reference that may not last, such as an ObjectRef.
             StateTooLarge: the state exceeds ``state_bytes``, or what the node's free memory allows.
         """
-        check_no_transient_refs(value, first, "the first state", storage is not None)
         max_bytes = shape_for(self._settings.state_bytes).limit
         if len(first) > (
             max_bytes := max_bytes if len(first) < SMALL_STATE_BYTES else min(max_bytes, state_capacity_bytes())
@@ -341,7 +341,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
 
         Return None if the actor must be stand-alone instead, for example because its state is too large for a pool.
         """
-        state = self._validated_state(value, pack_initial_state(value), storage)
+        state = self._validated_state(pack_initial_state(value))
         if len(state) > MAX_MEMBER_BYTES:
             return None
         settings = self._settings

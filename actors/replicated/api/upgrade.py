@@ -157,6 +157,7 @@ def rolling_restart(gateways: Mapping[str, Any], timeout: float) -> None:
     for name, gateway in reversed(list(gateways.items())):
         old_pid, running, installed = ray.get(gateway.versions.remote(), timeout=timeout)
         if running != installed == VERSION:
+            ray.wait([gateway.hand_over.remote()], timeout=timeout)
             ray.kill(gateway, no_restart=False)
             pid, deadline = old_pid, monotonic() + timeout
             while pid == old_pid and monotonic() < deadline:

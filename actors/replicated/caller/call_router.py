@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
 import ray
-from ray.exceptions import GetTimeoutError, RayError
+from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
 from rayrdma.actors.replicated.caller.async_order import AsyncCallOrder
 from rayrdma.actors.replicated.caller.lost_actors import (
@@ -42,6 +42,7 @@ from rayrdma.actors.replicated.caller.sessions.object_arguments import (
     fetch_arguments,
     fetch_arguments_async,
     has_object_refs,
+    with_nested_values,
 )
 from rayrdma.actors.replicated.caller.sessions.suspended_calls import wait_for_result
 from rayrdma.actors.replicated.common.fork_hooks import forks
@@ -51,7 +52,9 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import CLASS_VERSION, TICK
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallSuspended, Tick
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.serde.calls import pack, unpack
+from rayrdma.replication.serde.calls import unpack
+from rayrdma.replication.serde.inputs import pack_settled
+from rayrdma.replication.serde.references import noting_pending
 from rayrdma.replication.state_machine.context import (
     call_within_pool,
     current_context,
@@ -114,7 +117,8 @@ class CallRouter:
             repeatable: whether the method is safe to execute twice even though it is a command.
         """
         if in_replicated_method():
-            packed = call_within_pool(self.ref.name, self.ref.method_suffix[1:], method, pack(args, kwargs))
+            arguments = pack_settled(args, kwargs, "a call within a pool")
+            packed = call_within_pool(self.ref.name, self.ref.method_suffix[1:], method, arguments)
             return unpack(packed, type(current_context().value))
         if has_object_refs(args, kwargs):
             deadline = None if timeout is None else monotonic() + timeout
@@ -159,7 +163,10 @@ class CallRouter:
         deadline = None if timeout is None else monotonic() + timeout
         try:
             reads = (stale or spec.skips_log(method)) and not logged
-            arguments = spec.pack(args, kwargs, callers.new_blob)
+            arguments, nested = noting_pending(spec.pack, args, kwargs, callers.new_blob)
+            if nested:
+                arguments = with_nested_values(arguments, nested, deadline)
+                timeout = seconds_until(deadline)
             return result(callers.call(method + ref.method_suffix, arguments, reads, timeout, stale))
         except CallSuspended as suspended:
             ticket = suspended.ticket
@@ -176,7 +183,9 @@ class CallRouter:
             ref = router.ref
             reads = (stale or ref.spec.skips_log(method)) and not logged
             session = ref.callers.async_session()
-            arguments = ref.spec.pack(args, kwargs, ref.callers.new_blob)
+            arguments, nested = noting_pending(ref.spec.pack, args, kwargs, ref.callers.new_blob)
+            if nested:
+                return await router._call_through_queue(method, args, kwargs)
             response = session.call(method + ref.method_suffix, arguments, reads, stale)
             try:
                 await response
@@ -194,6 +203,17 @@ class CallRouter:
         elif self._order.waiting or has_object_refs(args, kwargs) or (sender.channels and self._queue.unanswered):
             args, kwargs = await self._wait_until_sendable(args, kwargs)
         return await self.with_recovery_async(attempt, self.ref.spec.is_read_only(method))
+
+    async def _call_through_queue(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Make a call whose arguments contain ObjectRefs. The queue holds later calls back while it fetches those."""
+        call = self._queue.submit(self.ref, method, args, kwargs, self._find_again, has_hooks=False)
+        try:
+            return await DirectObjectRef(call)
+        except asyncio.CancelledError:
+            sender.cancel(call)
+            raise
+        except RayTaskError as error:
+            raise error.cause from None
 
     async def _wait_until_sendable(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Arguments:
         """Wait for this handle's ``.remote()`` calls, and return the arguments' values. Later calls wait too."""

@@ -18,6 +18,7 @@ from types import CodeType, ModuleType
 import cloudpickle
 
 from rayrdma.actors.replicated.code.bundle import ClassCode, ModuleSource, check_same_modules, read_code
+from rayrdma.actors.replicated.code.ray_guard import install_ray_guard
 from rayrdma.actors.replicated.determinism.install import install
 from rayrdma.actors.replicated.determinism.torch_generator import dedicate_process
 from rayrdma.replication.pools.members import ClassLoader
@@ -123,6 +124,7 @@ def make_class_loader(modules: Modules, first: ClassCode) -> Callable[[bytes], t
         first: the version that the actor was created with. The function loads it if it is passed empty bytes.
     """
     install()  # every process that runs methods creates a class loader first
+    install_ray_guard()
 
     def load(version: bytes) -> type:
         code = read_code(version) if version else first
@@ -137,6 +139,7 @@ def make_class_loader(modules: Modules, first: ClassCode) -> Callable[[bytes], t
 def make_pool_class_loader(modules: BundleImporter) -> ClassLoader:
     """Return the function with which a `Pool` loads the classes of its actors."""
     install()
+    install_ray_guard()
     code_of = lru_cache(maxsize=MAX_CACHED_CLASSES)(read_code)
     class_of = lru_cache(maxsize=MAX_CACHED_CLASSES)(lambda code: cloudpickle.loads(code_of(code).kind))
 

@@ -1,65 +1,119 @@
-"""Forbids calls to Ray in replicated methods: every replica would make the call, and again on each replay."""
+"""Redirects Ray's functions inside replicated methods. Otherwise every replica and every replay would repeat them.
+
+This module does not import Ray, because a restore of an actor that never uses it should not wait for that.
+"""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextvars import copy_context
 from functools import cache, partial, wraps
+from pkgutil import resolve_name
 from threading import Thread
+from types import ModuleType
 from typing import Any
 
-import ray
+from rayrdma.actors.replicated.determinism.patches import Patch, PatchGroup, replace_attribute
+from rayrdma.actors.replicated.outside.context import IN_METHODS_THREAD, begin_effect, outside_method
+from rayrdma.replication.state_machine.context import (
+    current_context,
+    forbid_in_method,
+    in_replicated_method,
+    may_call_outside,
+)
 
-from rayrdma.actors.ray_support import ray_private
-from rayrdma.replication.state_machine.context import forbid_call_in_method, forbid_in_method, in_replicated_method
+IN_METHODS = {
+    "ray.get": "blocking.get",
+    "ray.wait": "blocking.wait",
+    "ray.put": "calls.put",
+    "ray.cancel": "calls.cancel",
+    "ray.get_actor": "actors.get_actor",
+    "ray.kill": "actors.kill",
+    "ray.remote_function.RemoteFunction._remote": "calls.call_task",
+    "ray.actor.ActorClass._remote": "actors.create_actor",
+    "ray.actor.ActorMethod._remote": "handles.call_actor",
+}
+"""For each of Ray's functions, the one in the package ``outside`` that takes its place in a method."""
+LEADER_ONLY = (
+    *("ray.nodes", "ray.cluster_resources", "ray.available_resources", "ray.util.list_named_actors"),
+    *("ray.util.placement_group", "ray.util.get_placement_group", "ray.util.remove_placement_group"),
+    *("ray.util.placement_group_table", "ray.util.placement_group:PlacementGroup.wait"),
+    *(f"ray.experimental.internal_kv._internal_kv_{name}" for name in ("get", "put", "del", "list", "exists")),
+)
+"""The functions that read or change the cluster. In a method they are effects."""
 
-GUARDED_RAY_FUNCTIONS = "get", "put", "wait", "get_actor", "kill", "cancel"
-"""Ray's functions that have a side effect, or a result that could differ between replicas."""
+
+def redirected(path: str, real: Callable[..., Any]) -> Callable[..., Any]:
+    """Return the function to put in place of one in `IN_METHODS`."""
+
+    @wraps(real)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        return (replacement_for(path) if in_replicated_method() else real)(*args, **kwargs)
+
+    return call
 
 
 @cache
-def install_ray_guard() -> None:
-    """Patch Ray in this replica process, so that calling it from a replicated method raises UsageError."""
-    for name in GUARDED_RAY_FUNCTIONS:
-        checked = _guarded(getattr(ray, name))
-        # Patch the defining module too: a class that did `from ray import get` looks it up there when it is unpickled.
-        for module in ray, sys.modules[checked.__module__]:
-            setattr(module, name, checked)
-    for path in ray_private.SUBMITTERS:
-        if submit := ray_private.find(path):
-            ray_private.replace(path, _guarded(submit))
-    ray.actor.exit_actor = _refused(ray.actor.exit_actor, "call ray.actor.exit_actor")
-    Thread.start = _with_context(Thread.start)  # type: ignore[assignment, method-assign]
+def replacement_for(path: str) -> Any:
+    """Return what a method gets in place of one of the functions in `IN_METHODS`."""
+    return resolve_name(f"rayrdma.actors.replicated.outside.{IN_METHODS[path]}")
 
 
-def _guarded(call: Callable[..., Any]) -> Callable[..., Any]:
-    @wraps(call)
-    def checked(*args: Any, **kwargs: Any) -> Any:
-        forbid_call_in_method("Ray")
-        return call(*args, **kwargs)
+def _as_effect(path: str, real: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(real)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        machine: Any = current_context(None)
+        if machine is None or not may_call_outside(machine):
+            return real(*args, **kwargs)
+        begin_effect(machine, f"calls Ray's {real.__qualname__}")
+        return outside_method(real, *args, **kwargs)
 
-    return checked
+    return call
 
 
-def _refused(call: Callable[..., Any], what: str) -> Callable[..., Any]:
+def _refused(path: str, real: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a function of Ray that would act on the replica's own Ray actor, and not on the replicated one."""
 
-    @wraps(call)
-    def checked(*args: Any) -> Any:
-        forbid_in_method(what)
-        return call(*args)
+    @wraps(real)
+    def call(*args: Any) -> Any:
+        forbid_in_method(f"call {path}")
+        return real(*args)
 
-    return checked
+    return call
 
 
 def _with_context(start: Callable[[Thread], None]) -> Callable[[Thread], None]:
-    """Wrap `Thread.start` so that a thread that a replicated method starts can never call Ray either."""
+    """Wrap `Thread.start` so that a thread that a replicated method starts can never call Ray."""
 
     @wraps(start)
     def started(thread: Thread) -> None:
         if in_replicated_method():
-            thread.run = partial(copy_context().run, thread.run)  # type: ignore[method-assign]
+            context = copy_context()
+            context.run(IN_METHODS_THREAD.set, True)
+            thread.run = partial(context.run, thread.run)  # type: ignore[method-assign]
         start(thread)
 
     return started
+
+
+def _ray_patches(ray: ModuleType) -> Iterator[Patch]:
+    wrappers = dict.fromkeys(IN_METHODS, redirected) | dict.fromkeys(LEADER_ONLY, _as_effect)
+    for path, wrap in (*wrappers.items(), ("ray.actor.exit_actor", _refused)):
+        owner_path, _, name = path.rpartition(".")
+        owner = resolve_name(owner_path)
+        function = wrap(path, getattr(owner, name))
+        yield replace_attribute(owner, name, function)
+        # A class that did `from ray import get` looks it up in the defining module when it is unpickled.
+        if isinstance(owner, ModuleType):
+            yield replace_attribute(sys.modules[function.__module__], name, function)
+    yield replace_attribute(Thread, "start", _with_context(Thread.start))
+
+
+_PATCHES = PatchGroup({"ray": _ray_patches})
+
+
+@cache
+def install_ray_guard() -> None:
+    """Patch Ray in this process for good, as soon as it is imported. Outside methods, it behaves as before."""
+    _PATCHES.acquire()

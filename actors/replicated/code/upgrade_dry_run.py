@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from functools import partial
 
 from rayrdma.actors.replicated.code.bundle import ClassCode
@@ -40,16 +39,7 @@ def dry_run_upgrade(first: ClassCode, version: bytes, state: bytes, timeout: flo
 
 def _run_upgrade(first: ClassCode, version: bytes, state: bytes) -> int | bytes | str:
     load_version = make_class_loader(BundleImporter(), first)
-
-    def without_ray(version: bytes) -> type:
-        cls = load_version(version)
-        if "ray" in sys.modules:  # without the guard, a call to Ray would connect to a cluster, or start one
-            from rayrdma.actors.replicated.code.ray_guard import install_ray_guard
-
-            install_ray_guard()
-        return cls
-
-    machine = CoroutineMachine(None, load=without_ray, version=NO_STATE)
+    machine = CoroutineMachine(None, load=load_version, version=NO_STATE)
     machine.restore(state)
     outcome = machine.try_upgrade(pack((version,)), DRY_RUN_MOMENT)
     if not isinstance(outcome, int):

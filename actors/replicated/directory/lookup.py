@@ -43,6 +43,7 @@ from rayrdma.actors.replicated.hosting.creation import create_actor
 from rayrdma.actors.replicated.hosting.placement import choose_nodes
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.transport import AUTO
+from rayrdma.actors.replicated.outside.calls import add_call
 from rayrdma.actors.replicated.persistence.interrupted_moves import delete_stored_copy
 from rayrdma.actors.replicated.persistence.pool_replay import (
     DEFAULT_SETTINGS,
@@ -65,8 +66,8 @@ from rayrdma.actors.replicated.spec.settings import POOL_KIND, Settings
 from rayrdma.clusters.needs import NODE_ID_LABEL, Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.pools.pool_machine import EMPTY_POOL_SNAPSHOT
-from rayrdma.replication.state_machine.context import forbid_call_in_method
-from rayrdma.replication.state_machine.outbox_records import Receiver
+from rayrdma.replication.state_machine.context import forbid_call_in_method, in_replicated_method
+from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver
 from rayrdma.steady_clock import monotonic
 from rayrdma.storage.files import open_storage_files
 from rayrdma.storage.operations import Epochs
@@ -297,7 +298,7 @@ class NamedActor:
 
 @dataclass(frozen=True)
 class NamedMethod:
-    """A method of a `NamedActor`. It can be the target of `rayrdma.send`, but cannot be called."""
+    """A method of a `NamedActor`. It can be the target of `rayrdma.send` and of ``.remote()``."""
 
     object: str
     name: str
@@ -306,12 +307,18 @@ class NamedMethod:
         forbid_call_in_method()
         raise UsageError(f"this is only the name {self.object!r}, not a handle; get a handle with rayrdma.get_actor")
 
-    remote = options = call_async = __call__
+    def remote(self, *args: Any, **kwargs: Any) -> Any:
+        """Call the method from a replicated method, and return a durable reference."""
+        if not in_replicated_method():
+            return self()
+        return add_call(OutsideCall(Receiver(self.object), self.name), args, kwargs, 1)
+
+    options = call_async = __call__
 
 
 def receiver_of(ref: ActorRef) -> Receiver:
     """Return the `Receiver` that identifies an actor in messages. It stays valid after a restore in another cluster."""
-    return Receiver(ref.name, ref.spec.origin, _storage_path(ref.spec))
+    return ref.spec.address(ref.name)
 
 
 def _storage_path(spec: ActorSpec) -> str:
@@ -370,6 +377,7 @@ class ClusterDirectory:
     """
 
     build_spec = staticmethod(build_actor_spec)
+    find_receiver = staticmethod(find_receiver)
 
     def start_dispatcher(
         self, outboxes: OutboxView, calls: LocalCalls, log_directory: LogDirectory, spec: ActorSpec

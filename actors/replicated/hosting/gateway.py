@@ -185,7 +185,12 @@ class Gateway:
             if self._spec.storage is not None and len(self._spec.machines) > 1:
                 check_storage_is_shared(self._spec.storage)
             self._replica = LocalReplica(
-                self._log_directory, self._spec, claim_id, modules=self._modules, directory=self._directory
+                self._log_directory,
+                self._spec,
+                claim_id,
+                modules=self._modules,
+                directory=self._directory,
+                name=self._name,
             )
         except CodeUnavailable as error:
             self._exclusion_reason = str(error)
@@ -202,6 +207,12 @@ class Gateway:
         """Write a snapshot to storage now if the local replica is the leader; otherwise do nothing."""
         if (replica := self._replica) is not None:
             replica.checkpoint()
+
+    @ray_method(concurrency_group=CALLS_GROUP, max_task_retries=0)  # type: ignore[untyped-decorator]
+    def hand_over(self) -> None:
+        """Wait briefly for the local replica's calls to Ray, because this process is about to be restarted."""
+        if (replica := self._replica) is not None:
+            replica.hand_over()
 
     @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def try_upgrade(self, version: bytes, state: bytes, timeout: float) -> int | bytes | str:

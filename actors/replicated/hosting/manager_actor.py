@@ -432,6 +432,8 @@ class ActorManager(Gateway):
         return refusal
 
     def _exit(self, restart: bool = False) -> None:
+        if restart:
+            self.hand_over()
         ray.kill(ray.get_runtime_context().current_actor, no_restart=not restart)
 
     def _delete(self) -> None:

@@ -89,7 +89,7 @@ def _first_snapshot(machine: ActorMachine, name: str, time_ns: int, other_python
     if not isinstance(machine, CoroutineMachine) or (scheduler := machine.scheduler) is None:
         return join_snapshot(b"", _pickle_state(machine), machine.outbox.snapshot())
     begin_step("cancelling its suspended calls", STEP_TIMEOUT_S)
-    moment, tickets = Moment(time_ns, 0, legacy=False, key=secrets.token_bytes(16)), scheduler.awaited_tickets()
+    moment, tickets = Moment(time_ns, 0, legacy=False, key=secrets.token_bytes(32)), scheduler.awaited_tickets()
     if tickets:
         methods = sorted({scheduler.calls[ticket].label for ticket in tickets})
         logger.warning("restoring %r cancels the suspended calls of %s; call again if needed", name, ", ".join(methods))

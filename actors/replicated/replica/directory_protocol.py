@@ -37,6 +37,9 @@ class Directory(Protocol):
     ) -> Dispatcher:
         """Start the outbox dispatcher of a replica. `OutboxDispatcher` describes the arguments."""
 
+    def find_receiver(self, receiver: Receiver, sender: ActorSpec) -> object:
+        """Return the reference of an actor, which is restored if necessary, or None if it is gone for good."""
+
     def start_pool_controller(
         self, name: str, spec: ActorSpec, home: str, stop_pool: Callable[[], None], is_active: Callable[[], bool]
     ) -> None:

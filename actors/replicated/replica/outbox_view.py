@@ -27,7 +27,8 @@ class OutboxView:
     A *sender* identifies an outbox: it is the actor id of a pooled actor, or an empty string for a stand-alone actor.
     """
 
-    def __init__(self, supervisor: ReplicaSupervisor) -> None:
+    def __init__(self, supervisor: ReplicaSupervisor, name: str) -> None:
+        self._name = name
         self._supervisor = supervisor
 
     @property
@@ -81,6 +82,13 @@ class OutboxView:
         """Return the spec of a sender. Raise KeyError if the sender has left its pool."""
         spec, machine = self._supervisor.spec, self._supervisor.incarnation.machine
         return spec.for_pooled_actor(machine.facts(machine.records[sender])) if isinstance(machine, Pool) else spec
+
+    def address(self, sender: str) -> Receiver:
+        """Return where a sender gets replies. Raise KeyError if it has left its pool."""
+        machine = self._supervisor.incarnation.machine
+        return self.sender_spec(sender).address(
+            machine.records[sender].name if isinstance(machine, Pool) else self._name
+        )
 
     def outbox(self, sender: str) -> Outbox | None:
         """Return the outbox of a sender, or None if it has none. This does not take the replica's lock."""

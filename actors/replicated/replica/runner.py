@@ -2,6 +2,7 @@
 
 * `ReplicaSupervisor` drives the replica on a background thread and restarts it after a failure.
 * `LocalCalls` executes calls on the caller's thread.
+* `CallLauncher` starts the calls that methods make to Ray.
 * `StatusReporter` collects the status.
 * A `Dispatcher`, started when the first message is sent, delivers the messages that it finds in the `OutboxView`.
 
@@ -15,11 +16,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Modules
-from rayrdma.actors.replicated.code.ray_guard import install_ray_guard
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.membership import ReplicaId
+from rayrdma.actors.replicated.replica.call_launcher import HANDOVER_S, CallLauncher
 from rayrdma.actors.replicated.replica.directory_protocol import Directory, Dispatcher
-from rayrdma.actors.replicated.replica.incarnation import Incarnation
+from rayrdma.actors.replicated.replica.incarnation import Incarnation, Interrupted
 from rayrdma.actors.replicated.replica.local_calls import LocalCalls
 from rayrdma.actors.replicated.replica.outbox_view import OutboxView
 from rayrdma.actors.replicated.replica.status_reporter import StatusReporter
@@ -36,6 +37,7 @@ class LocalReplica:
         on_leader_change: called with the process id of each new leader, on a background thread.
         modules: where to import the actor's class from. The default, the user's own modules, must match its version.
         directory: starts the outbox dispatcher. If None, this replica delivers no messages and fires no timers.
+        name: the full name of the actor or pool.
     Raises:
         CodeUnavailable: this process cannot load the actor's version of its class.
     Attributes:
@@ -51,8 +53,9 @@ class LocalReplica:
         on_leader_change: Callable[[int], None] = lambda leader: None,
         modules: Modules = USER_PROCESS_MODULES,
         directory: Directory | None = None,
+        name: str = "",
     ) -> None:
-        install_ray_guard()
+        self._name = name
         self._directory = directory
         self._dispatcher: Dispatcher | None = None
         # The leadership term and the outboxes' change counter when the dispatcher was last woken.
@@ -60,7 +63,8 @@ class LocalReplica:
         self._supervisor = ReplicaSupervisor(log_dir, spec, claim_id, on_leader_change, modules, self._wake_dispatcher)
         self.calls = LocalCalls(self._supervisor)
         self.reporter = StatusReporter(self._supervisor, self._delivery_error)
-        self._supervisor.start()
+        self._launcher = CallLauncher(name, self._supervisor, self.calls, directory)
+        self._supervisor.start(self._launcher)
 
     @property
     def leader(self) -> int:
@@ -104,10 +108,22 @@ class LocalReplica:
     def leave(self) -> None:
         """Stop this replica permanently, and wait until its thread has exited. The actor's other replicas continue."""
         self._supervisor.stop()
+        self._launcher.settler.drain(HANDOVER_S)
+
+    def hand_over(self) -> None:
+        """Prepare for a planned exit of this process, which would lose the results of its calls to Ray."""
+        # A method may block for as long as it likes, and the exit must not wait for it.
+        if self._launcher.settler.flights and self._supervisor.lock.acquire(timeout=HANDOVER_S):
+            self._supervisor.stopped.set()
+            self._supervisor.incarnation.fail(Interrupted("the replica's process is restarting"))
+            self._supervisor.lock.release()
+            self.leave()
 
     def _wake_dispatcher(self, incarnation: Incarnation) -> None:
         """Start or wake the dispatcher if this replica leads and an outbox has changed. The caller holds the lock."""
         machine, term = incarnation.machine, incarnation.replica.leader
+        if machine.outbox_changes:
+            self._launcher.on_progress()
         if (
             machine.outbox_changes
             and term is not None
@@ -118,7 +134,7 @@ class LocalReplica:
             if machine.outboxes:
                 supervisor = self._supervisor
                 self._dispatcher = self._dispatcher or self._directory.start_dispatcher(
-                    OutboxView(supervisor), self.calls, supervisor.log_dir, supervisor.spec
+                    OutboxView(supervisor, self._name), self.calls, supervisor.log_dir, supervisor.spec
                 )
                 self._dispatcher.wake()
 

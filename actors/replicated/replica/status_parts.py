@@ -42,7 +42,16 @@ def task_status(machine: object) -> TaskStatus:
     calls = [*scheduler.calls.values()]
     background = {family[0] for family in scheduler.roots().values()}.difference(calls)
     counts = (dict(sorted(collections.Counter(task.label for task in tasks).items())) for tasks in (calls, background))
-    return TaskStatus(next(counts), next(counts), scheduler.table.failed, scheduler.table.failures)
+    awaiting = collections.Counter(
+        f"{family[0].label} awaits {ref.target}"
+        for family in scheduler.roots().values()
+        for task in family
+        if (ref := getattr(task._fut_waiter, "object_ref", None)) is not None  # type: ignore[attr-defined]
+    )
+    table = scheduler.table
+    return TaskStatus(
+        next(counts), next(counts), table.failed, table.failures, dict(awaiting.most_common(MAX_LISTED_RECEIVERS))
+    )
 
 
 def outbox_status(outboxes: dict[str, Outbox], delivery_error: DeliveryErrorLookup) -> MailStatus:
@@ -53,11 +62,12 @@ def outbox_status(outboxes: dict[str, Outbox], delivery_error: DeliveryErrorLook
     for sender, outbox in outboxes.copy().items():
         timers, failed = timers + len(outbox.timers), failed + outbox.failed
         failures += outbox.failures
+        due.update(call.receiver.name for call in [*outbox.calls.pending.values()])
         for receiver, messages in outbox.due.copy().items():
             name = receiver.name or "self"
-            due[name] += len(messages)
+            due[name] += sum(not message.call for message in messages.copy())
             errors[name] = errors.get(name) or delivery_error(sender, receiver)
-    waiting = [(name, count, errors[name]) for name, count in due.most_common(MAX_LISTED_RECEIVERS)]
+    waiting = [(name, count, errors.get(name, "")) for name, count in due.most_common(MAX_LISTED_RECEIVERS)]
     return MailStatus(due.total(), timers, waiting, failed, [*dict.fromkeys(failures)][-MAX_RECENT_FAILURES:])
 
 

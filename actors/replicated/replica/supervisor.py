@@ -52,6 +52,7 @@ from rayrdma.replication.consensus.state import ExecutionLost, ReplicaState
 from rayrdma.replication.executor.follower import Report
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.execution import Launcher
 from rayrdma.replication.state_machine.verifier import Difference
 from rayrdma.steady_clock import monotonic
 from rayrdma.transports.local_socket import LocalSocket
@@ -124,8 +125,9 @@ class ReplicaSupervisor:
         self.incarnation = self._create_incarnation(None if isinstance(machine, Pool) else machine)
         self.thread = threading.Thread(target=self._run, name="replica", daemon=True)
 
-    def start(self) -> None:
-        """Start the thread that drives the replica."""
+    def start(self, launcher: Launcher) -> None:
+        """Start the thread that drives the replica. ``launcher`` makes the calls to Ray of all its incarnations."""
+        self._launcher = self.incarnation.machine.execution.launcher = launcher
         self.thread.start()
         forks.register(self)
 
@@ -371,6 +373,7 @@ class ReplicaSupervisor:
                 if self.stopped.is_set() or self.check_share_lost():
                     return False
                 self.incarnation = self._create_incarnation()
+                self.incarnation.machine.execution.launcher = self._launcher
                 return True
             self.stopped.wait(RESTART_DELAY_S)
 

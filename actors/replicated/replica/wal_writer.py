@@ -273,6 +273,23 @@ class WalWriter:
                     self._slot_waiters -= 1
             return True
 
+    def store(self, slot: int, timeout: float) -> bool:
+        """Have an applied slot stored, regardless of ``flush_seconds``. Return whether it is within the timeout."""
+        with self._lock:
+            if self._stored_slot >= slot:
+                return True
+            self._applied_slot = max(self._applied_slot, slot)
+        if self._try_store_inline(monotonic()):
+            return True
+        with self._lock:
+            self._has_waiter = True
+            self._work_available.notify_all()
+            self._slot_waiters += 1
+            try:
+                return bool(timeout) and self._slot_stored.wait_for(lambda: self._stored_slot >= slot, timeout)
+            finally:
+                self._slot_waiters -= 1
+
     def checkpoint(self) -> None:
         """Store a snapshot now, if this replica is the leader and has applied a batch since its last snapshot."""
         if self._replica.leader is not None:

@@ -14,8 +14,8 @@ from functools import partial
 from typing import Any, TypeAlias
 
 import msgspec
+from msgspec.structs import replace
 
-from rayrdma.actors.replicated.code.reference_check import check_no_transient_refs
 from rayrdma.actors.replicated.replica.outbox_view import OutboxView
 from rayrdma.actors.replicated.services.destinations import Address, Destination, Request
 from rayrdma.actors.replicated.services.ray_delivery import Undelivered, deliver_to_ray
@@ -29,6 +29,7 @@ from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.delivery_attempt import Outcome, attempt_commands
 from rayrdma.replication.state_machine.outbox_records import (
     ITSELF,
+    WITHDRAW,
     Collect,
     Forget,
     Message,
@@ -136,6 +137,8 @@ class Delivery:
             return [failure_receipt(message, target) for message in command.messages]
         if target is None:
             return [deliver_to_ray(first, partial(self._outboxes.is_cancelled, *self.route, first.number))]
+        if any(message.call or message.method == WITHDRAW for message in command.messages):
+            command = replace(command, addresses=(self._outboxes.address(self.route[0]), target.address))
         try:
             return _decode_receipts((yield Request(target, command, first.method)))
         except NotHere as moved:
@@ -148,9 +151,7 @@ class Delivery:
                 raise Undelivered(str(refusal)) from refusal
             # The refusal is final. Deliver it in the message's place and under the message's number, so that no other
             # dispatcher can still execute the message.
-            replacement = Message(
-                REFUSE, pack((pack_exception(refusal),)), first.then, number=first.number, in_doubt=first.in_doubt
-            )
+            replacement = replace(first, method=REFUSE, arguments=pack((pack_exception(refusal),)), answer=b"")
         return _decode_receipts((yield Request(target, Receive(command.sender, [replacement]))))
 
     def _may_wait_for_space(self) -> bool:
@@ -162,8 +163,8 @@ class Delivery:
     def _storable(self, message: Message, receipt: Receipt) -> Receipt:
         """Return the receipt, or a failure receipt if its result cannot be stored in the sender's state."""
         try:
-            if may_import(receipt.answer):
-                check_no_transient_refs(load(receipt.answer), receipt.answer, "it", self._outboxes.is_stored)
+            if message.then and may_import(receipt.answer):
+                load(receipt.answer)
         except Exception as error:
             return failure_receipt(
                 message, UsageError(f"the message was executed, but its result cannot be stored: {error}")

@@ -21,7 +21,7 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import CLASS_VERSION
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, OutboxCommand, Receiver
+from rayrdma.replication.state_machine.outbox_records import ITSELF, OUTBOX_PREFIX, OutboxCommand, Receiver
 from rayrdma.steady_clock import monotonic
 
 DELIVERY_CALL_TIMEOUT_S = 5.0
@@ -44,6 +44,7 @@ class Destination(NamedTuple):
 
     log: SessionPool
     method_suffix: str
+    address: Receiver = ITSELF  # known for an actor in another log
 
 
 class Request(NamedTuple):
@@ -153,7 +154,7 @@ class ReceiverCache:
         # Only a handle can translate them, and a name cannot.
         if not receiver.origin and ref.spec.is_primitive:
             return UsageError(f"a {ref.spec.kind} cannot receive messages by name; pass the sender its handle")
-        found = Destination(ref.callers, ref.method_suffix)
+        found = Destination(ref.callers, ref.method_suffix, ref.spec.address(ref.name))
         if len(self._known) + len(self._evicted) + len(self._probed_at) > MAX_CACHED_RECEIVERS:
             self._known, self._evicted, self._probed_at = {}, {}, {}
         self._evicted.pop(address, None)

@@ -27,9 +27,11 @@ from ray.exceptions import (
 )
 
 from rayrdma.actors.ray_support.ray_private import actor_entry
+from rayrdma.actors.replicated.outside.handles import DurableHandle, real_handle
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.process_state import per_process
-from rayrdma.replication.serde.values import dump, load
+from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS
+from rayrdma.replication.serde.values import dump, load_received
 from rayrdma.replication.state_machine.outbox_records import Message, Receipt, failure_receipt
 from rayrdma.steady_clock import monotonic
 
@@ -57,11 +59,15 @@ def deliver_to_ray(message: Message, is_cancelled: Callable[[], bool]) -> Receip
     if message.cancelled:
         return failure_receipt(message, TaskCancelledError())
     callee = _load_callee(message.callee)
+    try:
+        callee = real_handle(callee._rayrdma_record) if type(callee) is DurableHandle else callee
+    except ActorDiedError as error:
+        return failure_receipt(message, error)
     before = actor_entry(callee) if message.method else {}
     if before.get("State") == "RESTARTING":
         raise Undelivered("the actor is restarting")
     try:
-        args, kwargs = load(message.arguments)
+        args, kwargs = load_received(message.arguments)
         target, is_limited = _with_retries(callee, message.method)
         result_ref = target.remote(*args, **kwargs, number=message.number)
     # The arguments cannot be loaded, or do not match the callee.
@@ -73,7 +79,7 @@ def deliver_to_ray(message: Message, is_cancelled: Callable[[], bool]) -> Receip
         return failure_receipt(message, TaskCancelledError())
     try:
         value = ray.get(result_ref)
-        return Receipt(message.number, dump(value, "the answer") if message.then else b"")
+        return Receipt(message.number, dump(value, "the answer", reducers=RESULT_REDUCERS) if message.then else b"")
     except RayTaskError as error:
         if isinstance(error.cause, RaySystemError) or "failed to import on the worker" in str(error.cause):
             # The call never started, so it is safe to retry until the workers have the missing modules.

@@ -23,8 +23,8 @@ from rayrdma.replication.consensus.entries import LogShape
 from rayrdma.replication.consensus.interface import ACCEPT_STATE, CLASS_VERSION, TICK, UPGRADE
 from rayrdma.replication.pools.pool_machine import POOL_READS, MemberFacts
 from rayrdma.replication.state_machine.methods import RAY_METHODS
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
-from rayrdma.storage.paths import display_path, sibling_actor_path
+from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Receiver
+from rayrdma.storage.paths import display_path, sibling_actor_path, storage_path_of
 from rayrdma.version import FORMAT, VERSION
 
 BUILT_IN_METHODS = UPGRADE, ACCEPT_STATE, TICK, CLASS_VERSION, *RAY_METHODS
@@ -215,7 +215,7 @@ class ActorSpec:
         Raises:
             UsageError: the arguments cannot be serialized, or exceed the actor's size limit.
         """
-        arguments = pack_checked_arguments(args, kwargs, self.storage is not None, new_blob)
+        arguments = pack_checked_arguments(args, kwargs, new_blob)
         limit = self.shape.limit
         if len(arguments) > limit:
             raise UsageError(
@@ -223,6 +223,10 @@ class ActorSpec:
                 "create it with a larger state_bytes"
             )
         return arguments
+
+    def address(self, name: str) -> Receiver:
+        """Return what identifies the actor of this spec and full name in a message, even in another cluster."""
+        return Receiver(name, self.origin, "" if self.storage is None else storage_path_of(self.storage.place))
 
     def is_read_only(self, method: str) -> bool:
         """Return whether a method is read-only.

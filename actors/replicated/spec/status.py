@@ -43,7 +43,7 @@ def local_failures(actor_id: str, member: str = "") -> list[Failure]:
 
 
 class MailStatus(msgspec.Struct, frozen=True):
-    """The status of the messages and timers that an actor has created with `rayrdma.send`.
+    """The status of the messages and timers that an actor has created with `rayrdma.send` or ``.remote()``.
 
     Attributes:
         due: the number of messages that are due and have not been acknowledged yet.
@@ -70,12 +70,14 @@ class TaskStatus(msgspec.Struct, frozen=True):
         failed: the number of tasks without a caller that raised an exception, or that were cancelled or restarted by
             rayrdma.
         failures: descriptions of the most recent of those.
+        awaiting: how many tasks await each kind of ``.remote()`` call, by a text such as ``order awaits ship``.
     """
 
     calls: dict[str, int] = {}
     background: dict[str, int] = {}
     failed: int = 0
     failures: list[str] = []
+    awaiting: dict[str, int] = {}
 
 
 class MemberStatus(msgspec.Struct, frozen=True):

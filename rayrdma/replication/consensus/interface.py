@@ -11,7 +11,7 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Record
 from rayrdma.replication.consensus.outages import Outages, downtime_ns
 
-# The next five strings are method names in stored logs, so they must never change.
+# The next six strings are method names in stored logs, so they must never change.
 UPGRADE = "upgrade the class"
 """The built-in command that switches a state machine to the class version in its argument."""
 REFUSE = "refuse an upgrade"
@@ -25,6 +25,8 @@ TRANSACTION = "together"
 """The command of a pool that executes several calls, all or none. Stored logs contain this name."""
 TICK = "run the event loop"
 """The built-in command that fires the timers of an actor's coroutines, or cancels some."""
+SETTLE = "settle calls"
+"""The built-in command that delivers the results of calls that the actor has made, and resumes what awaits them."""
 CLASS_VERSION = "version of the class"
 """The built-in read that returns the argument of the last `UPGRADE`, or empty bytes if there has been none."""
 CALL_RESULTS = "results of suspended calls"

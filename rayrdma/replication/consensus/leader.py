@@ -432,7 +432,10 @@ class Leader:
                 self._empty_slots_due -= 1
                 self.begin_slot(*self.state.stamp(self.last + 1, ()))
             else:
-                self.begin_slot(*self.state.stamp(self.last + 1, self.requests.take_batch()))
+                requests = self.requests.take_batch()
+                batch, data = self.state.stamp(self.last + 1, requests)
+                self.requests.put_back(requests[len(batch.requests) :])
+                self.begin_slot(batch, data)
 
     async def propose_backlog(self) -> None:
         """Propose each command with large arguments once a majority has those. Other sessions are served meanwhile."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from rayrdma.model.regions import ENCODE
@@ -146,6 +146,12 @@ class RequestQueue:
             callbacks.append(discard_result if more else self._callbacks.pop(_identity(request)))
             free_bytes -= size
         return tuple(taken)
+
+    def put_back(self, requests: Sequence[Request]) -> None:
+        """Return the last requests of `take_batch` to the front of the queue, because their batch has ended early."""
+        for request in reversed(requests):
+            self.waiting.appendleft((request, len(encode_record(request))))
+            self._callbacks.setdefault(_identity(request), self.proposed.pop())
 
     def reject_all(self, answer: Any) -> None:
         """Pass ``answer`` to the callback of every queued or proposed request, and empty the queue."""

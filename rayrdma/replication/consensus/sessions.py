@@ -154,6 +154,8 @@ class Sessions:
             changed.
     """
 
+    ends_batch = False
+    """Whether the request that a leader has just executed must be the last of its batch."""
     executes_first = False
     """Whether `prepare` executes a batch. If it does, batches carry outcomes instead of periodic digests."""
     copies_in_background = False
@@ -220,6 +222,8 @@ class Sessions:
                 answers.append(self.expired)
             elif type(request) is Audit:
                 answers.append(self.audit(request, slot))
+            if self.ends_batch:
+                break
             place += 1
         return answers
 

@@ -136,6 +136,10 @@ class ReplicaState:
         """Call ``callback`` as soon as the state reflects exactly the applied slots, which may be at once."""
         if self.uncommitted is None:
             return callback()
+        self.after_next_commit(callback)
+
+    def after_next_commit(self, callback: Callable[[], None]) -> None:
+        """Call ``callback`` when the next slot has been applied, before any client gets a result from it."""
         self._after_commit.append(callback)
 
     def when_visible(self, callback: Callable[[bool], None]) -> None:

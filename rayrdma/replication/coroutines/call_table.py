@@ -14,6 +14,7 @@ from rayrdma.replication.coroutines.protocol import THROUGH_RAY
 from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.replication.serde.values import load_received
 from rayrdma.replication.state_machine.methods import async_method
+from rayrdma.replication.state_machine.outbox_records import Receiver
 
 MAX_SUSPENDED_CALLS = 10_000
 """The limit on one actor's suspended calls. Ray's default is 1,000. Checking a snapshot runs each of them again."""
@@ -40,6 +41,7 @@ class CallRecord(Record, frozen=True):
         ticket: numbers the actor's calls of async methods, from 1.
         caller: `DIRECT`, `REMOTE`, `NOBODY` or `SENDER`.
         cancelled_because: the reason for the call's cancellation; empty if it has not been cancelled.
+        has_called_outside: whether it has made a ``.remote()`` call. If so, it finishes even without its caller.
     """
 
     ticket: int
@@ -47,6 +49,7 @@ class CallRecord(Record, frozen=True):
     arguments: bytes
     caller: int
     cancelled_because: str = ""
+    has_called_outside: bool = False
 
 
 class CallTable(msgspec.Struct, array_like=True):
@@ -59,6 +62,8 @@ class CallTable(msgspec.Struct, array_like=True):
         result_bytes: the size of those results.
         failed: how many tasks without a caller have failed, or were restarted.
         failures: descriptions of the most recent of those.
+        deferred: by ticket, each result that has pending references, with their answers so far, by name.
+        replies: by ticket, the actor that waits for an unfinished call's result, and its name for that call.
     """
 
     limits: dict[str, int] = {}
@@ -67,10 +72,15 @@ class CallTable(msgspec.Struct, array_like=True):
     result_bytes: int = 0
     failed: int = 0
     failures: list[str] = []
+    deferred: dict[int, tuple[bytes, dict[str, bytes]]] = {}
+    replies: dict[int, tuple[Receiver, str]] = {}
 
     def copy(self) -> CallTable:
         """Return a copy that later commands do not change."""
-        return msgspec.structs.replace(self, results=self.results.copy())
+        deferred = {ticket: (result, inputs.copy()) for ticket, (result, inputs) in self.deferred.items()}
+        return msgspec.structs.replace(
+            self, results=self.results.copy(), deferred=deferred, replies=self.replies.copy()
+        )
 
     def add_result(self, ticket: int, result: bytes) -> None:
         """Keep a result until `take_result` removes it."""

@@ -41,6 +41,7 @@ from rayrdma.replication.serde.awaitables import (
 from rayrdma.replication.serde.decimal_settings import settings_of
 from rayrdma.replication.serde.digest import MARSHAL_TYPES, MARSHAL_VERSION, decompose_part, digest
 from rayrdma.replication.serde.python_versions import as_in_oldest_python
+from rayrdma.replication.serde.references import Reference
 
 MAX_QUICK_COST, PART_COST = 50_000, 20
 """The work up to which callers can wait for a comparison. A value costs 1, and a container or instance this much."""
@@ -221,6 +222,8 @@ class _Walker:
         if isinstance(part, (asyncio.Future, asyncio.Handle, *PRIMITIVE_TYPES)):
             return _open_awaitable(part)
         tag, content = decompose_part(part)
+        if isinstance(part, Reference):
+            return tag, [*content, *(waiter for waiter in part.waiters if not waiter.done())]
         if tag == "set":
             others = sorted((each for each in content if type(each) not in MARSHAL_TYPES), key=_set_order)
             return tag, [*(each for each in content if type(each) in MARSHAL_TYPES), *others]

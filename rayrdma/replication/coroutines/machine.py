@@ -11,7 +11,7 @@ Rules:
     W4  The tail is limited. At the limit, the base is taken from the coroutines' frames (see `replication.frames`). If
         that fails too, the leader holds new calls back, so that running ones can finish. It then cancels the calls,
         and restarts the background tasks, that still *block* a new base. See `planner`.
-    W5  Awaiting anything outside the actor is refused.
+    W5  Awaiting anything outside the actor is refused, except a durable reference (see `outside_calls`).
     W6  Replication by state needs a base without a tail, and an upgrade an ordinary one.
 """
 
@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import math
 import weakref
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
@@ -53,7 +53,7 @@ from rayrdma.replication.coroutines.later_uses import (
     attributes_used_after_waits,
     code_of_tasks,
 )
-from rayrdma.replication.coroutines.protocol import THROUGH_RAY, Tick, read_tick
+from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallSuspended, Tick, read_tick
 from rayrdma.replication.coroutines.resumption import OldChanges, check_same_changes, tasks_with_other_timers
 from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
 from rayrdma.replication.coroutines.tail import Tail
@@ -64,8 +64,10 @@ from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.frames import layout
 from rayrdma.replication.frames.capture import find_obstacles, frame_pieces
 from rayrdma.replication.serde.awaitables import WithTasks, loading_into
+from rayrdma.replication.serde.calls import pack_exception, raised_in
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.instance import load_state, pack_state
+from rayrdma.replication.serde.references import UNMADE_CALL
 from rayrdma.replication.serde.state import portable_pieces
 from rayrdma.replication.serde.values import check_copyable, dump, load_snapshot
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
@@ -80,6 +82,7 @@ from rayrdma.replication.state_machine.methods import async_method, offers_async
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import Message, Receipt
 from rayrdma.replication.state_machine.outcomes import has_digest
+from rayrdma.replication.state_machine.reference_table import pending_references
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot
 from rayrdma.replication.state_machine.upgrade import convert_state
 
@@ -120,14 +123,21 @@ class CoroutineMachine(ActorMachine):
         self.scheduler = self._run_on_loop = None
         cls: type = type(value)
         if offers_async_methods(cls) or (record is not None and (record.table.last_ticket or record.roots)):
-            loop, record = loop or new_loop(self), record or LoopRecord(CallTable())
-            self.scheduler, self._run_on_loop = Scheduler(self, loop, record.table.copy()), self._execute_on_loop
-            self._close_loop = weakref.finalize(self, _discard, loop)
-            if record.has_frames:
-                resume_frames(self.scheduler, record)
-            else:
-                run_again(self, self.scheduler, record)
+            self._start_loop(loop or new_loop(self), record or LoopRecord(CallTable()))
         return None
+
+    def _start_loop(self, loop: ReplicatedLoop, record: LoopRecord) -> None:
+        scheduler = self._add_scheduler(loop, record.table.copy())
+        if record.has_frames:
+            resume_frames(scheduler, record)
+        else:
+            run_again(self, scheduler, record)
+
+    def _add_scheduler(self, loop: ReplicatedLoop, table: CallTable) -> Scheduler:
+        self.scheduler = Scheduler(self, loop, table)
+        self._run_on_loop = self._execute_on_loop
+        self._close_loop = weakref.finalize(self, _discard, loop)
+        return self.scheduler
 
     def close(self) -> None:
         """Discard the coroutines. The garbage collector would run their ``finally`` blocks with real effects."""
@@ -180,9 +190,46 @@ class CoroutineMachine(ActorMachine):
     def _execute_message(self, message: Message, moment: Moment, is_own: bool) -> Receipt:
         self._message = message
         try:
-            return super()._execute_message(message, moment, is_own)
+            receipt = super()._execute_message(message, moment, is_own)
         finally:
             self._message = None
+        if self.scheduler is None or not (message.call and raised_in(receipt.answer, CallSuspended)):
+            return receipt
+        table = self.scheduler.table
+        # A coroutine that the method has woken may have blocked for the references in its result.
+        if (result := table.take_result(table.last_ticket)) is not None:
+            return Receipt(message.number, result)
+        sender, own_address = self._addresses
+        table.replies[table.last_ticket] = sender, message.call
+        return Receipt(message.number, holder=own_address)
+
+    def _defer_result(self, result: bytes, pending: Iterable[str]) -> bytes:
+        message = self._message
+        if self.moment is READ_MOMENT or (message is not None and message.then):
+            return super()._defer_result(result, pending)
+        if message is not None and not message.call:  # nobody gets the result
+            return dump(None, "the result")
+        # Callers wait by tickets, so even a class without async methods needs a scheduler from now on.
+        scheduler = self.scheduler or self._add_scheduler(new_loop(self), CallTable())
+        ticket = scheduler.table.last_ticket = scheduler.table.last_ticket + 1
+        scheduler.defer(ticket, result, pending)
+        return pack_exception(CallSuspended(ticket))
+
+    def fill_references(self, name: str, answer: bytes) -> None:
+        super().fill_references(name, answer)
+        if self.scheduler is not None:
+            self.scheduler.on_settled(name, answer)
+
+    def _reference_roots(self) -> list[Any]:
+        return [self.value, self.scheduler and self.scheduler.loop]
+
+    def _withdraw(self, name: str) -> None:
+        if self.scheduler is not None:
+            self.scheduler.withdraw(self._addresses[0], name)
+
+    def on_outside_call(self) -> None:
+        if self.scheduler is not None:
+            self.scheduler.on_outside_call()
 
     def try_read(self, method: str, arguments: bytes) -> bytes:
         if self.scheduler is None:
@@ -390,9 +437,9 @@ class CoroutineMachine(ActorMachine):
         """Evict whatever blocks a base, outside the log. The caller must then replicate or store the state."""
         for rounds in range(MAX_FORCED_EVICTIONS):
             if self.blockers():
-                self.call(
-                    TICK, self.eviction(reason, rounds, rounds > 1, aborts_latest and not rounds).arguments, moment
-                )
+                tick = self.eviction(reason, rounds, rounds > 1, aborts_latest and not rounds)
+                # The names of calls and messages derive from the seed, so each tick needs one that no command has.
+                self.call(TICK, tick.arguments, replace(moment, seed=moment.seed + (rounds + 1 << 56)))
 
     def undo_last_command(self) -> None:
         """Return to the state before the latest command."""
@@ -527,6 +574,9 @@ class CoroutineMachine(ActorMachine):
         assert self.scheduler is not None
         loop, original = self.scheduler.loop, load_state(state, type(value))
         wrong = (families.keys() - loop.tasks.keys()) | tasks_with_other_timers(old.loop, loop)
+        # A second run makes no calls, so a task that needs the result of one would wait forever.
+        if UNMADE_CALL in pending_references([task.coroutine for task in loop.tasks.values()]):
+            wrong = {*families}
         after_new_code = attribute_digests(value)
         if not wrong and digest(value) != digest(original):
             wrong = self._undo_and_find_dependent_tasks(state)

@@ -78,7 +78,7 @@ class Planner:
         """Return the response to a poll."""
         if (scheduler := self._machine.scheduler) is None:
             return NO_RESULTS
-        finished = (ticket for ticket in read_tickets(arguments) if ticket not in scheduler.calls)
+        finished = (ticket for ticket in read_tickets(arguments) if not scheduler.is_unfinished(ticket))
         response, sent = scheduler.table.respond(finished)
         self._expiry_ns |= dict.fromkeys(sent, self._responsive_ns + CHECK_INTERVAL_NS + MIN_RESULT_RETENTION_NS)
         return response

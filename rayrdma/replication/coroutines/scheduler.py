@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from decimal import setcontext
 from typing import Any
 from weakref import proxy
@@ -25,14 +25,14 @@ from rayrdma.replication.coroutines.call_table import (
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallCancelled, CallSuspended, Tick
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.event_loop.tasks import Task, close_coroutine
-from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS
 from rayrdma.replication.serde.awaitables import is_waiter
-from rayrdma.replication.serde.calls import error_in, pack_exception
+from rayrdma.replication.serde.calls import error_in, pack, pack_exception
+from rayrdma.replication.serde.inputs import dump_result, with_inputs
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.context import enter_context
+from rayrdma.replication.state_machine.context import enter_context, next_message_name
 from rayrdma.replication.state_machine.interruption import find_interruption
-from rayrdma.replication.state_machine.outbox_records import Message
+from rayrdma.replication.state_machine.outbox_records import REPLY, Message, Receiver, Timer
 
 READING_NS = 250
 """How far ``loop.time()`` advances the command's clock: enough to change a float."""
@@ -59,6 +59,9 @@ class Scheduler:
         self.loop, self.table, self.finished = loop, table, 0
         self.calls: dict[int, Task] = {}
         self.with_effect: list[Task] = []
+        self._deferred_by_input: dict[str, list[int]] = {}  # the tickets of the results that lack each answer
+        for ticket, (_, inputs) in table.deferred.items():
+            self._index_deferred(ticket, [name for name, answer in inputs.items() if not answer])
         for group, limit in table.limits.items():
             loop.semaphores.setdefault(group, asyncio.Semaphore(limit))
         if not machine.decimals.is_default:  # otherwise each task creates its own, as under asyncio
@@ -75,7 +78,7 @@ class Scheduler:
                     raise UsageError(
                         f"{method.__qualname__} returned a coroutine; make it, or its decorator, async def"
                     )
-                return dump(result, "the result", False, RESULT_REDUCERS, self._machine.execution.new_blob)
+                return self._machine.pack_result(result)
             finally:
                 self.loop.run_until_idle()
 
@@ -96,8 +99,10 @@ class Scheduler:
             self.finished -= 1  # the command's response has the result, so nobody polls for it
             self._machine.execution.other_results.remove(result)
             return result
-        if message is None:
+        if message is None or message.call:
             return pack_exception(CallSuspended(ticket))
+        if table.deferred.pop(ticket, None) is not None:
+            return pack_exception(UsageError(MESSAGE_NEEDS_RESULT)) if message.then else dump(None, "the result")
         _update(task, caller=NOBODY)
         return pack_exception(self._cancellation(task)) if message.then else dump(None, "the result")
 
@@ -105,7 +110,55 @@ class Scheduler:
         """Create the parked task of a call."""
         task = self.calls[record.ticket] = self.loop.task_numbered(number)
         task.origin, task.label = CallOrigin(record, self._machine.value, self.loop.semaphores, loaded), record.method
+        task._ticket = record.ticket
         return task
+
+    def is_unfinished(self, ticket: int) -> bool:
+        """Return whether a call has yet to produce its result."""
+        return ticket in self.calls or ticket in self.table.deferred
+
+    def defer(self, ticket: int, result: bytes, pending: Iterable[str]) -> None:
+        """Keep a call's result back until the references with these names are settled."""
+        self.table.deferred[ticket] = result, dict.fromkeys(pending, b"")
+        self._index_deferred(ticket, pending)
+
+    def _index_deferred(self, ticket: int, pending: Iterable[str]) -> None:
+        for name in pending:
+            self._deferred_by_input.setdefault(name, []).append(ticket)
+
+    def on_settled(self, name: str, answer: bytes) -> None:
+        """Add an answer to the results that lack it, and finish the calls whose results are complete."""
+        deferred = self.table.deferred
+        for ticket in filter(deferred.__contains__, self._deferred_by_input.pop(name, ())):
+            result, inputs = deferred[ticket]
+            inputs[name] = answer
+            if all(reversed(inputs.values())):  # the last answer is the most likely to be missing
+                del deferred[ticket]
+                self._finish(ticket, with_inputs(result, inputs))
+
+    def _finish(self, ticket: int, result: bytes) -> None:
+        machine = self._machine
+        machine.execution.other_results.append(result)
+        if ticket in self.table.replies:
+            sender, name = self.table.replies.pop(ticket)
+            reply = Message(REPLY, pack((name, bytes(result))))
+            machine.outgoing.append(Timer(next_message_name(machine), machine.moment.time_ns, 0, sender, reply))
+        else:
+            self.finished += 1
+            self.table.add_result(ticket, result)
+
+    def withdraw(self, sender: Receiver, name: str) -> None:
+        """Cancel the suspended call that another actor knows by this name."""
+        tickets = [ticket for ticket, reply in self.table.replies.items() if reply == (sender, name)]
+        for task in _found(self.calls, tickets):
+            if not call_record(task).cancelled_because:
+                self._abort(task, "its caller has cancelled it")
+
+    def on_outside_call(self) -> None:
+        """Record that the running task has made a ``.remote()`` call."""
+        current = self.loop.current
+        if current is not None and current._ticket in self.calls:
+            _update(self.calls[current._ticket], has_called_outside=True)
 
     def tick(self, tick: Tick) -> None:
         """Execute a `Tick`."""
@@ -151,8 +204,13 @@ class Scheduler:
         task.cancel()
 
     def awaited_tickets(self) -> list[int]:
-        """Return the tickets of the unfinished calls that have a caller, unlike those of messages."""
-        return [ticket for ticket, task in self.calls.items() if call_record(task).caller != NOBODY]
+        """Return the tickets of the unfinished calls that end with their callers.
+
+        A message has no caller, another actor outlives failures, and a call that has reached outside must not stop
+        halfway.
+        """
+        records = (call_record(task) for ticket, task in self.calls.items() if ticket not in self.table.replies)
+        return [record.ticket for record in records if record.caller != NOBODY and not record.has_called_outside]
 
     def roots(self) -> dict[int, list[Task]]:
         """Return each root's task followed by its descendants, by the root's number."""
@@ -201,21 +259,25 @@ class Scheduler:
         record = task.origin.record
         del self.calls[record.ticket]
         if record.caller != NOBODY:
-            self.finished += 1
-            result = self._pack(task, outcome)
-            self.table.add_result(record.ticket, result)
-            self._machine.execution.other_results.append(result)
+            result, pending = self._pack(task, outcome)
+            if pending:
+                self.defer(record.ticket, result, pending)
+            else:
+                self._finish(record.ticket, result)
         elif is_error:
             self.table.add_failure(f"{self.name(task)} by a message raised {error_in(pack_exception(outcome))}")
 
-    def _pack(self, task: Task, outcome: BaseException) -> bytes:
+    def _pack(self, task: Task, outcome: BaseException) -> tuple[bytes, Collection[str]]:
+        """Return what `dump_result` does, for the end of a call's task."""
+        if isinstance(outcome, asyncio.CancelledError):
+            outcome = self._cancellation(task)
         if not isinstance(outcome, StopIteration):
-            return pack_exception(self._cancellation(task) if isinstance(outcome, asyncio.CancelledError) else outcome)
+            return pack_exception(outcome), ()
         try:
-            return dump(outcome.value, "the result", False, RESULT_REDUCERS, self._machine.execution.new_blob)
+            return dump_result(outcome.value, self._machine.execution.new_blob)
         except Exception as error:
             self.loop.check_interruption(error)
-            return pack_exception(error)
+            return pack_exception(error), ()
 
     def on_callback_error(self, error: BaseException) -> None:
         """Record the failure of a callback."""

@@ -322,6 +322,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
             task.set_name(name)
         if parent is not None:
             parent.children.append(number)
+            task._ticket = parent._ticket
         return task
 
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> Any:

@@ -43,7 +43,7 @@ class Task(asyncio.Task[Any]):
     # The instance's dictionary holds only the user's attributes.
     __slots__ = (
         *("began", "children", "context", "coroutine", "gate", "is_doomed", "label", "last_step", "number", "origin"),
-        *("restarts", "_first_step", "_stored_wait"),
+        *("restarts", "_first_step", "_ticket", "_stored_wait"),
     )
 
     _first_step: asyncio.Handle
@@ -57,6 +57,7 @@ class Task(asyncio.Task[Any]):
         self.began: Any = None
         self.last_step, self.restarts, self.is_doomed = 0, False, False
         self.children: list[int] = []
+        self._ticket = 0  # that of the call from which the task descends; 0 if there is none
         self._stored_wait: Iterator[Any] | None = None  # see `continue_after`
         super().__init__(_Driver(self, loop), loop=loop, name=f"Task-{number}", context=context)
         self._log_destroy_pending = False

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
-from rayrdma.replication.consensus.interface import CALL_RESULTS, TICK, UPGRADE, Call, Moment
+from rayrdma.replication.consensus.interface import CALL_RESULTS, SETTLE, TICK, UPGRADE, Call, Moment
 from rayrdma.replication.consensus.sessions import OWN_SESSION
 from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.coroutines.machine import CoroutineMachine
@@ -30,7 +30,7 @@ from rayrdma.replication.serde.instance import load_state, pack_state
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outcomes import StateDigester, method_names
+from rayrdma.replication.state_machine.outcomes import LOOP_COMMANDS, StateDigester, method_names
 from rayrdma.replication.state_machine.verifier import Difference
 
 MAX_TRIAL_TAIL_COMMANDS = 256
@@ -69,6 +69,9 @@ class CoroutineExecutor(StandAloneExecutor):
         self.verifier.differences = differences | self.verifier.differences
         if differences and self.must_verify(("",)):
             self._lose_cached_results()
+        self._add_planner()
+
+    def _add_planner(self) -> None:
         if self.planner is None and self.machine.scheduler is not None:
             self.planner = Planner(self.machine)
             self.is_held = self._is_held
@@ -144,7 +147,7 @@ class CoroutineExecutor(StandAloneExecutor):
     def _is_held(self, request: Any) -> bool:
         if self.planner is None or not self.planner.holds_until_ns or type(request) is not Command:
             return False
-        is_call = request.method != TICK and bool(request.arguments)  # a no-op has no arguments
+        is_call = request.method not in LOOP_COMMANDS and bool(request.arguments)  # a no-op has no arguments
         return is_call and self.current_time_ns() < self.planner.holds_until_ns
 
     def on_wait(self, method: str, arguments: bytes, is_connected: Callable[[], bool]) -> None:
@@ -152,6 +155,8 @@ class CoroutineExecutor(StandAloneExecutor):
             self.planner.on_poll(arguments, is_connected)
 
     def read(self, method: str, arguments: bytes) -> bytes:
+        if method == CALL_RESULTS:
+            self._add_planner()  # a result with a pending reference may have given the actor its first ticket
         if method == CALL_RESULTS and self.planner is not None:
             if error := self.divergence_error(ITSELF, "has started but cannot return a result"):
                 return pack_exception(error)
@@ -226,7 +231,8 @@ class CoroutineExecutor(StandAloneExecutor):
         )
 
     def may_log_state(self, info: MethodInfo) -> bool:
-        if info.method == TICK:  # ticks run all timers, so one that needs its state logged says nothing of the next
+        # These resume any coroutine, so one that needs its state logged says nothing of the next.
+        if info.method in LOOP_COMMANDS and self.machine.scheduler is not None:
             return False
         if (blockers := self._blockers()) and (refused := self._refusal_if_required(info, blockers[0], True)):
             raise refused
@@ -238,7 +244,10 @@ class CoroutineExecutor(StandAloneExecutor):
         if info.method == TICK and by_state:
             self._prepare_tick_for_logging(self.machine.scheduler, moment)
             return True
-        if info.method == TICK:
+        if info.method == SETTLE and by_state:  # it cannot wait for the blockers, which may need these very results
+            self._force_base(moment, STATE_NEEDED, aborts_latest=True)
+            return True
+        if info.method in LOOP_COMMANDS:
             is_suspect = any(name in self.findings for name in info.names)
             return is_suspect and not self._blockers()
         if not (by_state and (blockers := self._blockers())):

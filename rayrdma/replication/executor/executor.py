@@ -179,6 +179,11 @@ class Executor(Auditor):
         finally:
             self._outcomes = None
             self._execution.is_first = False
+        if self.ends_batch:
+            self.ends_batch = False
+            requests = requests[: len(answers)]
+        if self._execution.call_news and self._execution.launcher is not None:
+            self._execution.launcher.start_after_commit()
         if self._replacements:
             changes = self._replacements
             self._replacements = {}
@@ -202,6 +207,8 @@ class Executor(Auditor):
             outcome = None
         if moment.clock_jumps and outcome is not None and not outcome.new_state:
             outcome = replace(outcome, clock_jumps=tuple(moment.clock_jumps))
+        if self._execution.call_news:
+            self.ends_batch = any(news.is_release for _, news in self._execution.call_news)  # O4
         outcomes.append(outcome)
         return result
 

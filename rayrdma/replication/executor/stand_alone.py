@@ -66,7 +66,7 @@ from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYT
 from rayrdma.replication.state_machine.dry_run import pack_refusal
 from rayrdma.replication.state_machine.methods import by_state_methods, is_marked_read_only
 from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, read_command
+from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, REPLY, read_command
 from rayrdma.replication.state_machine.outcomes import StateDigester, call_name, method_names
 from rayrdma.version import DIGEST_FORMAT
 
@@ -308,7 +308,7 @@ class StandAloneExecutor(Executor):
     ) -> Savepoint | None:
         method = command[0]
         # Outbox bookkeeping runs no user code, and an actor at its size limit needs it to drain its outbox.
-        if method == OUTBOX_PREFIX:
+        if method in (OUTBOX_PREFIX, OUTBOX_PREFIX + REPLY):
             return None
         info.count_call()
         decision = self._decide(info, command)

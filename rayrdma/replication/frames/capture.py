@@ -15,7 +15,10 @@ from rayrdma.replication.serde.awaitables import WithTasks, attributes_of
 from rayrdma.replication.serde.refusals import CannotKeep
 from rayrdma.replication.serde.state import state_pieces, trial_pickler
 
-TASK_ATTRIBUTES = "began", "children", "coroutine", "gate", "is_doomed", "label", "last_step", "origin", "restarts"
+TASK_ATTRIBUTES = (
+    *("began", "children", "coroutine", "gate", "is_doomed"),
+    *("label", "last_step", "origin", "restarts", "_ticket"),
+)
 
 
 class _WithLoop(WithTasks):

@@ -7,7 +7,6 @@ import gc
 import pickle
 import sys
 from collections import OrderedDict
-from collections.abc import Callable
 from contextvars import Context, ContextVar
 from operator import methodcaller
 from types import CellType, CodeType, FunctionType, MethodType, NoneType, TracebackType
@@ -20,7 +19,9 @@ from rayrdma.replication.frames.code_index import code_hash, code_in_module, def
 from rayrdma.replication.frames.liveness import is_live
 from rayrdma.replication.serde.awaitables import PRIMITIVE_TYPES, attributes_of, user_variables
 from rayrdma.replication.serde.definitions import is_by_value, is_importable
-from rayrdma.replication.serde.pickling import CloudPickler
+from rayrdma.replication.serde.local_values import is_local_value
+from rayrdma.replication.serde.pickling import CloudPickler, Reduced
+from rayrdma.replication.serde.references import Reference
 from rayrdma.replication.serde.refusals import CannotKeep
 
 _VIEWS: tuple[Any, ...] = {}.keys(), {}.values(), {}.items(), OrderedDict()
@@ -32,16 +33,6 @@ _EXCEPTION_LINKS = "__cause__", "__context__", "__suppress_context__"
 
 class EndOfState:
     """Marks where the instance ends in a pickle. What follows belongs only to coroutines, and is subject to rule F3."""
-
-
-class Reduced:
-    """Pickles as the result of a call."""
-
-    def __init__(self, function: Callable[..., Any], *args: Any) -> None:
-        self._reduced = function, args
-
-    def __reduce__(self) -> Any:
-        return self._reduced
 
 
 class FramePickler(CloudPickler):
@@ -62,6 +53,11 @@ class FramePickler(CloudPickler):
             return NoneType, ()
         if self._is_strict and kind in DETACHED_ITERATOR_TYPES:
             raise CannotKeep("it iterates over a dict or a set", "iterate over list(...) of it")
+        if self._is_strict and is_local_value(part):
+            raise CannotKeep("it comes from @rayrdma.local", "read that property again after each await")
+        if issubclass(kind, Reference) and part.waiters:
+            function, arguments = super().reducer_override(part)
+            return _filled(function, arguments, {"waiters": part.waiters})
         if kind in layout.PREFIXES:
             return self._reduce_frame(part)
         if kind is FunctionType and part.__closure__ and part not in self._homes and not is_importable(part):
@@ -116,7 +112,7 @@ class FramePickler(CloudPickler):
         if reduced is NotImplemented:
             reduce = self.dispatch_table.get(type(error), methodcaller("__reduce_ex__", pickle.HIGHEST_PROTOCOL))
             reduced = reduce(error)
-        function, arguments, state, *_ = *reduced, None
+        function, arguments, state = [*reduced, None][:3]
         links = {name: getattr(error, name) for name in _EXCEPTION_LINKS}
         return _filled(function, arguments, (state, links), loading.fill_exception)
 

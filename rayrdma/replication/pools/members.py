@@ -380,8 +380,7 @@ class MemberGroup(ABC):
             member.set_checkpoint(state)
             member.record.social = social
             member.record.has_transacted |= len(participants) > 1
-            member.outbox.post(member.outgoing, moment.time_ns)
-            member.outgoing = []
+            member.post_outgoing(moment.time_ns)
             member.unsaved_bytes += 1  # the record lacks the outbox
             self.record_command(member, moment.time_ns)
 

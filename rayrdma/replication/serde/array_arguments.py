@@ -10,6 +10,7 @@ from typing import Any
 
 from rayrdma.replication.blobs.pickles import Unpickler
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES
+from rayrdma.replication.serde.references import ray_reducer
 from rayrdma.replication.serde.refusals import LosesDetail
 from rayrdma.replication.serde.shared_arrays import bytes_at
 from rayrdma.replication.serde.tensors import new_storage, reduce_tensor
@@ -31,7 +32,7 @@ class _Reducers(dict[type, Callable[[Any], Any] | None]):
     def __missing__(self, kind: type) -> Callable[[Any], Any] | None:
         if kind is getattr(sys.modules.get("numpy"), "ndarray", None):
             return _reduce_array
-        return _reduce_tensor if kind is getattr(sys.modules.get("torch"), "Tensor", None) else None
+        return _reduce_tensor if kind is getattr(sys.modules.get("torch"), "Tensor", None) else ray_reducer(kind)
 
 
 ARGUMENT_REDUCERS = _Reducers()
@@ -40,7 +41,7 @@ ARGUMENT_REDUCERS = _Reducers()
 
 class _ResultReducers(_Reducers):
     def __missing__(self, kind: type) -> Callable[[Any], Any] | None:
-        return _reduce_tensor if kind is getattr(sys.modules.get("torch"), "Tensor", None) else None
+        return _reduce_tensor if kind is getattr(sys.modules.get("torch"), "Tensor", None) else ray_reducer(kind)
 
 
 RESULT_REDUCERS = _ResultReducers()

@@ -17,12 +17,13 @@ from typing import Any
 from rayrdma.replication.event_loop.loop import ReplicatedLoop, Timer
 from rayrdma.replication.event_loop.origins import Origin
 from rayrdma.replication.event_loop.tasks import FinishedTask, Task
+from rayrdma.replication.serde.references import Reference
 from rayrdma.replication.serde.refusals import CannotKeep, warn_safely
 
 PRIMITIVE_TYPES = asyncio.Lock, asyncio.Event, asyncio.Condition, asyncio.Semaphore, asyncio.Queue, asyncio.Barrier
 LOOP_TYPES = asyncio.Future, ReplicatedLoop
 """The types from which references lead out of a state, to its event loop and its coroutines."""
-AWAITABLE_TYPES = *PRIMITIVE_TYPES, *LOOP_TYPES
+AWAITABLE_TYPES = *PRIMITIVE_TYPES, *LOOP_TYPES, Reference
 _WAITER_ATTRIBUTES = "_waiters", "_getters", "_putters"
 _GATHER_ATTRIBUTES = "_children", "_cancel_requested"
 _LOADING_LOOP: ContextVar[ReplicatedLoop] = ContextVar("the event loop of the state that is loaded")

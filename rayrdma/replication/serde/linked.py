@@ -39,7 +39,8 @@ def _reads_its_parts(kind: type) -> bool:
     return any(isinstance(getattr(kind, name, None), FunctionType) for name in _LOAD_METHODS)
 
 
-def _children(part: Any) -> Iterator[Any]:
+def inner_parts(part: Any) -> Iterator[Any]:
+    """Return the containers and instances that an object refers to, without classes, modules and functions."""
     array = getattr(sys.modules.get("numpy"), "ndarray", None)
     inner = (part.flat if part.dtype == object else ()) if type(part) is array else get_referents(part)
     containers = (child for child in inner if is_tracked(child) or type(child) in (array, dict, tuple))
@@ -48,7 +49,7 @@ def _children(part: Any) -> Iterator[Any]:
 
 def _measure_heights(value: Any) -> tuple[dict[int, int], list[Any]]:
     """Return the length of the longest path from each part, by id, and the tall parts. Cycles are cut."""
-    heights, tall, stack = {id(value): 0}, [], [(value, _children(value))]
+    heights, tall, stack = {id(value): 0}, [], [(value, inner_parts(value))]
     while stack:
         part, children = stack[-1]
         if (child := next(children, None)) is None:
@@ -61,7 +62,7 @@ def _measure_heights(value: Any) -> tuple[dict[int, int], list[Any]]:
             heights[id(part)] = max(heights[id(part)], heights[id(child)] + 1)
         else:
             heights[id(child)] = 0
-            stack.append((child, _children(child)))
+            stack.append((child, inner_parts(child)))
     return heights, tall
 
 
@@ -104,7 +105,7 @@ class Flattened:
                     f"a {type(part).__name__} holds a long chain, and would be loaded before the chain is complete",
                     "keep the chain in plain attributes, lists or dicts",
                 )
-            inner = {id(child): child for child in _children(part) if self._is_tall(child) and id(child) not in seen}
+            inner = {id(child): child for child in inner_parts(part) if self._is_tall(child) and id(child) not in seen}
             seen.update(inner)
             parts += inner.values()
 

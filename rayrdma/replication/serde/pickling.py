@@ -25,6 +25,16 @@ from rayrdma.replication.serde.script_classes import assign_id, reduce_member
 Reducers: TypeAlias = Mapping[type, Callable[[Any], Any] | None]
 
 
+class Reduced:
+    """Pickles as the result of a call."""
+
+    def __init__(self, function: Callable[..., Any], *args: Any) -> None:
+        self._reduced = function, args
+
+    def __reduce__(self) -> Any:
+        return self._reduced
+
+
 def recreate_exception(kind: type[BaseException], args: tuple[Any, ...]) -> BaseException:
     """Create an exception without running any ``__init__`` that is written in Python.
 

@@ -17,6 +17,7 @@ from rayrdma.replication.event_loop.origins import name_of
 from rayrdma.replication.serde.awaitables import awaitable_reducer, new_future
 from rayrdma.replication.serde.frames import is_pandas, pandas_content
 from rayrdma.replication.serde.python_versions import as_in_oldest_python
+from rayrdma.replication.serde.references import ray_reducer
 from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail
 from rayrdma.replication.serde.tensors import new_tensor, storage_content, tensor_content, torch_reducer
 
@@ -44,7 +45,7 @@ def reducer_for(kind: type) -> Reducer | None:
         return _reduce_condition
     if issubclass(kind, thread) and all(getattr(kind, name) is getattr(thread, name) for name in _PICKLE_METHODS):
         return _refuse_thread
-    return awaitable_reducer(kind) or torch_reducer(kind)
+    return awaitable_reducer(kind) or torch_reducer(kind) or ray_reducer(kind)
 
 
 def new_lock(is_reentrant: bool) -> Any:
@@ -122,6 +123,8 @@ def kept_content(part: Any) -> list[Any] | None:
         return None
     if reduced is NotImplemented:
         return None
+    if reduce is ray_reducer(kind):  # the pickles of equal values differ between processes
+        return [*reduced[1][0]]
     if reduced[0] is new_future:  # a task's number depends on the version of asyncio
         return [*reduced[2]]
     if reduced[0] is new_tensor:

@@ -27,6 +27,7 @@ from rayrdma.replication.serde.old_pickles import load_repairing
 from rayrdma.replication.serde.paths import named_parts
 from rayrdma.replication.serde.payloads import mentions
 from rayrdma.replication.serde.pickling import Pickler, Reducers, dumps, load_keeping_classes, recreate_exception
+from rayrdma.replication.serde.references import RECEIVER
 from rayrdma.replication.serde.refusals import CannotKeep
 from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, ReceivingUnpickler
 from rayrdma.replication.serde.state import PICKLERS, NewPickler, portable_pieces
@@ -118,7 +119,11 @@ def load_received(data: bytes, kind: type | None = None) -> Any:
     """
     if data[:1] not in PICKLE_PREFIXES:
         return _decode(data)
-    return ReceivingUnpickler(data, kind).load() if mentions(data, CLASS_BY_VALUE) else load(data)
+    token = RECEIVER.set(kind)
+    try:
+        return ReceivingUnpickler(data, kind).load() if mentions(data, CLASS_BY_VALUE) else load(data)
+    finally:
+        RECEIVER.reset(token)
 
 
 def load_own(data: bytes) -> Any:
@@ -169,9 +174,7 @@ def check_copyable(value: Any, is_strict: bool = False) -> None:
     """
     if problem := find_copy_problem(value, is_strict):
         check_globals(type(value))
-        advice = (
-            problem.advice or "create it in the method that uses it, or exclude it from the state with __getstate__"
-        )
+        advice = problem.advice or "create it in the method that uses it, or in a property with @rayrdma.local"
         raise UsageError(f"{problem.cause}; {advice}")
 
 

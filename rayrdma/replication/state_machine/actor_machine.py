@@ -28,11 +28,12 @@ from rayrdma.replication.consensus.interface import (
     HUGE_SNAPSHOT_BYTES,
     READ_MOMENT,
     REFUSE,
+    SETTLE,
     UPGRADE,
     CodeUnavailable,
     Moment,
 )
-from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS, DataUnpickler
+from rayrdma.replication.serde.array_arguments import DataUnpickler
 from rayrdma.replication.serde.array_digests import hashing_arrays
 from rayrdma.replication.serde.calls import (
     MISSING_CODE_ERRORS,
@@ -45,6 +46,7 @@ from rayrdma.replication.serde.calls import (
 )
 from rayrdma.replication.serde.decimal_settings import ActorDecimals
 from rayrdma.replication.serde.digest import WorkMeter, cached_property_names, decompose_part, digest
+from rayrdma.replication.serde.inputs import FailedInput, dump_result
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES, mentions
 from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, MissingMember
 from rayrdma.replication.serde.values import (
@@ -64,16 +66,21 @@ from rayrdma.replication.state_machine.interruption import find_interruption
 from rayrdma.replication.state_machine.methods import check_read_only, find_method, is_marked_read_only
 from rayrdma.replication.state_machine.outbox import MAX_MESSAGES_PER_DELIVERY, Outbox
 from rayrdma.replication.state_machine.outbox_records import (
+    ITSELF,
     OUTBOX_PREFIX,
+    REPLY,
+    WITHDRAW,
     Collect,
     Forget,
     Message,
     Outgoing,
     Receipt,
     Receive,
+    Settlement,
     read_command,
 )
 from rayrdma.replication.state_machine.outbox_upgrade import for_current_version
+from rayrdma.replication.state_machine.reference_table import ReferenceTable
 from rayrdma.replication.state_machine.snapshot_format import (
     join_snapshot,
     split_snapshot,
@@ -103,11 +110,19 @@ class ActorMachine:
         pending_at_start: the number of messages that were in the outbox when the running method started.
         decimals: the decimal context in which the methods run.
         outgoing: the messages that the running method has sent or cancelled so far.
+        references: the pending references in the state.
+        waits: what the running method has done in ``ray.get`` and ``ray.wait``; None until it calls one.
+        actor_id: the id of a pooled actor; empty for a stand-alone one.
+        can_roll_back: whether a method that raises may be undone, together with ``outgoing``.
         fork: lets a subclass copy the state in the background; None if this process never forks.
     Raises:
         UsageError: part of ``value`` cannot be copied to other replicas. The message names the attribute.
     """
 
+    actor_id = ""
+    can_roll_back = False
+    waits: Any = None
+    _addresses = ITSELF, ITSELF  # those of the latest `Receive`
     fork: Fork | None = None
     _tried: tuple[bytes, Any] | None = None  # large packed arguments, and the value that `try_arguments` has loaded
 
@@ -146,6 +161,7 @@ class ActorMachine:
         self._methods: dict[str, Callable[..., Any]] = {}
         self.moment = Moment(0, 0)
         self.outgoing: list[Outgoing] = []
+        self.references = ReferenceTable()
         self.seeded_at: Moment | None = None
         self.generator: Random | None = None
 
@@ -185,8 +201,40 @@ class ActorMachine:
             if self._cached_property_names and moment is not READ_MOMENT:
                 self._record_cached_properties()
             if self.outgoing:
-                self.outbox.post(self.outgoing, moment.time_ns)
-                self.outgoing = []
+                self.post_outgoing(moment.time_ns)
+
+    def post_outgoing(self, time_ns: int) -> None:
+        """Move what the method that has ended has sent into the outbox."""
+        self.outbox.post(self.outgoing, time_ns)
+        self.outgoing = []
+        self.report_calls()
+
+    def report_calls(self) -> None:
+        """Pass the changes of ``.remote()`` calls on to the launcher, unless the command is being replayed."""
+        news = self.outbox.calls.news
+        if news and self.execution.is_first and not self.execution.is_replay:
+            self.execution.call_news += [(self.actor_id, each) for each in news]
+        news.clear()
+
+    def fill_references(self, name: str, answer: bytes) -> None:
+        """Move a call's answer into its references. The caller must also remove the call from the outbox."""
+        for reference in self.references.take(name, self._reference_roots()):
+            reference.settle(answer)
+
+    def _reference_roots(self) -> list[Any]:
+        return [self.value]
+
+    def _settle(self, answers: list[tuple[str, bytes]]) -> None:
+        """Execute `SETTLE`. It runs as a method, so that a rollback replays it."""
+        for name, answer in answers:
+            self.fill_references(name, answer)
+            self.outgoing.append(Settlement(name, answer))
+
+    def _withdraw(self, name: str) -> None:
+        """Execute `WITHDRAW`. Without an event loop, the call has already finished."""
+
+    def on_outside_call(self) -> None:
+        """Record that the running method has made a ``.remote()`` call."""
 
     @contextmanager
     def method_context(self, moment: Moment) -> Iterator[None]:
@@ -238,6 +286,7 @@ class ActorMachine:
                 for index in range(MAX_MESSAGES_PER_DELIVERY)
             )
             is_own = not command.sender
+            self._addresses = command.addresses
             result = self.outbox.receive(command, lambda message: self._execute_message(message, next(moments), is_own))
         elif isinstance(command, Collect):
             result = self.outbox.collect(command, moment.time_ns)
@@ -245,9 +294,13 @@ class ActorMachine:
             self.outbox.forget(command)
         else:
             self.outbox.fire_due_timers(moment.time_ns)
+        self.report_calls()
         return dump(ENCODE(result), "the result")
 
     def _execute_message(self, message: Message, moment: Moment, is_own: bool) -> Receipt:
+        if message.method == REPLY:
+            self.outbox.calls.record_response(*load(message.arguments)[0])
+            return Receipt(message.number)
         if is_own and not moment.legacy:
             message = for_current_version(message, type(self.value))
         arguments = message.arguments
@@ -264,9 +317,9 @@ class ActorMachine:
             result = pack_exception(error)
         else:
             result = self.call(message.method, arguments, moment)
-        if message.then:
+        if message.needs_answer:
             self.execution.other_results.append(result)
-        return Receipt(message.number, result if message.then else b"", error_in(result))
+        return Receipt(message.number, result if message.needs_answer else b"", error_in(result))
 
     def _record_cached_properties(self) -> None:
         """Record which ``cached_property`` values are set after a command. All replicas have those values."""
@@ -290,15 +343,32 @@ class ActorMachine:
         # An upgrade replaces both during the call.
         value = self.value
         decimals = self.decimals
+        self.waits = None
+        calls = self.outbox.calls.pending
+        if calls and self.execution.is_first and self.references.has_fewer(len(calls)):
+            # A method may block while it holds references in its variables, where a later search would miss them.
+            self.references.search(self._reference_roots())
         outer_context = decimals.enter()
         try:
             result = None if self._run_on_loop is None else self._run_on_loop(method, arguments, args, kwargs)
             if result is not None:
                 return result
             returned = (self._methods.get(method) or self._bind_method(method))(*args, **kwargs)
-            return dump(returned, "the result", False, RESULT_REDUCERS, self.execution.new_blob)
+            return self.pack_result(returned)
         finally:
             decimals.leave(outer_context, value, self.moment is not READ_MOMENT)
+
+    def pack_result(self, value: Any) -> bytes:
+        """Return the response to an ordinary method that has returned a value."""
+        result, pending = dump_result(value, self.execution.new_blob)
+        return self._defer_result(result, pending) if pending else result
+
+    def _defer_result(self, result: bytes, pending: Iterable[str]) -> bytes:
+        """Return the response for a result that lacks the answers of some references."""
+        raise UsageError(
+            "a read-only method, a message with then=, and a pooled or atomic actor cannot return the reference of an "
+            "unfinished call; keep it in self, and return it once ray.wait(..., timeout=0) lists it as ready"
+        )
 
     def _load_arguments(
         self, arguments: bytes, vetted: bool, load: Callable[[bytes, type], Any] = load_received
@@ -309,6 +379,8 @@ class ActorMachine:
                 return tried[1]
         try:
             return load(arguments, type(self.value))
+        except FailedInput as failed:
+            raise failed.args[0] from None
         except Exception as error:
             # The leader could load these arguments, so other replicas execute the call and may have acknowledged it.
             # Returning an error here would make this replica diverge.
@@ -348,6 +420,8 @@ class ActorMachine:
     def _bind_method(self, method: str) -> Callable[..., Any]:
         if method in (UPGRADE, REFUSE, CLASS_VERSION):
             return self._upgrade if method == UPGRADE else unpack if method == REFUSE else lambda: self.version
+        if method in (SETTLE, WITHDRAW):
+            return self._settle if method == SETTLE else self._withdraw
         # Look the method up on the class, not on the instance. Methods are cached, so if the instance shadowed one
         # later, only replicas that started from a later snapshot would see the replacement.
         cls: type = type(self.value)

@@ -15,7 +15,7 @@ from typing import Any, Protocol
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
 from rayrdma.replication.state_machine.execution import Execution
-from rayrdma.replication.state_machine.outbox import Outbox
+from rayrdma.replication.state_machine.outbox import MAX_PENDING_MESSAGES, Outbox
 from rayrdma.replication.state_machine.outbox_records import Outgoing
 
 
@@ -49,6 +49,8 @@ class MethodContext(Protocol):
 _CONTEXT: ContextVar[MethodContext] = ContextVar("the context of the running replicated method")
 """The context of the replicated method that this thread is running. Unset outside of such a method."""
 _SYSTEM_RANDOM = Random()
+RELEASED_KEY_SIZES = 0, 16
+"""The sizes of `Moment.key` up to release 0.2.0. A key travels with its command into every history and snapshot."""
 
 # Every command calls the next functions, so for speed they are bound methods of `_CONTEXT` and not wrappers.
 enter_context = _CONTEXT.set
@@ -132,6 +134,25 @@ def in_released_command() -> bool:
     return context is not None and context.moment is not READ_MOMENT and not context.moment.key
 
 
+def may_call_outside(context: MethodContext) -> bool:
+    """Return False for a command that a release has stored. Its calls to Ray were refused, and must be in a replay."""
+    return context.moment is READ_MOMENT or len(context.moment.key) not in RELEASED_KEY_SIZES
+
+
+def next_message_name(context: MethodContext) -> str:
+    """Return the name for the next entry of ``outgoing``. It is equal in every replay."""
+    return f"{context.moment.time_ns:016x}-{context.moment.seed:020x}-{len(context.outgoing):05x}"
+
+
+def check_outbox_capacity(context: MethodContext, settled: int = 0) -> None:
+    """Raise UsageError unless the outbox can take another message. ``settled`` entries of ``outgoing`` are gone."""
+    if context.pending_at_start + len(context.outgoing) - settled >= MAX_PENDING_MESSAGES:
+        raise UsageError(
+            f"this actor already has {MAX_PENDING_MESSAGES:,} pending messages. "
+            "Run `rayrdma status` to see which receiver is behind."
+        )
+
+
 def call_within_pool(name: str, actor_id: str, method: str, arguments: bytes) -> bytes:
     """Call another actor from the running replicated method, and return the packed result.
 
@@ -173,7 +194,9 @@ def forbidden_call_error(context: MethodContext, what: str) -> UsageError:
     Args:
         what: the target of the forbidden call, such as ``"Ray"``.
     """
+    # A method may have put this text into its state, so a release's command gets that release's.
+    remedy = "other.method.remote(...)" if may_call_outside(context) else "rayrdma.send(other.method, ...)"
     return UsageError(
         f"a method of {type(context.value).__name__} cannot call {what}, because every replica would repeat the call; "
-        "use rayrdma.send(other.method, ...), or return a value and let the caller make the call"
+        f"use {remedy}, or return a value and let the caller make the call"
     )

@@ -4,10 +4,33 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Protocol
 
 from rayrdma.replication.blobs.blob import NewBlob
 from rayrdma.replication.serde.digest import WorkMeter
+from rayrdma.replication.state_machine.outside_calls import CallNews
+
+
+class Launcher(Protocol):
+    """The part of a replica that starts its calls to Ray. The replica's lock is held in each of these methods.
+
+    Attributes:
+        actor_name: the full name of the actor or pool.
+    """
+
+    actor_name: str
+
+    def start_after_commit(self) -> None:
+        """Take `Execution.call_news`, and act on it when the batch that has just been executed is stored (O1)."""
+
+    def start_now(self) -> None:
+        """Take `Execution.call_news`, and start all released calls, because a method is about to block (O4)."""
+
+    def outcome(self, name: str) -> bytes | list[Any] | None:
+        """Return the answer or the ObjectRefs of a stand-alone actor's call; None if it has not been started."""
+
+    def forget(self, name: str) -> None:
+        """Drop what is kept for a stand-alone actor's call, which a blocking wait has settled."""
 
 
 class Execution:
@@ -31,16 +54,20 @@ class Execution:
         digest_work: what the digests of the state machine's actors have cost so far.
         log_time_ns: returns the current log time. None if there is no log.
         new_blob: turns the large parts of results and snapshots into blobs.
+        call_news: what the leader's batch has changed in ``.remote()`` calls, each with the id of its pooled actor.
+        launcher: starts the calls to Ray; None if this process runs no replica.
     """
 
     __slots__ = (
         "blocks_effects",
+        "call_news",
         "clock_ns",
         "digest_work",
         "effect",
         "has_old_rules",
         "is_first",
         "is_replay",
+        "launcher",
         "log_time_ns",
         "logged_clock_ns",
         "new_blob",
@@ -63,6 +90,8 @@ class Execution:
         self.unreproduced: list[tuple[str, str]] = []
         self.log_time_ns: Callable[[], int] | None = None
         self.new_blob: NewBlob | None = None
+        self.call_news: list[tuple[str, CallNews]] = []
+        self.launcher: Launcher | None = None
 
     @contextmanager
     def replaying(self) -> Iterator[None]:

@@ -80,7 +80,7 @@ def _substitute_receipt(message: Message) -> Receipt:
 
     Such a duplicate comes from a late dispatcher, or from a sender that was restored from a backup.
     """
-    if message.then is None:
+    if not message.needs_answer:
         return Receipt(message.number)
     return failure_receipt(
         message, EnvironmentProblem("the message was already executed, but its result is no longer kept")

@@ -46,16 +46,19 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.replication.state_machine.inbox import Inbox
 from rayrdma.replication.state_machine.outbox_records import (
     ITSELF,
+    CallChange,
     Cancellation,
     Collect,
     Forget,
     Message,
     Outgoing,
+    OutsideCall,
     Receipt,
     Receive,
     Receiver,
     Timer,
 )
+from rayrdma.replication.state_machine.outside_calls import OutsideCalls, StoredCalls
 
 MAX_PENDING_MESSAGES = 100_000
 """The limit on pending messages per actor. Without it, messages that each send more could exhaust the node's memory."""
@@ -94,7 +97,8 @@ class Outbox:
     Attributes:
         due: the due messages for each receiver, in delivery order.
         timers: the messages that are not due yet, by name.
-        pending_count: the total number of due messages and timers.
+        calls: the ``.remote()`` calls. The messages that carry them are not counted again.
+        pending_count: the total number of due messages, timers and calls.
         failed: the number of messages that raised an exception and had no ``then`` callback to receive it.
         failures: the error texts of the most recent of those failures.
         change_count: a counter that grows whenever the dispatcher's work changes.
@@ -112,7 +116,9 @@ class Outbox:
         self._inbox = Inbox(state.heard, state.pinned, state.idle)
         self.due = {receiver: deque(messages) for receiver, messages in state.due}
         self.timers = {timer.name: timer for timer in state.timers}
-        self.pending_count = self.change_count = len(self.timers) + sum(map(len, self.due.values()))
+        self.calls = OutsideCalls(state.calls or StoredCalls())
+        due_count = sum(not message.call for _, messages in state.due for message in messages)
+        self.pending_count = self.change_count = len(self.timers) + due_count + len(self.calls.pending)
         self.replayed_cancellations: Collection[int] | None = None
         # Older releases (storage format 3) stored no `Checkout`, so any due message may be in flight. Treat all of them
         # as in doubt.
@@ -189,7 +195,7 @@ class Outbox:
         del due[position]
         if message.number in self._names:
             del self._due_by_name[self._names.pop(message.number)]
-        self.pending_count -= 1
+        self.pending_count -= not message.call
         return message
 
     def _drop_if_empty(self, receiver: Receiver) -> None:
@@ -209,6 +215,9 @@ class Outbox:
             if isinstance(timer, str):
                 self.pending_count -= self.timers.pop(timer, None) is not None
                 continue
+            if not isinstance(timer, Timer):
+                self.change_call(timer, time)
+                continue
             self._sent_hash = (31 * self._sent_hash + timer.digest + timer.due) % (1 << 61)
             if timer.due <= time:
                 self._fire_timer(timer, time)
@@ -216,6 +225,16 @@ class Outbox:
                 self._add_timer(timer)
         if len(self._timer_heap) > 2 * len(self.timers):
             self._rebuild_timer_heap()
+
+    def change_call(self, change: CallChange, time: int) -> None:
+        """Add, cancel or settle a ``.remote()`` call, and enqueue the messages that this releases."""
+        if isinstance(change, OutsideCall):
+            self._sent_hash = (31 * self._sent_hash + change.digest + time) % (1 << 61)
+        count_before = len(self.calls.pending)
+        for receiver, message in self.calls.apply(change):
+            self._enqueue(receiver, message, time)
+        self.pending_count += len(self.calls.pending) - count_before
+        self.change_count = self.change_count or 1  # a pool ignores an outbox that has never changed
 
     def _add_timer(self, timer: Timer) -> None:
         self.timers[timer.name] = timer
@@ -283,7 +302,7 @@ class Outbox:
         message = replace(message, number=self._last_number)
         self.change_count += receiver not in self.due
         self.due.setdefault(receiver, deque()).append(message)
-        self.pending_count += 1
+        self.pending_count += not message.call
         return message
 
     def collect(self, command: Collect, time: int) -> list[Message] | None:
@@ -313,7 +332,9 @@ class Outbox:
         return [replace(each, in_doubt=True) if each.number <= checkout.in_doubt else each for each in batch]
 
     def _settle(self, receiver: Receiver, message: Message, receipt: Receipt, time: int) -> None:
-        if message.then is not None:
+        if message.call:
+            self.calls.record_response(message.call, receipt.answer, receipt.holder)
+        elif message.then is not None:
             self._enqueue(ITSELF, Message(*message.then, answer=receipt.answer), time)  # M3
         elif receipt.error:
             called = ".".join(filter(None, (receiver.name or "self", message.method)))
@@ -354,7 +375,7 @@ class Outbox:
     def snapshot(self) -> bytes:
         """Return the outbox and inbox, serialized; empty bytes if both are still unused."""
         receipts = self._inbox.receipts
-        if not (self._last_number or self._sent_hash or self.timers or receipts):
+        if not (self._last_number or self._sent_hash or self.timers or receipts or self.calls.created_actors):
             return b""
         due = [(receiver, list(messages)) for receiver, messages in self.due.items()]
         state = _Snapshot(
@@ -363,6 +384,7 @@ class Outbox:
         state.checkouts, state.names = [*self._checkouts.items()], self._names
         state.pinned = [*self._inbox.pinned]
         state.idle = [*self._inbox.idle]
+        state.calls = self.calls.stored()
         return ENCODE(state)
 
     def digest(self) -> int:
@@ -394,7 +416,9 @@ class _Staged:
         if outgoing is not self._outgoing:
             self.clear()
             self._outgoing = outgoing
-        self._latest.update((each.name, each) for each in outgoing[self._indexed :] if not isinstance(each, str))
+        self._latest.update(
+            (each.name, each) for each in outgoing[self._indexed :] if isinstance(each, Timer | Cancellation)
+        )
         self._indexed = len(outgoing)
         return self._latest.get(name)
 
@@ -439,6 +463,7 @@ class _Snapshot(msgspec.Struct, array_like=True):
     names: dict[int, str] = {}
     pinned: list[str] = []
     idle: list[str] = []
+    calls: StoredCalls | None = None
 
 
 _NUMBER = attrgetter("number")

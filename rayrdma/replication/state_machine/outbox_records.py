@@ -16,6 +16,9 @@ from rayrdma.replication.serde.calls import error_in, pack_exception
 OUTBOX_PREFIX = "the mail: "
 """The prefix of the method name in every dispatcher command. Stored logs contain it, so it must never change."""
 
+REPLY, WITHDRAW = "take a reply", "withdraw a call"
+"""The methods of two built-in messages: a suspended call's result for its sender, and that sender's cancellation."""
+
 
 class Receiver(Record, frozen=True):
     """The address of a message.
@@ -48,6 +51,7 @@ class Message(Record, frozen=True):
         number: higher than the number of every message that fell due earlier; 0 until this one falls due.
         in_doubt: whether an earlier attempt may have delivered the message, or still may (M5).
         cancelled: whether it was cancelled while a Ray task or actor may have been running it. It is not retried.
+        call: the name of the `OutsideCall` that the message carries; empty if it comes from ``rayrdma.send``.
     """
 
     method: str
@@ -58,6 +62,12 @@ class Message(Record, frozen=True):
     number: int = 0
     in_doubt: bool = False
     cancelled: bool = False
+    call: str = ""
+
+    @property
+    def needs_answer(self) -> bool:
+        """Whether the sender waits for the result."""
+        return bool(self.then or self.call)
 
 
 class Timer(Record, frozen=True):
@@ -85,7 +95,53 @@ class Cancellation(Record, frozen=True):
     removed: bool
 
 
-Outgoing: TypeAlias = Timer | Cancellation | str
+class OutsideCall(msgspec.Struct, array_like=True):
+    """A ``.remote()`` call that a method has made.
+
+    Attributes:
+        receiver: for a plain Ray actor, its ``origin`` is Ray's id of that actor; for a task, that is empty.
+        inputs: the answers of the references in ``arguments`` that were pending, by name; empty while they still are.
+        callee, options: the pickled Ray task or actor, and Ray's options; empty for a replicated actor.
+        is_retried: whether a later leader may start the call again.
+        digest: as in `Timer`.
+        is_held: whether the call certainly has not started, because it waits for an input or for an earlier call.
+        is_cancelled, is_forced: whether ``ray.cancel`` was called, and with ``force=True``.
+        answer: the result from a replicated actor, which has yet to reach the references.
+        holder: the replicated actor in which the call is suspended.
+    """
+
+    receiver: Receiver
+    method: str = ""
+    name: str = ""
+    arguments: bytes = b""
+    inputs: dict[str, bytes] = {}
+    callee: bytes = b""
+    options: bytes = b""
+    is_retried: bool = False
+    digest: int = 0
+    is_held: bool = True
+    is_cancelled: bool = False
+    is_forced: bool = False
+    answer: bytes = b""
+    holder: Receiver | None = None
+
+
+class Withdrawal(Record, frozen=True):
+    """A record of ``ray.cancel`` on the `OutsideCall` of this name."""
+
+    name: str
+    is_forced: bool
+
+
+class Settlement(Record, frozen=True):
+    """A record that the references of the `OutsideCall` of this name have got its answer."""
+
+    name: str
+    answer: bytes
+
+
+CallChange: TypeAlias = OutsideCall | Withdrawal | Settlement
+Outgoing: TypeAlias = Timer | Cancellation | CallChange | str
 """An entry in the list of messages that a running method has sent or cancelled.
 
 A string is the name in a cancellation that an older release logged (storage format 3). It only removes a timer.
@@ -97,13 +153,15 @@ class Receipt(Record, frozen=True):
 
     Attributes:
         number: the message's number.
-        answer: the packed result if the message has a ``then`` callback, and otherwise empty.
+        answer: the packed result if the message `Message.needs_answer`, and otherwise empty.
         error: the text of the exception that the receiver raised; empty if it returned.
+        holder: the receiver's exact address, if the call is suspended there. A `REPLY` then brings the result.
     """
 
     number: int
     answer: bytes = b""
     error: str = ""
+    holder: Receiver | None = None
 
 
 class FallDue(Record, frozen=True):
@@ -134,10 +192,12 @@ class Receive(Record, frozen=True):
 
     Attributes:
         sender: the key under which the receiver tracks the sender; empty if the actor sent the messages to itself.
+        addresses: the exact addresses of the sender and of the receiver, for calls that are suspended.
     """
 
     sender: str
     messages: Sequence[Message]
+    addresses: tuple[Receiver, Receiver] = (ITSELF, ITSELF)
 
 
 class Forget(Record, frozen=True):
@@ -159,4 +219,4 @@ read_command: Callable[[bytes], OutboxCommand] = msgspec.msgpack.Decoder(OutboxC
 def failure_receipt(message: Message, error: BaseException) -> Receipt:
     """Return the receipt of a message that has failed with an exception."""
     answer = pack_exception(error)
-    return Receipt(message.number, answer if message.then else b"", error_in(answer))
+    return Receipt(message.number, answer if message.needs_answer else b"", error_in(answer))

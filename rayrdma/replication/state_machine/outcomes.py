@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from rayrdma.legacy import MOVED_NAMES
 from rayrdma.replication.blobs.bundle import is_bundle
 from rayrdma.replication.consensus.entries import Finding, Outcome
-from rayrdma.replication.consensus.interface import TICK, TRANSACTION, UPGRADE, CodeUnavailable
+from rayrdma.replication.consensus.interface import SETTLE, TICK, TRANSACTION, UPGRADE, CodeUnavailable
 from rayrdma.replication.serde.array_digests import old_array_digests
 from rayrdma.replication.serde.calls import error_class_name, error_in
 from rayrdma.replication.serde.collector import without_collections
@@ -26,7 +26,7 @@ from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.python_versions import HAS_OTHER_PICKLES, native_digests
 from rayrdma.replication.serde.result_digest import result_digest
 from rayrdma.replication.serde.values import PICKLE_PREFIX, PICKLE_PREFIXES, dump, load, load_own
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Receipt
+from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, WITHDRAW, Receipt
 from rayrdma.version import DIGEST_FORMAT
 
 MAX_RESULT_BYTES = 256
@@ -34,6 +34,14 @@ MAX_RESULT_BYTES = 256
 MAX_ERROR_CHARS = 200
 SUSPENDED_ERROR = "CallSuspended"
 """The `Outcome.error` of a call that waits. Its outcome has a checksum, so that a follower can compare the ticket."""
+LOOP_COMMANDS = TICK, SETTLE, WITHDRAW
+"""The built-in commands that resume coroutines, and so may run any of the user's code."""
+_BUILT_IN_NAMES = {
+    UPGRADE: "the upgrade of",
+    TICK: "the event loop of",
+    SETTLE: "the code after an awaited call in",
+    WITHDRAW: "a cancelled call of",
+}
 _CURRENT_NAMES = {old.partition(":")[2]: new.partition(":")[2] for old, new in MOVED_NAMES.items()}
 """The current name of each of rayrdma's classes that an earlier release stored under another name."""
 
@@ -226,13 +234,13 @@ def call_name(kind: str, method: str) -> str:
     kind = kind.rpartition(".")[2]
     if method.startswith(OUTBOX_PREFIX):
         return f"a message to {kind}.{method.removeprefix(OUTBOX_PREFIX)}".removesuffix(".")
-    return {UPGRADE: f"the upgrade of {kind}", TICK: f"the event loop of {kind}"}.get(method, f"{kind}.{method}")
+    return f"{_BUILT_IN_NAMES[method]} {kind}" if method in _BUILT_IN_NAMES else f"{kind}.{method}"
 
 
 def method_names(kind: str, method: str) -> tuple[str, ...]:
     """Return the name of the method that a command or its messages call, or nothing for a built-in command."""
     called = method.removeprefix(OUTBOX_PREFIX)
-    return (call_name(kind, called),) if called.isidentifier() or called == TICK else ()
+    return (call_name(kind, called),) if called.isidentifier() or called in LOOP_COMMANDS else ()
 
 
 def replay_remedy(name: str) -> str:

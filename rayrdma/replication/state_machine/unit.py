@@ -52,14 +52,13 @@ class ExecutionUnit(ActorMachine, ABC):
     """An `ActorMachine` that can roll back the running call. A subclass chooses the encoding of its checkpoints.
 
     Attributes:
-        actor_id: the id of a pooled actor; empty for a stand-alone one.
         checkpoint: the pickled state before the calls in ``history``.
         cost: the `copy_cost` of the checkpoint.
         can_fork: False once a background checkpoint has failed. Some states cannot be pickled in a fork.
         is_rolling_back: whether the running method is being replayed for a rollback.
     """
 
-    actor_id = ""
+    can_roll_back = True
     checkpoint = b""
     cost = 0
     can_fork = True

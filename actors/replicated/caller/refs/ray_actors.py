@@ -9,6 +9,7 @@ import ray
 from rayrdma.actors.ray_support.nodes import actors_of
 from rayrdma.actors.replicated.caller.sessions.placement_dialers import GATEWAY_SUFFIX
 from rayrdma.actors.replicated.common.fork_hooks import forks
+from rayrdma.actors.replicated.outside.actors import end_children
 
 SHUTDOWN_TIMEOUT_S = 5.0
 """How long an actor's Ray actors have to shut down cleanly. One that does not respond is presumably on a lost node."""
@@ -22,7 +23,7 @@ def gateways_of(name: str) -> dict[str, Any]:
 
 
 def stop_helper_actors(name: str, manager: Any = None) -> None:
-    """Stop a replicated actor's replica actors and memory actors, and remove the memories. The manager stays.
+    """Stop a replicated actor's Ray actors, also those that it has created itself. The manager stays.
 
     Args:
         manager: the actor's manager, unless it is the caller. If another manager has taken the name meanwhile, that
@@ -42,3 +43,4 @@ def stop_helper_actors(name: str, manager: Any = None) -> None:
             )
         for actor in actors:
             ray.kill(actor)
+    end_children(name)

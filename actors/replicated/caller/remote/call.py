@@ -32,6 +32,7 @@ class DirectCall:
     Attributes:
         ref: the location of the actor to which the call is sent.
         dependencies: the arguments that are ObjectRefs, by position or keyword. ``arguments`` has None in their places.
+        nested: the ObjectRefs inside the arguments whose values ``arguments`` still lacks, by name.
         is_read: whether the call may bypass the log.
         outcome: None until the call has finished. Then its packed result, or the error that prevented a result.
         is_seen: whether anybody has fetched the outcome. If nobody does, an exception of the method is logged.
@@ -43,7 +44,7 @@ class DirectCall:
 
     __slots__ = (
         *("__weakref__", "_callbacks", "arguments", "dependencies", "is_cancelled", "is_read", "is_seen", "is_sent"),
-        *("method", "outcome", "parent_task", "ref", "ticket"),
+        *("method", "nested", "outcome", "parent_task", "ref", "ticket"),
     )
 
     def __init__(self, ref: ActorRef, method: str = "", arguments: bytes = b"", is_read: bool = False) -> None:
@@ -51,6 +52,7 @@ class DirectCall:
         self.outcome: bytes | BaseException | None = None
         self.ref, self.method, self.arguments, self.is_read = ref, method, arguments, is_read
         self.dependencies: dict[int | str | None, ray.ObjectRef] | None = None
+        self.nested: dict[str, ray.ObjectRef] | None = None
         self.ticket: int | None = None
         self.parent_task: object = None
         self._callbacks: list[Callable[[], object]] = []
@@ -59,6 +61,7 @@ class DirectCall:
         """Set the outcome unless there is one, and run the callbacks."""
         if self.outcome is None:
             self.outcome, self.arguments, self.dependencies = outcome, b"", None
+            self.nested = None
             for callback in self._callbacks.copy():
                 callback()
             self._callbacks.clear()
@@ -102,6 +105,7 @@ class DirectCall:
 
     def as_task_error(self, error: BaseException) -> RayTaskError:
         """Return an exception in the wrapper that Ray gives to those of a task."""
+        error = error.cause if isinstance(error, RayTaskError) else error  # from a call that the method has made
         make_portable(error, self.outcome)
         lines = [f"{type(error).__name__}: {error}", *getattr(error, "__notes__", ())]
         name = f"{(kind := self.ref.spec.kind.rpartition('.')[2])}.{self.method}"

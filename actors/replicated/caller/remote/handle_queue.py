@@ -29,6 +29,7 @@ from rayrdma.actors.replicated.caller.sessions.object_arguments import (
     await_values,
     has_object_refs,
     object_refs_in,
+    with_nested_values_async,
     with_values,
 )
 from rayrdma.actors.replicated.common.fork_hooks import forks
@@ -37,6 +38,7 @@ from rayrdma.replication.coroutines.protocol import CallCancelled, CallSuspended
 from rayrdma.replication.coroutines.scheduler import TOO_MANY_CALLS
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import may_have_raised, raised_in
+from rayrdma.replication.serde.references import noting_pending
 from rayrdma.replication.serde.values import dump, load
 
 MAX_BACKLOG_BYTES, MIN_PARKED_BYTES = 1 << 28, 1 << 17
@@ -96,11 +98,12 @@ class HandleQueue:
         if has_object_refs(args, kwargs):
             dependencies = object_refs_in(args, kwargs)
             args, kwargs = with_values(args, kwargs, dict.fromkeys(dependencies))
-        arguments = ref.spec.pack(args, kwargs, ref.callers.new_blob)
+        arguments, nested = noting_pending(ref.spec.pack, args, kwargs, ref.callers.new_blob)
         if len(arguments) > MIN_PARKED_BYTES and sender.backlog_bytes > MAX_BACKLOG_BYTES:
             dependencies[None], arguments = ray.put(bytes(arguments)), b""
         call = DirectCall(ref, method, arguments, ref.spec.skips_log(method))
         call.dependencies = dependencies or None
+        call.nested = nested or None
         # Without the hooks, Ray may lack this private id. It then cancels the relay's task with its parent.
         call.parent_task = current_task_id() if has_hooks else None
         return self._post(call, recover)
@@ -156,7 +159,7 @@ class HandleQueue:
         while held and not (self._is_paused or self._bounced):
             if (call := held[0]).outcome is not None:
                 self._release(held.popleft())
-            elif call.dependencies:
+            elif call.dependencies or call.nested:
                 if self._in_channel >= MIN_WINDOW:  # until it can be sent, a value is better kept in Ray's object store
                     break
                 self._pause(self._resolve_arguments(call))
@@ -235,15 +238,11 @@ class HandleQueue:
 
     async def _resolve_arguments(self, call: DirectCall) -> None:
         """Replace a call's ObjectRefs by their values. The call fails if one of them does."""
-        values = asyncio.create_task(await_values(call.dependencies or {}))
+        values = asyncio.create_task(_complete_arguments(call))
         call.when_done(values.cancel)
         try:
-            resolved = await values
-            arguments = resolved.pop(None, call.arguments)
-            if resolved:
-                args, kwargs = load(arguments)
-                arguments = call.ref.spec.pack(*with_values(args, kwargs, resolved), call.ref.callers.new_blob)
-            call.arguments, call.dependencies = arguments, None
+            call.arguments = await values
+            call.dependencies = call.nested = None
         except (Exception, asyncio.CancelledError) as error:
             self._fail(call, error)
         finally:
@@ -295,6 +294,18 @@ class HandleQueue:
     def _fail(self, call: DirectCall, error: BaseException) -> None:
         self._release(call)
         call.finish(error)
+
+
+async def _complete_arguments(call: DirectCall) -> bytes:
+    resolved = await await_values(call.dependencies or {})
+    arguments = await with_nested_values_async(resolved.pop(None, call.arguments), call.nested or {})
+    if not resolved:
+        return arguments
+    args, kwargs = load(arguments)
+    arguments, nested = noting_pending(
+        call.ref.spec.pack, *with_values(args, kwargs, resolved), call.ref.callers.new_blob
+    )
+    return await with_nested_values_async(arguments, nested)
 
 
 def _recover(recover: Recover, ref: ActorRef, error: Exception) -> tuple[ActorRef, Exception | None]:

@@ -1,18 +1,21 @@
-"""Replaces the ObjectRefs among a call's top-level arguments by their values, as Ray does. The caller fetches them."""
+"""Replaces the ObjectRefs among a call's top-level arguments by their values, as Ray does, and fetches nested ones."""
 
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeAlias
 
 import ray
-from ray.exceptions import RayError, RayTaskError
+from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
 from rayrdma.actors.replicated.caller.sessions.abandoned_calls import seconds_until
 from rayrdma.actors.replicated.common.fork_hooks import forks
 from rayrdma.actors.replicated.common.ray_tasks import get_result
 from rayrdma.actors.replicated.common.threads import in_new_thread
+from rayrdma.actors.replicated.outside.answers import NotReady, fetch_answer
+from rayrdma.replication.serde.inputs import with_inputs
 from rayrdma.replication.serde.values import MSGPACK_TYPES
 
 Arguments: TypeAlias = tuple[tuple[Any, ...], dict[str, Any]]
@@ -78,3 +81,26 @@ async def _await_value(ref: ray.ObjectRef) -> Any:
         raise
     except Exception:  # a future of Ray Client also raises a value that merely is an exception
         return await in_new_thread(ray.get, ref)
+
+
+def with_nested_values(arguments: bytes, nested: dict[str, ray.ObjectRef], deadline: float | None) -> bytes:
+    """Complete the result of `noting_pending`. Raise GetTimeoutError if a value is missing at the deadline."""
+    try:
+        answers = {name: fetch_answer([ref], seconds_until(deadline)) for name, ref in nested.items()}
+    except NotReady:
+        raise GetTimeoutError("the call was not sent, because an ObjectRef in its arguments has no value yet") from None
+    return with_inputs(arguments, answers)
+
+
+async def with_nested_values_async(arguments: bytes, nested: dict[str, ray.ObjectRef]) -> bytes:
+    """Do what `with_nested_values` does, without blocking the event loop."""
+    answers: dict[str, bytes] = {}
+    for name, ref in nested.items():
+        while name not in answers:
+            with suppress(Exception):  # the answer has the error
+                await asyncio.shield(ref)
+            try:
+                answers[name] = fetch_answer([nested[name]], timeout=0)
+            except NotReady as missing:
+                ref = missing.ref
+    return with_inputs(arguments, answers)

@@ -1,0 +1,89 @@
+"""Converts between Ray's results and *answers*, which are packed results that need nothing of their cluster."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Sequence
+from typing import Any
+
+import ray
+from ray.exceptions import GetTimeoutError, LocalRayletDiedError, RayError, RayTaskError
+
+from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS
+from rayrdma.replication.serde.calls import pack_exception, unpack
+from rayrdma.replication.serde.inputs import with_inputs
+from rayrdma.replication.serde.pickling import Reduced
+from rayrdma.replication.serde.references import noting_pending
+from rayrdma.replication.serde.values import dump
+
+
+class NotReady(Exception):
+    """An answer needs the value of ``ref``, which has not arrived."""
+
+    def __init__(self, ref: ray.ObjectRef) -> None:
+        self.ref = ref
+
+
+def fetch_answer(refs: Sequence[ray.ObjectRef], timeout: float | None = None) -> bytes:
+    """Return the answer of a call, given its ObjectRefs. It includes the values of the ObjectRefs in its result.
+
+    Raises:
+        NotReady: one of those values is missing after ``timeout`` seconds.
+        LocalRayletDiedError: this node is shutting down, which says nothing about the call.
+    """
+    values = []
+    try:
+        for ref in refs:
+            values.append(ray.get(ref, timeout=timeout))
+        data, nested = noting_pending(
+            dump, values if len(refs) > 1 else values[0], "the result", False, RESULT_REDUCERS
+        )
+    except LocalRayletDiedError:
+        raise
+    except Exception as error:
+        if type(error) is GetTimeoutError:  # one that the task has raised has a subclass
+            raise NotReady(ref) from None
+        return failure(error)
+    return with_inputs(data, {name: fetch_answer([each], timeout) for name, each in nested.items()})
+
+
+def failure(error: BaseException) -> bytes:
+    """Return the answer of a call that has failed."""
+    return pack_exception(error.with_traceback(None))
+
+
+def value_of(answer: bytes, index: int, count: int, target: str, kind: type | None) -> Any:
+    """Return item ``index`` of the ``count`` results of a call to ``target``, or raise its error as ``ray.get`` does.
+
+    Args:
+        kind: as in `unpack`.
+    """
+    try:
+        value = unpack(answer, kind)
+        if count == 1:
+            return value
+        if len(items := tuple(value)) != count:
+            raise ValueError(f"{target} returned {len(items)} values, but num_returns is {count}")
+        return items[index]
+    except RayError:
+        raise
+    except Exception as error:
+        wrapped = as_task_error(error, target)
+    raise wrapped.as_instanceof_cause()
+
+
+def as_task_error(error: BaseException, target: str) -> RayTaskError:
+    """Return an error in the wrapper that Ray gives to those of a task. Its text is equal on all replicas."""
+    cause = error.cause if isinstance(error, RayTaskError) else error
+    text = f"Traceback (most recent call last):\n{type(cause).__name__}: {cause}"
+    return RayTaskError(target, text, cause, f"ray::{target}", pid="any", ip="any")
+
+
+def put_answer(answer: bytes, index: int, count: int, target: str) -> ray.ObjectRef:
+    """Return an ObjectRef, owned by this process, of what `value_of` gives."""
+    try:
+        value = value_of(answer, index, count, target, None)
+    except RayError as error:
+        value = as_task_error(error, target)
+    is_bare = isinstance(value, ray.ObjectRef)  # Ray refuses to store one
+    return ray.put(Reduced(operator.getitem, [value], 0) if is_bare else value)

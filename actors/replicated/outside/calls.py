@@ -1,0 +1,109 @@
+"""Adds a method's ``.remote()`` calls to its outbox (rule O1), and implements ``ray.put`` and ``ray.cancel`` there."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+from weakref import WeakKeyDictionary
+from zlib import crc32
+
+import ray
+
+from rayrdma.actors.replicated.outside.blocking import waits_of
+from rayrdma.actors.replicated.outside.context import running_machine, writing_machine
+from rayrdma.actors.replicated.outside.references import DurableRef
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.serde.inputs import FailedInput, dump_result
+from rayrdma.replication.serde.pickling import Reduced, dumps
+from rayrdma.replication.serde.references import UNMADE_CALL, noting_pending
+from rayrdma.replication.serde.result_digest import result_digest
+from rayrdma.replication.serde.values import PICKLE_PREFIXES
+from rayrdma.replication.state_machine.context import check_outbox_capacity, next_message_name
+from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver, Withdrawal
+
+_pickled_functions: WeakKeyDictionary[Any, bytes] = WeakKeyDictionary()
+
+
+def add_call(call: OutsideCall, args: Sequence[Any], kwargs: Mapping[str, Any], count: Any) -> Any:
+    """Give a call its name and arguments, and record it. Return what ``.remote()`` does for ``count`` results."""
+    machine = writing_machine("Ray" if call.receiver.plain else "replicated actors")
+    target = ".".join(filter(None, (call.receiver.name, call.method)))
+    if not isinstance(count, int):
+        raise UsageError(f"a replicated method cannot call the generator {target}; make that return a list")
+    check_outbox_capacity(machine, machine.waits.settled if machine.waits else 0)
+    call.name = UNMADE_CALL if machine.execution.blocks_effects else next_message_name(machine)
+    if not call.receiver.plain:  # Ray does this for its own tasks
+        args = [*map(_by_value, args)]
+        kwargs = {name: _by_value(value) for name, value in kwargs.items()}
+    call.arguments, pending = noting_pending(pack, args, dict(kwargs))
+    call.inputs = dict.fromkeys(sorted(pending), b"")
+    call.digest = crc32(f"{target} {call.receiver.origin}".encode(), _checksum((args, kwargs), call.arguments))
+    machine.outgoing.append(call)
+    machine.on_outside_call()
+    refs = [DurableRef(call.name, index, count, target, not call.receiver.plain) for index in range(count)]
+    if call.name != UNMADE_CALL:
+        machine.references.add(call.name, refs)
+    return refs[0] if count == 1 else refs or None
+
+
+def _by_value(argument: Any) -> Any:
+    return Reduced(load_argument, argument) if isinstance(argument, ray.ObjectRef) else argument
+
+
+def load_argument(ref: DurableRef) -> Any:
+    """Return the value of a top-level argument for a replicated actor. Stored pickles name this function."""
+    try:
+        return ref.value()
+    except Exception as error:
+        raise FailedInput(error) from None
+
+
+def _checksum(value: Any, packed: bytes) -> int:
+    """Return a hash that is equal for equal values, whose pickles may differ between replicas."""
+    if packed[:1] not in PICKLE_PREFIXES:
+        return crc32(packed)
+    with suppress(Exception):  # only cloudpickle can traverse the value
+        return result_digest(value) & 0xFFFF_FFFF
+    return 0
+
+
+def call_task(function: Any, args: Any = None, kwargs: Any = None, **options: Any) -> Any:
+    """Implement ``RemoteFunction._remote``."""
+    defaults = function._default_options
+    if function not in _pickled_functions:
+        _pickled_functions[function] = dumps((function._function, defaults))
+    options.pop("serialized_runtime_env_info", None)  # Ray derives it from another option
+    changed = {name: value for name, value in options.items() if name not in defaults or defaults[name] != value}
+    call = OutsideCall(
+        Receiver(function._function.__name__, plain=True),
+        callee=_pickled_functions[function],
+        options=dumps(changed) if changed else b"",
+        is_retried=options.get("max_retries") != 0,
+    )
+    count = options.get("num_returns")
+    return add_call(call, args or (), kwargs or {}, 1 if count is None and not function._is_generator else count)
+
+
+def put(value: Any, **_: Any) -> DurableRef:
+    """Implement ``ray.put``."""
+    machine = running_machine()
+    if isinstance(value, ray.ObjectRef):
+        raise TypeError("Calling 'put' on an ray.ObjectRef is not allowed.")
+    answer, pending = dump_result(value, None)
+    if pending:
+        raise UsageError("ray.put cannot take the reference of an unfinished call; pass that to .remote() instead")
+    waits = waits_of(machine)
+    waits.puts += 1
+    name = f"{next_message_name(machine)}-{waits.puts}"
+    return DurableRef(name, checksum=_checksum(value, answer), answer=answer)
+
+
+def cancel(ray_waitable: Any, *, force: bool = False, recursive: bool = True) -> None:
+    """Implement ``ray.cancel``."""
+    machine = writing_machine()
+    if not isinstance(ray_waitable, DurableRef):
+        raise TypeError(f"ray.cancel() only supported for object refs, not {type(ray_waitable).__name__}")
+    if not ray_waitable.answer:
+        machine.outgoing.append(Withdrawal(ray_waitable.name, force))

@@ -1,0 +1,199 @@
+"""The ObjectRef that a method gets: it holds its value itself, so it is part of the state like any other object."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Generator
+from contextlib import suppress
+from hashlib import blake2b
+from typing import Any, NoReturn
+from zlib import crc32
+
+import ray
+
+from rayrdma.actors.replicated.common.fork_hooks import forks
+from rayrdma.actors.replicated.outside import blocking
+from rayrdma.actors.replicated.outside.answers import NotReady, as_task_error, fetch_answer, put_answer, value_of
+from rayrdma.actors.replicated.outside.context import is_loading_for_ray, outside_method
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.serde.calls import error_in
+from rayrdma.replication.serde.references import INPUTS, PENDING, RAY_REDUCERS, Reference
+from rayrdma.replication.state_machine.context import current_context, in_replicated_method
+
+ID_BYTES = 28
+"""The size of Ray's ids of objects."""
+SLOW_FETCH_S = 10.0
+
+logger = logging.getLogger(__name__)
+
+
+class DurableRef(Reference, ray.ObjectRef):  # type: ignore[misc]
+    """A reference to item ``index`` of the ``count`` results of a call.
+
+    Attributes:
+        checksum: a hash of the value from ``ray.put``, which each replica computes for itself; otherwise 0.
+    """
+
+    _unseen_error = ""
+
+    def __init__(
+        self,
+        name: str,
+        index: int = 0,
+        count: int = 1,
+        target: str = "ObjectRef",
+        is_of_replicated_actor: bool = False,
+        checksum: int = 0,
+        answer: bytes = b"",
+    ) -> None:
+        # The constructor of ObjectRef would register an id with Ray.
+        self.name = name
+        self.index = index
+        self.count = count
+        self.target = target
+        self.is_of_replicated_actor = is_of_replicated_actor
+        self.checksum = checksum
+        self.answer = answer
+        self.waiters = []
+
+    def value(self) -> Any:
+        """Return a new copy of the value of this settled reference, or raise its error."""
+        self._unseen_error = ""
+        context = current_context(None)
+        kind = None if context is None else type(context.value)
+        return value_of(self.answer, self.index, self.count, self.target, kind)
+
+    def settle(self, answer: bytes) -> None:
+        self.answer = answer
+        if not current_context().execution.is_replay:
+            self._unseen_error = error_in(answer)
+        waiters = self.waiters
+        self.waiters = []
+        for future in waiters:
+            if not future.done():
+                self._complete(future)
+
+    def _complete(self, future: asyncio.Future[Any]) -> None:
+        try:
+            future.set_result(self.value())
+        except StopIteration as error:  # `await` would take it for the result
+            future.set_exception(as_task_error(error, self.target))
+        except Exception as error:
+            future.set_exception(error)
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        loop = asyncio.get_running_loop()
+        if not isinstance(loop, ReplicatedLoop):  # the method runs a loop of its own, and blocks meanwhile
+            blocking.wait([self])
+        future: asyncio.Future[Any] = asyncio.Future(loop=loop)
+        if self.answer:
+            self._complete(future)
+        else:
+            while self.waiters and self.waiters[-1].done():  # a loop with a timeout leaves one behind in each round
+                self.waiters.pop()
+            future.object_ref = self  # type: ignore[attr-defined]
+            self.waiters.append(future)
+        return future.__await__()
+
+    def as_future(self, _internal: bool = False) -> asyncio.Future[Any]:
+        """Return a task that awaits this reference. Unlike a plain future, it can be kept in the state."""
+        if asyncio._get_running_loop() is None:
+            raise UsageError("only an async actor can turn an ObjectRef into a future; use ray.get or ray.wait")
+        return asyncio.create_task(awaited_result(self))
+
+    future = as_future
+
+    def _on_completed(self, callback: object) -> NoReturn:
+        raise UsageError("a replicated method cannot add a callback to an ObjectRef; await it in an async method")
+
+    def binary(self) -> bytes:
+        """Return an id that is equal on all replicas. That of a caller's ObjectRef is Ray's."""
+        with suppress(ValueError):
+            return bytes.fromhex(self.name)
+        return blake2b(f"{self.name} {self.index}".encode(), digest_size=ID_BYTES).digest()
+
+    def hex(self) -> str:
+        return self.binary().hex()
+
+    def task_id(self) -> NoReturn:
+        raise UsageError("an ObjectRef in a replicated actor has no task id, because its task may change; use hex()")
+
+    def is_nil(self) -> bool:
+        return False
+
+    def __eq__(self, other: object) -> bool:
+        return type(other) is DurableRef and (self.name, self.index) == (other.name, other.index)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return crc32(self.name.encode(), self.index)
+
+    def __repr__(self) -> str:
+        return f"ObjectRef({self.hex()})"
+
+    __str__ = __repr__
+
+    def __copy__(self) -> DurableRef:
+        return self
+
+    def __deepcopy__(self, memo: object) -> DurableRef:
+        return self
+
+    def __reduce__(self) -> Any:
+        if not self.answer:  # rayrdma's own picklers use `_reduce_reference`, and see to it that the copy is settled
+            raise UsageError("the reference of an unfinished call cannot be pickled; pass it as an argument instead")
+        return _reduce_reference(self)
+
+    def __del__(self) -> None:
+        is_expected = self._unseen_error.startswith("TaskCancelledError")
+        if self._unseen_error and not is_expected and os.environ.get("RAY_IGNORE_UNHANDLED_ERRORS") != "1":
+            text = "Unhandled error (suppress with 'RAY_IGNORE_UNHANDLED_ERRORS=1') in %s: %s"
+            logger.error(text, self.target, self._unseen_error)
+
+
+async def awaited_result(ref: DurableRef) -> Any:
+    """Await a reference. Stored pickles refer to this function by name."""
+    return await ref
+
+
+def load_durable_ref(identity: tuple[Any, ...], answer: bytes) -> ray.ObjectRef:
+    """Return a reference, or an ObjectRef of its value for ordinary Ray code. Stored pickles name this function."""
+    ref = DurableRef(*identity[:-1])
+    outcome = answer or INPUTS.get({}).get(ref.name, b"")
+    if isinstance(outcome, list):  # the launcher has the ObjectRefs of the unfinished call
+        return outcome[ref.index]
+    if outcome and is_loading_for_ray():
+        return put_answer(outcome, ref.index, ref.count, ref.target)
+    ref.answer = outcome
+    return ref
+
+
+def _reduce_reference(ref: DurableRef) -> Any:
+    if not ref.answer:
+        PENDING.get({}).setdefault(ref.name, ref)
+    identity = ref.name, ref.index, ref.count, ref.target, ref.is_of_replicated_actor, ref.checksum, bool(ref.answer)
+    return load_durable_ref, (identity, ref.answer)
+
+
+def _reduce_object_ref(ref: ray.ObjectRef) -> Any:
+    """Reduce one of Ray's references as a durable one. Wait for its value, unless `noting_pending` can add it later."""
+    forks.require_ray()
+    pending = PENDING.get(None)
+    if pending is not None and not in_replicated_method():
+        pending[ref.hex()] = ref
+        return _reduce_reference(DurableRef(ref.hex()))
+    try:
+        answer = outside_method(fetch_answer, [ref], SLOW_FETCH_S)
+    except NotReady:
+        logger.warning("waiting for an ObjectRef, because a replicated actor keeps its value; drop it if it never ends")
+        answer = outside_method(fetch_answer, [ref])
+    return _reduce_reference(DurableRef(ref.hex(), answer=answer))
+
+
+RAY_REDUCERS[DurableRef] = _reduce_reference
+RAY_REDUCERS[ray.ObjectRef] = _reduce_object_ref

@@ -1,0 +1,60 @@
+"""Hands a recorded call to Ray."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Any
+
+import ray
+from ray.exceptions import ActorUnavailableError, WorkerCrashedError
+
+from rayrdma.actors.replicated.outside.actors import KILL
+from rayrdma.actors.replicated.outside.answers import failure
+from rayrdma.actors.replicated.outside.handles import real_handle
+from rayrdma.process_state import per_process
+from rayrdma.replication.serde.references import INPUTS
+from rayrdma.replication.serde.values import dump, load, load_received
+from rayrdma.replication.state_machine.outbox_records import OutsideCall
+
+NO_RESULT = dump(None, "the result")
+
+
+def _load_function(callee: bytes) -> Any:
+    function, options = load_received(callee)
+    return ray.remote(**options)(function) if options else ray.remote(function)
+
+
+# Cached, because Ray would treat each copy as a new function and export it again.
+_function_of = per_process(lambda: lru_cache(maxsize=256)(_load_function))
+
+
+def submit(call: OutsideCall, inputs: Mapping[str, Any]) -> bytes | list[ray.ObjectRef]:
+    """Start a call to a task or a plain actor. Return its ObjectRefs, or its answer if that is already known.
+
+    Args:
+        inputs: for each reference that was pending in the arguments, what this function has returned for its call.
+    """
+    try:
+        options = load(call.options) if call.options else {}
+        if call.method == KILL:
+            ray.kill(real_handle(call.callee), **options)
+            return NO_RESULT
+        target = getattr(real_handle(call.callee), call.method) if call.method else _function_of(call.callee)
+        token = INPUTS.set(inputs)
+        try:
+            args, kwargs = load_received(call.arguments)
+        finally:
+            INPUTS.reset(token)
+        refs = (target.options(**options) if options else target).remote(*args, **kwargs)
+    except Exception as error:
+        return failure(error)
+    return [refs] if isinstance(refs, ray.ObjectRef) else refs or NO_RESULT
+
+
+def unknown_outcome(call: OutsideCall) -> bytes:
+    """Return the answer of a call that an earlier leader may have started, and that must not be repeated."""
+    if not call.method:
+        return failure(WorkerCrashedError())
+    why = "the process that called it was lost (set max_task_retries to have such calls sent again)"
+    return failure(ActorUnavailableError(why, bytes.fromhex(call.receiver.origin)))

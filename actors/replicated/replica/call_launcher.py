@@ -1,0 +1,203 @@
+"""Starts a leader's calls to Ray, in order, once their commands are committed and stored (rules O1, O3 and O4).
+
+Threads and locks: everything here runs under the replica's lock, except the wait for the storage in the background job.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import ray
+from ray.exceptions import TaskCancelledError
+
+from rayrdma.actors.replicated.common.scheduler import NEVER, Job
+from rayrdma.actors.replicated.outside.answers import failure
+from rayrdma.actors.replicated.outside.submission import submit, unknown_outcome
+from rayrdma.actors.replicated.replica.call_settler import CallKey, CallSettler, Flight
+from rayrdma.actors.replicated.replica.directory_protocol import Directory
+from rayrdma.actors.replicated.replica.holder_watch import HolderWatch
+from rayrdma.actors.replicated.replica.local_calls import LocalCalls
+from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.coroutines.protocol import CallCancelled
+from rayrdma.replication.pools.pool_machine import Pool
+from rayrdma.replication.serde.calls import raised_in
+from rayrdma.replication.state_machine.outbox_records import OutsideCall
+from rayrdma.steady_clock import monotonic
+
+HANDOVER_S = 5.0
+"""How long an earlier leader has to deliver the results of the calls that must not be repeated."""
+SWEEP_INTERVAL_S = 1.0
+STORAGE_WAIT_S = 30.0
+"""How long a method that blocks waits for earlier commands to be stored. The storage may need the replica's lock."""
+
+
+class Due(NamedTuple):
+    """A call to act on when a slot is stored. The flags are from that slot, because later ones may not be committed."""
+
+    slot: int
+    sender: str
+    name: str
+    is_held: bool
+    is_cancelled: bool
+    is_own_release: bool
+
+
+class CallLauncher:
+    """The `Launcher` of a replica, across its incarnations.
+
+    Attributes:
+        settler: has the calls that have been started, and logs their results.
+    """
+
+    def __init__(
+        self, name: str, supervisor: ReplicaSupervisor, calls: LocalCalls, directory: Directory | None
+    ) -> None:
+        self.actor_name = name
+        self.settler = CallSettler(supervisor, calls)
+        self._supervisor = supervisor
+        self._holders = HolderWatch(supervisor, self.settler, directory)
+        self._queue: deque[Due] = deque()
+        self._term: object = None
+        self._orphans: dict[CallKey, float] = {}  # when to give up each call that an earlier leader may have started
+        self._sweep_at = 0.0
+        self._job = Job(supervisor.spec.origin, "starting calls", self._run, SWEEP_INTERVAL_S)
+
+    def on_progress(self) -> None:
+        """Adopt the calls of earlier leaders, and start those whose commands have been verified meanwhile."""
+        replica = self._supervisor.incarnation.replica
+        term = replica.leader
+        if term is not None and term is not self._term and term.prepared.done and replica.state.applied >= term.tail:
+            self._take_news(replica.state.applied + (replica.state.uncommitted is not None))
+        if self._queue:
+            self._start_due()
+
+    def start_after_commit(self) -> None:
+        state = self._supervisor.incarnation.replica.state
+        self._take_news(state.applied + 1)
+        state.after_next_commit(self._start_due)
+
+    def start_now(self) -> None:
+        incarnation = self._supervisor.incarnation
+        applied = incarnation.replica.state.applied
+        self._take_news(applied + 1)
+        if self._queue and not self._is_stored(applied, STORAGE_WAIT_S):
+            raise EnvironmentProblem("the method cannot wait for its calls while the storage fails; see status()")
+        while self._queue:
+            self._act_on(self._queue.popleft())
+
+    def outcome(self, name: str) -> bytes | list[Any] | None:
+        return self._outcome(("", name))
+
+    def forget(self, name: str) -> None:
+        self.settler.flights.pop(("", name), None)
+
+    def _outcome(self, key: CallKey) -> bytes | list[Any] | None:
+        if key in self._orphans:  # whoever asks cannot wait for the earlier leader
+            self._give_up(key)
+        flight = self.settler.flights.get(key)
+        return None if flight is None else flight.refs or flight.answer
+
+    def _take_news(self, slot: int) -> None:
+        incarnation = self._supervisor.incarnation
+        execution = incarnation.machine.execution
+        news = execution.call_news
+        execution.call_news = []
+        released = {(sender, each.name) for sender, each in news if each.is_release}
+        if incarnation.replica.leader is not self._term:
+            # Another replica may have led meanwhile, and have reported what is still queued as lost.
+            self._term = incarnation.replica.leader
+            self._queue.clear()
+            self._orphans.clear()
+            self._enqueue(slot, (key for key, _ in self.settler.pending_calls() if key not in released), released)
+        self._enqueue(slot, ((sender, each.name) for sender, each in news), released)
+        if self._queue:
+            self._job.run_in(SWEEP_INTERVAL_S)
+
+    def _enqueue(self, slot: int, keys: Iterable[CallKey], released: set[CallKey]) -> None:
+        for key in keys:
+            if (call := self.settler.find(key)) is not None:  # otherwise its command was rolled back
+                self._queue.append(Due(slot, *key, call.is_held, call.is_cancelled, key in released))
+
+    def _start_due(self) -> None:
+        replica = self._supervisor.incarnation.replica
+        visible = min(replica.state.applied, next(iter(replica.state.sessions.unverified), math.inf) - 1)
+        while self._queue and self._queue[0].slot <= visible and replica.leader is self._term:
+            if not self._is_stored(self._queue[0].slot, 0):
+                return self._job.run_in(0)
+            self._act_on(self._queue.popleft())
+        return None
+
+    def _is_stored(self, slot: int, timeout: float) -> bool:
+        wal_writer = self._supervisor.incarnation.wal_writer
+        return wal_writer is None or wal_writer.store(slot, timeout)
+
+    def _act_on(self, due: Due) -> None:
+        key = due.sender, due.name
+        call = self.settler.find(key)
+        if call is None:
+            return
+        if key in self.settler.flights:
+            if due.is_cancelled:
+                _cancel(self.settler.flights[key], call)
+        elif call.answer:
+            is_withdrawn = call.is_cancelled and raised_in(call.answer, CallCancelled)
+            self.settler.add(key, failure(TaskCancelledError()) if is_withdrawn else call.answer)
+        elif due.is_cancelled and (due.is_held or call.receiver.plain):
+            self.settler.add(key, failure(TaskCancelledError()))
+        elif due.is_held or not call.receiver.plain:
+            return
+        elif due.is_own_release or call.is_retried:
+            self._start(key, call)
+        else:
+            self._orphans.setdefault(key, monotonic() + HANDOVER_S)
+
+    def _start(self, key: CallKey, call: OutsideCall) -> None:
+        machine = self._supervisor.incarnation.machine
+        if isinstance(machine, Pool):  # the arguments need the modules of the member's class
+            machine.load(machine.classes[machine.records[key[0]].key].code, False)
+        inputs = {name: answer or self._outcome((key[0], name)) for name, answer in call.inputs.items()}
+        self.settler.add(key, submit(call, inputs))
+
+    def _give_up(self, key: CallKey) -> None:
+        del self._orphans[key]
+        call = self.settler.find(key)
+        if call is not None and key not in self.settler.flights:
+            self.settler.add(key, unknown_outcome(call))
+
+    def _run(self) -> float:
+        """Start the calls that have waited for the storage, and sweep. Return the seconds until the next run."""
+        supervisor = self._supervisor
+        with suppress(IndexError):
+            self._is_stored(min(self._queue[0].slot, supervisor.incarnation.replica.state.applied), SWEEP_INTERVAL_S)
+        with supervisor.lock:
+            replica = supervisor.incarnation.replica
+            if not supervisor.is_leader or replica.leader is not self._term:
+                self._holders.check(())
+                return NEVER
+            has_calls = any(self.settler.pending_calls())
+            if monotonic() >= self._sweep_at or not has_calls:
+                self._sweep_at = monotonic() + SWEEP_INTERVAL_S
+                self._sweep(replica.state.applied + (replica.state.uncommitted is not None))
+            self._start_due()
+            return SWEEP_INTERVAL_S if has_calls else NEVER
+
+    def _sweep(self, slot: int) -> None:
+        for key in [key for key, deadline in self._orphans.items() if deadline <= monotonic()]:
+            self._give_up(key)
+        pending = dict(self.settler.pending_calls())
+        flights = self.settler.flights
+        for key in flights.keys() - pending.keys():  # an earlier leader has delivered the result
+            flights.pop(key, None)
+        if not self._queue:  # a pool may execute a member's deferred commands at any time, without news
+            self._enqueue(slot, (key for key, call in pending.items() if call.callee and key not in flights), set())
+        self._holders.check(call.holder for call in pending.values() if call.holder is not None)
+
+
+def _cancel(flight: Flight, call: OutsideCall) -> None:
+    if flight.refs and not flight.answer:
+        ray.cancel(flight.refs[0], force=call.is_forced and not call.method)  # Ray cannot force an actor's call

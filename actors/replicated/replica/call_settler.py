@@ -1,0 +1,176 @@
+"""Logs the results of an actor's ``.remote()`` calls with `SETTLE` commands (rule O2).
+
+It continues when its replica no longer leads, because only this process can get the results of the calls that it began.
+
+Threads and locks: Ray's threads only append to a deque. A background job does the rest, and takes the replica's lock
+while it reads the state.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import TypeAlias
+
+import ray
+
+from rayrdma.actors.replicated.caller.sessions.blocking import result
+from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
+from rayrdma.actors.replicated.common.scheduler import NEVER, Job
+from rayrdma.actors.replicated.node.dialing import LocalDialer
+from rayrdma.actors.replicated.node.errors import ActorStopped
+from rayrdma.actors.replicated.outside.answers import NotReady, failure, fetch_answer
+from rayrdma.actors.replicated.replica.local_calls import LocalCalls
+from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.interface import SETTLE
+from rayrdma.replication.pools.member_table import NotHere
+from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.state_machine.outbox_records import OutsideCall
+from rayrdma.steady_clock import monotonic
+
+MAX_SETTLED_CALLS, MAX_SETTLED_BYTES = 256, 1 << 15
+"""From how many answers, or what size of them, a command takes no more."""
+SETTLE_TIMEOUT_S, SETTLE_RETRY_S = 5.0, 0.2
+DRAIN_POLL_S = 0.02
+
+CallKey: TypeAlias = tuple[str, str]
+"""The id of a pooled actor, which is empty for a stand-alone one, and the name of one of its calls."""
+
+
+@dataclass(eq=False)
+class Flight:
+    """A call for whose result this process is responsible. It has Ray's references, the answer, or both."""
+
+    refs: list[ray.ObjectRef]
+    answer: bytes
+
+
+class CallSettler:
+    """The settler of one replica.
+
+    Attributes:
+        flights: the calls whose results have not been logged yet.
+    """
+
+    def __init__(self, supervisor: ReplicaSupervisor, calls: LocalCalls) -> None:
+        self.flights: dict[CallKey, Flight] = {}
+        self._supervisor = supervisor
+        self._calls = calls
+        self._sessions: SessionPool | None = None
+        self._arrived: deque[CallKey] = deque()
+        self._job = Job(supervisor.spec.origin, "logging the results of calls", self._run, SETTLE_RETRY_S)
+
+    def find(self, key: CallKey) -> OutsideCall | None:
+        """Return a call if it is pending in this replica's state."""
+        outbox = self._supervisor.incarnation.machine.outboxes.get(key[0])
+        return None if outbox is None else outbox.calls.pending.get(key[1])
+
+    def pending_calls(self) -> Iterator[tuple[CallKey, OutsideCall]]:
+        """Yield all such calls, each actor's in order. The caller must hold the replica's lock."""
+        for sender, outbox in self._supervisor.incarnation.machine.outboxes.items():
+            for name, call in outbox.calls.pending.items():
+                yield (sender, name), call
+
+    def add(self, key: CallKey, outcome: bytes | list[ray.ObjectRef]) -> None:
+        """Log a call's answer, or the one that its ObjectRefs will give."""
+        if isinstance(outcome, bytes):
+            self.flights[key] = Flight([], outcome)
+            self._on_arrival(key)
+        else:
+            self.flights[key] = Flight(outcome, b"")
+            self._wait_for(outcome[-1], key)
+
+    def drain(self, timeout: float) -> None:
+        """Wait until the results of all flights are logged, but at most ``timeout`` seconds."""
+        deadline = monotonic() + timeout
+        while self.flights and monotonic() < deadline:
+            time.sleep(DRAIN_POLL_S)
+
+    def _wait_for(self, ref: ray.ObjectRef, key: CallKey) -> None:
+        ref.future().add_done_callback(lambda _: self._on_arrival(key))
+
+    def _on_arrival(self, key: CallKey) -> None:
+        self._arrived.append(key)
+        self._job.run_in(0)
+
+    def _run(self) -> float:
+        supervisor = self._supervisor
+        with supervisor.lock:
+            keys = [self._arrived.popleft() for _ in range(len(self._arrived))]
+            for key in keys if supervisor.is_leader else ():
+                if self.find(key) is None:  # a blocking wait has settled it, or its command was rolled back
+                    self.flights.pop(key, None)
+        unsettled = dict.fromkeys(keys)
+        try:
+            errors = [error for batch in self._batches(unsettled) for error in self._settle(batch)]
+        except ActorStopped:
+            self.flights.clear()
+            return NEVER
+        finally:
+            self._arrived.extend(key for key in unsettled if key in self.flights)
+        if errors:
+            raise errors[0]
+        return NEVER
+
+    def _batches(self, keys: dict[CallKey, None]) -> Iterator[dict[CallKey, bytes]]:
+        """Yield the answers of some calls, one sender's at a time. Remove the keys of those that have none yet."""
+        batch: dict[CallKey, bytes] = {}
+        size = 0
+        for key in sorted(keys, key=lambda key: key[0]):
+            flight = self.flights.get(key)
+            if flight is None:
+                continue
+            try:
+                flight.answer = flight.answer or fetch_answer(flight.refs, timeout=0)
+            except NotReady as missing:
+                del keys[key]
+                self._wait_for(missing.ref, key)
+                continue
+            if batch and (
+                len(batch) >= MAX_SETTLED_CALLS or size >= MAX_SETTLED_BYTES or key[0] != next(iter(batch))[0]
+            ):
+                yield batch
+                batch = {}
+                size = 0
+            batch[key] = flight.answer
+            size += len(flight.answer)
+        if batch:
+            yield batch
+
+    def _settle(self, batch: dict[CallKey, bytes]) -> list[Exception]:
+        """Log some answers of one sender. Return the refusals of those that have to be tried again later."""
+        refusal = self._log(batch)
+        if refusal is None:
+            return []
+        if len(batch) > 1:
+            return [error for key, answer in batch.items() for error in self._settle({key: answer})]
+        if isinstance(refusal, UsageError):  # it would be refused again, so the waiting code gets the reason instead
+            error = UsageError(f"the call has finished, but its result was discarded: {refusal}")
+            refusal = self._log(dict.fromkeys(batch, failure(error)))
+        return [] if refusal is None else [refusal]
+
+    def _log(self, batch: dict[CallKey, bytes]) -> Exception | None:
+        """Send one command, and return the error with which the leader has refused it, if any."""
+        sessions = self._open_sessions()
+        sender = next(iter(batch))[0]
+        arguments = pack(([(name, answer) for (_, name), answer in batch.items()],), None, sessions.new_blob)
+        response = sessions.call(SETTLE + (sender and f"@{sender}"), arguments, False, SETTLE_TIMEOUT_S)
+        try:
+            result(response)
+        except NotHere:  # the sender was stopped, or has a new leader outside its pool
+            pass
+        except Exception as refusal:
+            return refusal
+        for key in batch:
+            self.flights.pop(key, None)
+        return None
+
+    def _open_sessions(self) -> SessionPool:
+        supervisor = self._supervisor
+        replica = None if supervisor.stopped.is_set() else self._calls
+        if self._sessions is None or self._sessions.replica is not replica:
+            self._sessions = SessionPool(supervisor.spec.kind, LocalDialer(supervisor.log_dir), replica)
+        return self._sessions
