@@ -51,7 +51,7 @@ class Replicas:
         def log_failure(outbox: Outbox, receiver: Receiver, message: Message, receipt: Receipt, time: int) -> None:
             settle(outbox, receiver, message, receipt, time)
             called = f"{receiver.name or 'self'}.{message.method}"
-            if receipt.error and message.then is None and (message.number, called) not in logged:
+            if receipt.error and not message.needs_answer and (message.number, called) not in logged:
                 logged.add((message.number, called))  # runs in every replica, and also in a replay
                 logger.warning("the message or timer that called %s failed: %s", called, receipt.error)
 

@@ -13,8 +13,9 @@ from types import SimpleNamespace
 from typing import Any, NoReturn
 
 import ray
-from ray.actor import ActorClass
+from ray.actor import ActorClass, ActorHandle
 from ray.experimental import internal_kv
+from ray.remote_function import RemoteFunction
 from ray.util import metrics
 from ray.util.client import ray as ray_client
 
@@ -22,7 +23,7 @@ from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.ray_support.hash_seed import read_worker_seed
 from rayrdma.actors.ray_support.nodes import run_on_nodes
 from rayrdma.actors.replicated.caller.remote import ray_hooks, waiting, without_hooks
-from rayrdma.actors.replicated.code.ray_guard import install_ray_guard
+from rayrdma.actors.replicated.code.ray_guard import install_ray_guard, redirected, replacement_for
 from rayrdma.actors.replicated.common.threads import prepare_for_shutdown
 from rayrdma.actors.replicated.directory.ray_proxy import (
     check_ray_name_is_free,
@@ -33,8 +34,8 @@ from rayrdma.actors.replicated.directory.ray_proxy import (
 )
 from rayrdma.clusters.needs import NODE_ID_LABEL
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.state_machine.context import forbid_call_in_method
-from rayrdma.testing.world import ray_handles, ray_objects
+from rayrdma.replication.state_machine.context import in_replicated_method
+from rayrdma.testing.world import ray_handles, ray_objects, ray_user_code
 from rayrdma.testing.world.kernel import Kernel
 from rayrdma.testing.world.linker import Linker, framework_modules
 from rayrdma.testing.world.ray_actors import Actor
@@ -46,15 +47,12 @@ RAYLET_PORT = 6380
 UNLIMITED_AMOUNT = 2.0**60
 """How many CPUs, GPUs and bytes of memory a simulated node has, so that it can host any class."""
 REFUSED_FUNCTIONS = (
-    *("shutdown", "get_actor", "nodes", "cluster_resources", "available_resources"),
+    *("shutdown", "nodes", "cluster_resources", "available_resources"),
     "get_runtime_context",
 )
 """The functions of Ray that the user's code cannot call. Those that would start Ray implicitly are refused as well."""
-SUBMISSIONS = "a Ray task", "a plain Ray actor", "a plain Ray actor"
-"""What the user's code has used if it reaches each of `ray_private.SUBMITTERS`."""
 REMEDIES = {
     "ray.init": "pass ignore_reinit_error=True",
-    "ray.get_actor": "use rayrdma.get_actor",
 }
 
 
@@ -134,7 +132,7 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
     linker.replace(ray, "is_initialized", partial(is_connected, kernel))
     linker.replace(ray, "get_runtime_context", lambda: RuntimeContext(current_worker(kernel)))
     linker.replace(ray, "nodes", nodes)
-    linker.allow(ray, "ObjectRef")
+    linker.allow(ray, "ObjectRef", "ActorID", "remote")
     linker.replace(ray.util, "get_node_ip_address", lambda: kernel.process.node.address)
     linker.replace(ray.util, "list_named_actors", list_named_actors)
     linker.substitute(read_worker_seed, lambda: current_worker(kernel).ray_node.raylet.environ.get("PYTHONHASHSEED"))
@@ -148,11 +146,12 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
 
     private_names = {
         ray_private.DRAINING_NODES: draining_nodes,
-        ray_private.ACTOR_TABLE: partial(_refuse, "a plain Ray actor"),
         ray_private.REMOTE_DECORATOR: ray_private.find(ray_private.REMOTE_DECORATOR),
     }
     linker.substitute(ray_private.find, private_names.get)
-    # The user's code cannot call ray.get_actor here, so a named actor needs no proxy.
+    linker.substitute(ray_private.actor_facts, ray_user_code.actor_facts)
+    linker.substitute(ray_private.actor_entry, ray_user_code.actor_entry)
+    # Here ray.get_actor finds only plain actors, so a named actor needs no proxy.
     for function in publish_proxy, withdraw_proxy, check_ray_name_is_free:
         linker.substitute(function, lambda *_: None)
     # These patch the real Ray once per interpreter, so they must not run now. The simulated functions have their
@@ -197,24 +196,32 @@ def _install_key_value_store(kernel: Kernel, linker: Linker) -> None:
 
 def _install_for_user(kernel: Kernel, linker: Linker) -> None:
     for name, function in _guarded_functions(kernel).items():
-        linker.patch(ray, name, partial(without_hooks.cancel, function) if name == "cancel" else function)
+        linker.patch(
+            ray,
+            name,
+            redirected("ray.cancel", partial(without_hooks.cancel, function)) if name == "cancel" else function,
+        )
     for name in REFUSED_FUNCTIONS:
         linker.patch(ray, name, partial(_refuse, f"ray.{name}"))
     linker.patch(ray, "init", _init)
-    linker.patch(ray, "kill", partial(kill_replicated, partial(_refuse, "a plain Ray actor")))
+    linker.patch(ray, "kill", redirected("ray.kill", partial(kill_replicated, partial(ray_handles.kill, kernel))))
+    linker.patch(ray, "get_actor", redirected("ray.get_actor", partial(_get_plain_actor, kernel)))
     linker.patch(ray, "is_initialized", partial(is_connected, kernel))
-    submitters = zip(ray_private.SUBMITTERS, (partial(_refuse, what) for what in SUBMISSIONS), strict=True)
-    for path, refuse in (*submitters, *((path, _refuse_auto_init) for path in ray_private.AUTO_INIT)):
+    for cls, submit in (RemoteFunction, ray_user_code.submit_task), (ActorClass, ray_user_code.create_actor):
+        linker.patch(cls, "_remote", redirected(f"{cls.__module__}.{cls.__name__}._remote", partial(submit, kernel)))
+    linker.patch(ActorHandle, "_actor_method_call", partial(_refuse, "an actor of a real cluster"))
+    for path in ray_private.AUTO_INIT:
         if ray_private.find(path) is not None:
             owner, _, name = path.rpartition(".")
-            linker.patch(ray_private.find(owner), name, refuse)
+            linker.patch(ray_private.find(owner), name, _refuse_auto_init)
 
 
 def _guarded_functions(kernel: Kernel) -> dict[str, Callable[..., Any]]:
-    """Return the simulated functions that a replicated method must not call, by their names in Ray."""
+    """Return the simulated functions that behave differently inside a replicated method, by their names in Ray."""
 
     def guarded(function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        forbid_call_in_method("Ray")
+        if in_replicated_method():
+            return replacement_for(f"ray.{function.__name__}")(*args, **kwargs)
         if (hook := getattr(waiting, function.__name__, None)) is not None:
             return hook(partial(function, kernel), *args, **kwargs)
         return function(kernel, *args, **kwargs)
@@ -226,10 +233,19 @@ def _guarded_functions(kernel: Kernel) -> dict[str, Callable[..., Any]]:
 def cancel(kernel: Kernel, ray_waitable: SimulatedObjectRef, *, force: bool = False, recursive: bool = True) -> None:
     """Simulate ``ray.cancel``."""
     ray_objects.check_simulated(kernel, ray_waitable)
-    if force:
+    if force and not ray_waitable.is_of_task:
         raise ValueError("force=True is not supported for actor tasks.")
     if ray_waitable.cancel is not None:
         ray_waitable.cancel()
+
+
+def _get_plain_actor(kernel: Kernel, name: str, namespace: str | None = None) -> SimulatedActorHandle:
+    try:
+        return ray_handles.get_actor(kernel, name, namespace)
+    except ValueError:
+        raise UsageError(
+            f"this simulated cluster has no plain actor {name!r}; for a replicated one, use rayrdma.get_actor"
+        ) from None
 
 
 def _init(*args: object, ignore_reinit_error: bool = False, **kwargs: object) -> None:
@@ -248,7 +264,6 @@ def _refuse_auto_init() -> NoReturn:
 
 
 def _refuse(what: str, /, *args: object, **kwargs: object) -> NoReturn:
-    forbid_call_in_method("Ray")
     remedy = REMEDIES.get(what, "remove the call, or run the test on a real cluster")
     raise UsageError(f"{what} cannot be used in a simulated cluster; {remedy}")
 

@@ -6,7 +6,10 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
+from rayrdma.actors.replicated.outside.handles import reduce_handle
+from rayrdma.replication.serde.references import RAY_REDUCERS
 from rayrdma.replication.state_machine.context import forbid_call_in_method
+from rayrdma.replication.state_machine.methods import RAY_METHODS
 from rayrdma.testing.world import ray_objects
 from rayrdma.testing.world.kernel import Kernel
 from rayrdma.testing.world.linker import NotSimulated
@@ -58,13 +61,10 @@ class SimulatedActorHandle:
         self._actor = actor
 
     def __getattr__(self, name: str) -> SimulatedActorMethod:
-        if name.startswith("_") or not callable(getattr(self._actor.definition.cls, name, None)):
+        is_own = not name.startswith("__") and callable(getattr(self._actor.definition.cls, name, None))
+        if not (is_own or name in RAY_METHODS):
             raise AttributeError(f"'ActorHandle' object has no attribute {name!r}")
         return SimulatedActorMethod(self._actor, name)
-
-    @property
-    def __ray_call__(self) -> SimulatedActorMethod:
-        return SimulatedActorMethod(self._actor, "__ray_call__")
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, SimulatedActorHandle) and other._actor is self._actor
@@ -83,32 +83,39 @@ class SimulatedActorHandle:
 class SimulatedActorMethod:
     """``ray.actor.ActorMethod``. It honours the options that ``@ray.method`` has left on the function."""
 
-    def __init__(self, actor: Actor, name: str, max_task_retries: int | None = None, num_returns: int = 1) -> None:
-        self._actor, self._name, self._max_task_retries, self._num_returns = actor, name, max_task_retries, num_returns
+    def __init__(self, actor: Actor, name: str, /, **options: Any) -> None:
+        self._actor, self._name, self._options = actor, name, options
 
-    def options(self, *, max_task_retries: int | None = None, num_returns: int = 1) -> SimulatedActorMethod:
-        return SimulatedActorMethod(self._actor, self._name, max_task_retries, num_returns)
+    def options(self, **options: Any) -> SimulatedActorMethod:
+        return SimulatedActorMethod(self._actor, self._name, **options)
+
+    def _option(self, name: str, default: Any) -> Any:
+        function = getattr(self._actor.definition.cls, self._name, None)
+        value = self._options.get(name)
+        return getattr(function, f"__ray_{name}__", default) if value is None else value
+
+    @property
+    def _max_task_retries(self) -> int:
+        return int(self._option("max_task_retries", self._actor.definition.options.get("max_task_retries", 0)))
 
     def remote(self, *args: Any, **kwargs: Any) -> Any:
         forbid_call_in_method("Ray")
         actor, kernel = self._actor, self._actor.store.kernel
         kernel.checkpoint()
         current_worker(kernel)
-        function, retries = getattr(actor.definition.cls, self._name, None), self._max_task_retries
-        if retries is None:
-            retries = getattr(function, "__ray_max_task_retries__", actor.definition.options.get("max_task_retries", 0))
-        retried = getattr(function, "__ray_retry_exceptions__", None) or ()
+        retried = self._option("retry_exceptions", None) or ()
         task = Task(
             caller=kernel.process,
             method=self._name,
             arguments=Arguments(kernel, args, kwargs),
-            group=getattr(function, "__ray_concurrency_group__", DEFAULT_GROUP),
-            retries=retries,
+            group=self._option("concurrency_group", DEFAULT_GROUP),
+            retries=self._max_task_retries,
             retried_errors=(Exception,) if retried is True else tuple(retried),
             result=SimulatedObjectRef(kernel, f"{actor.name}.{self._name}"),
         )
         actor.submit(task)
-        return task.result if self._num_returns == 1 else task.result.split(self._num_returns)
+        count = self._option("num_returns", 1)
+        return task.result if count == 1 else task.result.split(count) or None
 
 
 def get_actor(kernel: Kernel, name: str, namespace: str | None = None) -> SimulatedActorHandle:
@@ -129,3 +136,6 @@ def kill(kernel: Kernel, actor: SimulatedActorHandle, *, no_restart: bool = True
 def _find(worker: Worker, name: str, namespace: str | None) -> SimulatedActorHandle | None:
     actor = worker.store.actors.get((namespace or worker.job.namespace, name))
     return SimulatedActorHandle(actor) if isinstance(actor, Actor) else None
+
+
+RAY_REDUCERS[SimulatedActorHandle] = reduce_handle

@@ -44,7 +44,7 @@ class SimulatedObjectRef(ray.ObjectRef):  # type: ignore[misc]
         self._kernel, self._owner, self._number = kernel, kernel.process, kernel.random.getrandbits(60)
         self.description, self.changed = description, WaitQueue()
         self.cancel: Callable[[], object] | None = None
-        self.done = self.failed = False
+        self.done = self.failed = self.is_of_task = False
         self._data = b""
         self._callbacks: list[Callable[[], object]] = []
 
@@ -83,6 +83,7 @@ class SimulatedObjectRef(ray.ObjectRef):  # type: ignore[misc]
 
         for index, part in enumerate(parts):
             part.cancel = self.cancel
+            part.is_of_task = self.is_of_task
             self.when_done(partial(resolve, part, index))
         return parts
 
@@ -141,12 +142,7 @@ class SimulatedObjectRef(ray.ObjectRef):  # type: ignore[misc]
 
     def __reduce__(self) -> tuple[Any, ...]:
         pickled[self.binary()] = self
-        # The framework searches pickles for the word "ObjectRef", so the pickle must name this class.
-        return SimulatedObjectRef._unpickle, (self.binary(),)
-
-    @staticmethod
-    def _unpickle(key: bytes) -> Any:
-        return find_pickled(key)
+        return find_pickled, (self.binary(),)
 
 
 def put(kernel: Kernel, value: object) -> SimulatedObjectRef:
@@ -154,7 +150,7 @@ def put(kernel: Kernel, value: object) -> SimulatedObjectRef:
     if isinstance(value, ray.ObjectRef):
         raise TypeError("Calling 'put' on an ray.ObjectRef is not allowed.")
     ref = SimulatedObjectRef(kernel, "ray.put")
-    ref.resolve(cloudpickle.dumps(value))
+    ref.resolve(cloudpickle.dumps(value), failed=isinstance(value, RayTaskError))
     return ref
 
 

@@ -16,6 +16,7 @@ import cloudpickle
 from ray.exceptions import RaySystemError, RayTaskError, TaskCancelledError
 
 from rayrdma.actors.replicated.caller.remote.object_ref import real_ref
+from rayrdma.replication.state_machine.methods import RAY_METHODS
 from rayrdma.testing.world.kernel import Kernel, Process, WaitQueue
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef, check_simulated
 
@@ -91,7 +92,7 @@ class _Group:
 class Executor:
     """Runs one incarnation of an actor. Threads start on demand and then stay, because they hold thread-local state.
 
-    If the class has an async method, all its methods must be async. They run on one event loop, without a limit.
+    If the class has an async method, all its methods run on one event loop, without a limit.
 
     Args:
         groups: the number of threads of each concurrency group besides the default one.
@@ -170,7 +171,8 @@ class Executor:
         if task.sent_to is self and (current := asyncio.current_task()) is not None:
             task.running, task.interrupt = True, partial(current.get_loop().call_soon_threadsafe, current.cancel)
         try:
-            data = cloudpickle.dumps(await task.arguments.call(_method_of(self._instance, task.method)))
+            returned = task.arguments.call(_method_of(self._instance, task.method))
+            data = cloudpickle.dumps(await returned if inspect.iscoroutine(returned) else returned)
         except asyncio.CancelledError:
             self._respond(self, task, cloudpickle.dumps(TaskCancelledError()), True)
         except Exception as error:
@@ -192,5 +194,5 @@ class Executor:
 
 
 def _method_of(instance: Any, name: str) -> Any:
-    """Return an actor's method, including the one that Ray adds to every actor."""
-    return (lambda function: function(instance)) if name == "__ray_call__" else getattr(instance, name)
+    """Return an actor's method, including those that Ray adds to every actor."""
+    return partial(RAY_METHODS[name], instance) if name in RAY_METHODS else getattr(instance, name)

@@ -1,0 +1,95 @@
+"""Tasks and actors for a method to call, and replicated classes that run any function as a method."""
+
+import asyncio
+import time
+
+import ray
+
+import rayrdma
+
+
+@ray.remote(num_cpus=0)
+def double(value, seconds=0):
+    time.sleep(seconds)
+    return 2 * value
+
+
+@ray.remote(num_cpus=0)
+def apply(function, *args):
+    return function(*args)
+
+
+@ray.remote(num_cpus=0)
+class Office:
+    def __init__(self, *notes):
+        self.notes = [*notes]
+
+    def note(self, text, seconds=0):
+        self.notes.append(text)
+        time.sleep(seconds)
+        return len(self.notes)
+
+    def noted(self):
+        return self.notes
+
+
+class Plain:
+    def __init__(self, kept=None):
+        self.kept = kept
+
+    def run(self, function, *args):
+        return function(self, *args)
+
+    def keep(self, function, *args):
+        self.kept = function(self, *args)
+
+    @rayrdma.read
+    def look(self, function):
+        return function(self)
+
+    @rayrdma.read
+    def get(self):
+        return self.kept
+
+
+class Async(Plain):
+    async def wait(self, function, *args):
+        return await function(self, *args)
+
+
+class Account:
+    def __init__(self):
+        self.money, self.entries = 100, []
+
+    def add(self, amount, entry=None):
+        if self.money + amount < 0:
+            raise ValueError("not enough money")
+        self.money += amount
+        self.entries.append(entry)
+        return self.money
+
+    async def add_later(self, amount, entry=None, seconds=1):
+        await asyncio.sleep(seconds)
+        return self.add(amount, entry)
+
+    @rayrdma.read
+    def books(self):
+        return self.money, self.entries
+
+
+class Bank:
+    def __init__(self, accounts):
+        self.accounts, self.started, self.finished = accounts, [], []
+
+    async def transfer(self, entry, amount):
+        self.started.append(entry)
+        await self.accounts[entry % 2].add.remote(-amount, entry)
+        await self.accounts[1 - entry % 2].add_later.remote(amount, entry)
+        self.finished.append(entry)
+
+    def progress(self):
+        return sorted(self.started), sorted(self.finished)
+
+
+def create(cls, *args, name=None, **options):
+    return rayrdma.replicated(**options)(cls).options(name=name).remote(*args)
