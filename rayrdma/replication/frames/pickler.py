@@ -6,7 +6,6 @@ import asyncio
 import gc
 import pickle
 import sys
-from collections import OrderedDict
 from contextvars import Context, ContextVar
 from operator import methodcaller
 from types import CellType, CodeType, FunctionType, MethodType, NoneType, TracebackType
@@ -16,6 +15,7 @@ from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.frames import layout, loading
 from rayrdma.replication.frames.code_index import code_hash, code_in_module, definitions_in, find_definition
+from rayrdma.replication.frames.iterators import DETACHED_ITERATOR_TYPES, reduce_iterator
 from rayrdma.replication.frames.liveness import is_live
 from rayrdma.replication.serde.awaitables import PRIMITIVE_TYPES, attributes_of, user_variables
 from rayrdma.replication.serde.definitions import is_by_value, is_importable
@@ -24,10 +24,8 @@ from rayrdma.replication.serde.pickling import CloudPickler, Reduced
 from rayrdma.replication.serde.references import Reference
 from rayrdma.replication.serde.refusals import CannotKeep
 
-_VIEWS: tuple[Any, ...] = {}.keys(), {}.values(), {}.items(), OrderedDict()
-DETACHED_ITERATOR_TYPES = {type(iter(set())), *map(type, map(iter, _VIEWS)), *map(type, map(reversed, _VIEWS))}
-"""The iterators that pickle turns into lists, which no longer follow their containers."""
 _FUNCTION_ATTRIBUTES = "__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__"
+_MUTABLE_BUILTINS = dict, list, set, bytearray
 _EXCEPTION_LINKS = "__cause__", "__context__", "__suppress_context__"
 
 
@@ -52,9 +50,9 @@ class FramePickler(CloudPickler):
             self._is_strict = self.reducers.is_strict = True  # type: ignore[union-attr]
             return NoneType, ()
         if self._is_strict and kind in DETACHED_ITERATOR_TYPES:
-            raise CannotKeep("it iterates over a dict or a set", "iterate over list(...) of it")
-        if self._is_strict and is_local_value(part):
-            raise CannotKeep("it comes from @rayrdma.local", "read that property again after each await")
+            return reduce_iterator(part)
+        if self._is_strict:
+            _refuse_local_value(part)
         if issubclass(kind, Reference) and part.waiters:
             function, arguments = super().reducer_override(part)
             return _filled(function, arguments, {"waiters": part.waiters})
@@ -77,7 +75,11 @@ class FramePickler(CloudPickler):
     def _reduce_frame(self, owner: Any) -> Any:
         if layout.is_finished(owner):
             return loading.new_frame, (self._definition(FunctionType(_EMPTY_CODE[type(owner)], {})),)
-        state = owner.__name__, owner.__qualname__, *live_frame(owner)
+        frame = live_frame(owner)
+        for value in frame.slots:
+            if type(value) in _MUTABLE_BUILTINS:  # pickle does not pass these to `reducer_override`
+                _refuse_local_value(value)
+        state = owner.__name__, owner.__qualname__, *frame
         return _filled(loading.new_frame, (self._definition(layout.function_of(owner)),), state, loading.fill_frame)
 
     def _definition(self, function: FunctionType) -> Reduced:
@@ -126,6 +128,11 @@ def live_frame(owner: Any) -> layout.Frame:
         if type(value) not in (CellType, layout.Bits) and not is_live(code, frame.instruction, name, value):
             frame.slots[index] = None
     return frame
+
+
+def _refuse_local_value(part: Any) -> None:
+    if is_local_value(part):
+        raise CannotKeep("it comes from @rayrdma.local", "read that property again after each await")
 
 
 def callbacks_of(future: Any) -> list[Any]:

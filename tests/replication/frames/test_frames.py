@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 import sysconfig
+from collections import OrderedDict
 from pathlib import Path
 
 import pytest
@@ -111,6 +112,10 @@ async def iterates(self):
     return [value for value in self.items.values() if await self.wait()]
 
 
+async def iterates_in_order(self):
+    return [key for key in OrderedDict(self.items) if await self.wait()]
+
+
 async def keeps_a_view(self):
     values = self.items.values()
     await self.wait()
@@ -119,7 +124,10 @@ async def keeps_a_view(self):
 
 @pytest.mark.parametrize(
     ("function", "text"),
-    [(holds_a_socket, "the variable connection in holds_a_socket cannot be copied"), (iterates, "over list(...)")],
+    [
+        (holds_a_socket, "the variable connection in holds_a_socket cannot be copied"),
+        (iterates_in_order, "over list(...)"),
+    ],
 )
 def test_only_the_call_with_an_obstacle_is_evicted(function, text):
     actor = Driven(Waiter)
@@ -145,9 +153,36 @@ def test_a_dead_variable_is_dropped_and_a_view_follows_its_dict():
     assert [*map(result_after_a_change, (has_closed_a_socket, keeps_a_view))] == [1, [1, 7]]
 
 
-def test_a_copied_iterator_would_miss_a_change(monkeypatch):
+def test_an_iterator_follows_its_dict_unlike_one_that_pickle_has_copied(monkeypatch):
+    assert result_after_a_change(iterates) == [1, 7]
     monkeypatch.setattr(pickler, "DETACHED_ITERATOR_TYPES", ())
     assert result_after_a_change(iterates) == [1, 2]
+
+
+@pytest.mark.parametrize("taken", [0, 2, 4, 5])
+@pytest.mark.parametrize("grows", [False, True])
+def test_every_iterator_continues_like_its_original(taken, grows):
+    def rest_of(iterator):
+        try:
+            return [*iterator]
+        except RuntimeError as error:
+            return str(error)
+
+    async def iterates_over_all(self):
+        table, members = dict.fromkeys("abcde"), {*range(0, 64, 16)}
+        del table["b"]
+        iterators = [start(view) for start in (iter, reversed) for view in (table, table.values(), table.items())]
+        iterators.append(iter(members))
+        seen = [next(each, None) for each in iterators * taken]
+        await self.wait()
+        table.update(a=1, e=2, **{"f": 3} if grows else {})
+        members.update([5] * grows)
+        return seen, [*map(rest_of, iterators)]
+
+    original = Driven(Waiter)
+    ticket = original.start("run", iterates_over_all)
+    original.call("set")
+    assert result_after_a_change(iterates_over_all) == original.result(ticket)
 
 
 def test_a_long_chain_of_tasks_is_copied():
