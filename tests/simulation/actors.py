@@ -11,13 +11,17 @@ This module is shipped with the class, so it imports nothing else from the tests
 
 import ast
 import asyncio
+import logging
 import random
 import time
 import uuid
+from collections import OrderedDict
 from functools import partial
 from zlib import crc32
 
 import numpy
+import ray
+from ray.exceptions import RayError
 
 import rayrdma
 from rayrdma.actors.replicated.replica import clock as simulated  # its `os` and `time` belong to the simulation
@@ -26,6 +30,8 @@ BUSY_S = 0.005
 """How long the source "timed" computes between two readings of the clock."""
 TICKS = 3
 """A repeating timer cancels itself after this many occurrences."""
+STARTS_LOGGER = "starts of calls"
+"""Tasks and plain actors report each execution to this logger, which all processes of a simulation share."""
 
 
 def extend(checksum, entry):
@@ -74,6 +80,30 @@ class Refused(Exception):
         self.head = head
 
 
+def serve(call, senders_head, seconds):
+    """Report an execution, and return a value that no other execution of the call returns."""
+    logging.getLogger(STARTS_LOGGER).warning("", call, tuple(senders_head), simulated.os.getpid())
+    simulated.time.sleep(seconds)
+    return simulated.os.getpid()
+
+
+TASKS = {"task": ray.remote(serve), "task without retries": ray.remote(max_retries=0)(serve)}
+
+
+@ray.remote
+class Server:
+    def serve(self, *args):
+        return serve(*args)
+
+
+def _outcome(reference):
+    """Return a call's value, or the name of its error."""
+    try:
+        return ray.get(reference)
+    except RayError as error:
+        return type(error).__name__
+
+
 class Ledger:
     """An append-only list of entries. Each entry is a kind, the id of the call that caused it, and details.
 
@@ -84,6 +114,7 @@ class Ledger:
         self.text, self.length, self.checksum = "", 0, 0
         self.timers, self.ticks, self.kept = {}, {}, None
         self.array, self.array_value = numpy.zeros(1, int), 0
+        self.references = {}
 
     def _record(self, *entry):
         self.text += f"{entry!r},"
@@ -144,6 +175,27 @@ class Ledger:
 
     def confirm(self, call, result):
         return self._record("confirmed", call, repr(result) if isinstance(result, Exception) else tuple(result))
+
+    def call_out(self, call, target, seconds):
+        """Pass the new head to one of `TASKS`, a `Server` or a ledger, and keep the reference."""
+        head = self.append(call)
+        callee = TASKS[target] if isinstance(target, str) else target.serve
+        self.references[call] = callee.remote(call, head, seconds)
+        return head
+
+    def call_and_block(self, call, target, seconds):
+        head = self.call_out(call, target, seconds)
+        self._record("settled", call, _outcome(self.references[call]))
+        return head
+
+    def serve(self, call, senders_head, seconds):
+        return self._record("served", call, tuple(senders_head))[0]
+
+    @rayrdma.read
+    def outcomes(self):
+        """Return the outcome of each call by `call_out`; None if it is pending."""
+        is_ready = {call: ray.wait([reference], timeout=0)[0] for call, reference in self.references.items()}
+        return {call: _outcome(reference) if is_ready[call] else None for call, reference in self.references.items()}
 
     def schedule(self, call, after, count):
         """Start ``count`` timers that are due at the same time. Each one cancels the next when it fires."""
@@ -234,6 +286,30 @@ class WaitingLedger(Ledger):
         """Keep a value from before the wait in a local variable, so that snapshots need a tail."""
         position, _ = self._record("call", call)
         return await self._wait(call, asyncio.sleep(seconds), position)
+
+    async def iterate_and_wait(self, call, seconds):
+        """Also keep an iterator that a pickle would detach from its dict, so that frames cannot be copied either."""
+        position, _ = self._record("call", call)
+        table = OrderedDict({call: None})
+        values = iter(table.values())
+        try:
+            await asyncio.sleep(seconds)
+        except asyncio.CancelledError:
+            self._record("gave up", call)
+            raise
+        table[call] = position
+        return self._record("resumed", call, *values)
+
+    async def call_and_await(self, call, target, seconds):
+        head = self.call_out(call, target, seconds)
+        await asyncio.gather(self.references[call], return_exceptions=True)
+        self._record("settled", call, _outcome(self.references[call]))
+        return head
+
+    async def serve(self, call, senders_head, seconds):
+        position = super().serve(call, senders_head, seconds)
+        await asyncio.sleep(seconds)
+        return position
 
     def spawn(self, call, seconds):
         self.tasks.add(task := asyncio.create_task(self._wake_later(call, seconds)))

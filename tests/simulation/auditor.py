@@ -28,6 +28,8 @@ class Auditor(Client):
     def work(self):
         self._started = self.kernel.now
         created = [name for name in self.run.created if self._exists(name)]  # flush_seconds may lose a creation
+        for name, _ in self.configuration.ledgers if self.configuration.calls_out else ():
+            self._until("a ledger's calls are settled", name, self._read_outcomes)
         for name in [*self.run.permanent_actors, *created]:
             self._until("an actor is healthy", name, self._is_healthy)
         self.history.ledgers = {name: [] for name in self.run.created}
@@ -85,6 +87,15 @@ class Auditor(Client):
         self.history.ledgers[name] = self.handle(name).history()
         self.history.versions[name] = self.handle(name).class_version()
         return True
+
+    def _read_outcomes(self, name):
+        outcomes = self.handle(name).outcomes()
+        self.history.outcomes |= outcomes
+        self.waits_for = (
+            self.waits_for[0],
+            [str(self.history.operations[call]) for call in outcomes if not outcomes[call]],
+        )
+        return all(outcomes.values())
 
     def _drain(self, name):
         queue = rayrdma.Queue(name=name, pool=self.configuration.primitives_pool)

@@ -26,6 +26,7 @@ CAUSED_BY_CLIENTS = "call", "sent", "scheduled", "repeating"
 """The kinds of entry that a client's operation appends itself. Messages and timers append the others."""
 READS = "read", "stale read"
 TRANSACTIONS = "transaction", "nested call"
+KEEPING_A_VARIABLE = "append_and_wait", "iterate_and_wait"
 CREATIONS = "create", "get or create", "rent"
 LEADER_LOSSES = "kill", "kill_client", "pause", "pause_client", "partition", "stalls", *LOSSES
 REPLICA_FAILURES = "full_shared_memory", "add_nodes", *LOSSES
@@ -271,12 +272,12 @@ def check_suspended_calls(history):
         if kind in ("resumed", "gave up"):
             endings[call].append((kind, *details))
     began = positions(history)
-    for operation in history.of_kind("pass_gate", "hang", "append_and_wait", "spawn"):
+    for operation in history.of_kind("pass_gate", "hang", *KEEPING_A_VARIABLE, "spawn"):
         ends, position = endings[operation.id], began[operation.id].get(WAITING_LEDGER)
         require(len(ends) <= 1, "a suspended call ended twice", operation, ends)
-        resumed = ("resumed", position) if operation.kind == "append_and_wait" else ("resumed",)
+        resumed = ("resumed", position) if operation.kind in KEEPING_A_VARIABLE else ("resumed",)
         require(ends in ([], [resumed], [("gave up",)]), "a suspended call lost a variable", operation, ends, position)
-        if operation.kind in ("append_and_wait", "spawn"):
+        if operation.kind in (*KEEPING_A_VARIABLE, "spawn"):
             require(bool(ends) == bool(position), "a suspended call or a task never ended", operation, ends)
         if operation.kind == "spawn" and ends == [("gave up",)]:
             was_full = history.faults_during(("full_shared_memory",), 0.0, math.inf)
@@ -309,7 +310,7 @@ def check_findings(history):
     """A method that takes its clock and randomness from the log is never found to be nondeterministic."""
     if {*history.configuration.sources} <= {*LOGGED_SOURCES, "declared"}:
         require(not history.recoveries[DIVERGENCE], "a deterministic method was found to differ on a replica")
-    suspects = "_effect", "_trial", "_undeclared", ".append_to_both"
+    suspects = "_effect", "_trial", "_undeclared", ".append_to_both", ".call_and_block"
     for names in sorted(history.unrepeatable):  # one finding may list several suspects
         is_founded = any(name.endswith(suspects) for name in names.split(" or "))
         require(is_founded, "a deterministic method was found to be nondeterministic", names)
@@ -526,9 +527,9 @@ def _is_explained_by_faults(history, operation):
         if "stopped polling" in str(error):
             return bool(history.faults_during(LEADER_LOSSES, operation.start - WAITER_RESTART_S, operation.end))
         is_needed = "needs the actor's state" in str(error) and history.configuration.verified
-        return operation.kind == "append_and_wait" and (is_needed or "no snapshot" in str(error))
+        return operation.kind == "iterate_and_wait" and (is_needed or "no snapshot" in str(error))
     if isinstance(error, StateNotCopyable):
-        return "append_and_wait" in str(error)
+        return "iterate_and_wait" in str(error)
     if isinstance(error, rayrdma.UsageError) and "crashed its process twice" in str(error):
         # The framework cannot distinguish a kill during a call from a crash that the call has caused.
         return len(history.faults_during(("kill", "kill_client"), operation.start, operation.end)) >= 2

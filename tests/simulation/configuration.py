@@ -74,6 +74,7 @@ class Configuration:
         atomic: the ledgers that have ``atomic=True``.
         limits: the other limits that differ from the shipped ones, as pairs of a name and a value.
         economical: whether the framework polls and digests less often, which saves CPU time.
+        calls_out: whether the ledgers call tasks, plain actors and each other with ``.remote()``.
     """
 
     nodes: int = 1
@@ -97,6 +98,7 @@ class Configuration:
     atomic: tuple[str, ...] = ()
     limits: tuple[tuple[str, float], ...] = ()
     economical: bool = False
+    calls_out: bool = False
 
     @property
     def is_single_node(self):
@@ -165,7 +167,8 @@ def _completed(configuration, rng):
     """Add the choices that are drawn in the same way for dense runs and for others."""
     for add in _with_nondeterminism, _with_async_methods, _with_growth, _with_atomic_ledgers:
         configuration = add(configuration, rng)
-    return replace(configuration, limits=draw_limits(rng), economical=rng.random() < ECONOMICAL_SHARE)
+    configuration = replace(configuration, limits=draw_limits(rng), economical=rng.random() < ECONOMICAL_SHARE)
+    return replace(configuration, calls_out=rng.random() < 0.5)
 
 
 def draw(seed):

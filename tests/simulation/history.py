@@ -101,6 +101,8 @@ class History:
         closed_gates: the ledgers whose background task was cancelled at the size limit, so that their gate stays shut.
         failed_messages: the latest failures of each ledger's timers and callbacks, as its status describes them.
         unrepeatable: the methods that the ledgers' statuses report as nondeterministic.
+        starts: the executions of the ledgers' calls to tasks and plain actors, in order.
+        outcomes: what the reference of each of the ledgers' calls held at the end, by the id of its operation.
         remaining_items: the items that the queue held at the end.
         free_permits: how many permits could be acquired at the end; None without a semaphore.
         recoveries: how often the framework has taken each recovery path.
@@ -120,6 +122,8 @@ class History:
     failed_messages: dict = field(default_factory=dict)
     closed_gates: set = field(default_factory=set)
     unrepeatable: set = field(default_factory=set)
+    starts: list = field(default_factory=list)
+    outcomes: dict = field(default_factory=dict)
     remaining_items: list = field(default_factory=list)
     free_permits: int | None = None
     recoveries: Counter = field(default_factory=Counter)

@@ -64,7 +64,9 @@ PATHS = {
     "a duplicate message is filtered": RecoveryPath("inbox.Inbox.receive", _has_duplicate),
     "a duplicate arrives after its receipt was dropped": RecoveryPath("inbox._substitute_receipt"),
     "a delivery is retried": RecoveryPath("delivery.Delivery.fail"),
+    "the outcome of an earlier leader's call is unknown": RecoveryPath("submission.unknown_outcome"),
     # Execution
+    "a coroutine is loaded from its frame": RecoveryPath("loading.fill_frame"),
     DIVERGENCE: RecoveryPath("verifier.Verifier._add", lambda verifier, text, slot, actors, *_: actors),
     "a replica adopts the leader's state": RecoveryPath("follower.Follower._adopt"),
     "a diverged state is accepted": RecoveryPath("auditor.Auditor._accept_state"),

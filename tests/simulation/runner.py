@@ -26,6 +26,7 @@ from tests.simulation.firewall import install_firewall
 from tests.simulation.history import History
 from tests.simulation.limits import apply_limits
 from tests.simulation.nemesis import Nemesis
+from tests.simulation.outside_calls import Delegator, check_outside_calls, record_starts
 from tests.simulation.primitive_clients import Holder, Tenant, Worker
 from tests.simulation.prober import Prober
 from tests.simulation.recoveries import count_recoveries
@@ -93,6 +94,7 @@ class Run:
         """Run the workload, and raise `Violation` if a guarantee is broken."""
         apply_limits(self.world, self.configuration)
         self.history.recoveries = count_recoveries(self.world)
+        record_starts(self.world, self.history)
         self.finish([self.start_client(Founder)], "creating the actors")
         if not self.configuration.verified:  # those calls wait for a follower's next poll
             self.finish([prober := self.start_client(Prober)], "probing the actors")
@@ -104,6 +106,7 @@ class Run:
         roles = [Caller] * 2 + [Streamer if self._has("remote") else Caller] + [Tenant] * self._has("ttl")
         roles += [Holder] * (self.configuration.permits + 1) * self._has("leases") + [Worker] * 2 * self._has("queue")
         roles += [Waiter] * 3 * bool(self.configuration.max_tail)
+        roles += [Delegator] * 2 * self.configuration.calls_out
         for role in roles:
             self.start_client(role)
         nemesis = Nemesis(self)
@@ -112,7 +115,7 @@ class Run:
         self.prompt.wake_all()
         self.finish(self.working, "a client")
         self.finish([self.start_client(Auditor)], "the audit")
-        for check in CHECKS:
+        for check in (*CHECKS, check_outside_calls):
             check(self.history)
         self._compare_replicas()
         if self._random.random() < RESTART_SHARE:
@@ -133,7 +136,7 @@ class Run:
         client = role(self, f"{role.__name__.lower()} {len(self.clients)}")
         client.process = self.world.start_client(node or self._random.choice(self.nodes), client.name, client.main)
         self.clients[client.process] = client
-        if role in (Caller, Streamer, Witness, Tenant, Holder, Worker, Waiter):
+        if role in (Caller, Streamer, Witness, Tenant, Holder, Worker, Waiter, Delegator):
             self.working.append(client)
         return client
 

@@ -31,6 +31,7 @@ def test_the_fixed_seeds_use_every_feature():
     assert {feature for seed in SEEDS for feature in draw(seed).features} == {*CALLER_FEATURES, *INDEPENDENT_FEATURES}
     assert {source for seed in SEEDS for source in draw(seed).sources} == {*SOURCES}
     assert len({draw(seed).max_tail for seed in SEEDS}) > 2
+    assert any(draw(seed).calls_out for seed in SEEDS)
     assert any(draw(seed).atomic for seed in SEEDS)
     assert any(draw(seed).nodes > 1 for seed in SEEDS)
     assert any("depose" in draw(seed).faults for seed in SEEDS)
