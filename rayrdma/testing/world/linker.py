@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Iterable
 from functools import cache, partial
 from operator import setitem
-from types import ModuleType
+from types import FunctionType, ModuleType
 from typing import Any
 
 from rayrdma.process_state import DECLARED
@@ -107,6 +107,9 @@ class Linker:
     def substitute(self, real: object, fake: object) -> None:
         """Replace every global of the framework's modules that is the object `real`."""
         self._substitutes[id(real)] = real, fake
+        # A module may have imported a function of Ray before the guard wrapped it.
+        if type(real) is FunctionType and hasattr(real, "__wrapped__"):
+            self.substitute(real.__wrapped__, fake)
 
     def patch(self, owner: object, name: str, value: object) -> None:
         """Set an attribute for the whole interpreter, at once, until `unlink`."""
