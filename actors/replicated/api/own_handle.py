@@ -17,7 +17,7 @@ from rayrdma.actors.replicated.directory.recovery import router_for
 from rayrdma.actors.replicated.node.errors import ActorStopped
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.state_machine.context import forbid_call_in_method, in_replicated_method
+from rayrdma.replication.state_machine.context import current_context, forbid_call_in_method, in_replicated_method
 from rayrdma.replication.state_machine.outbox_records import Receiver
 
 
@@ -44,7 +44,11 @@ class OwnHandle(Handle):
         return Receiver(*self._address)
 
     def _default_returns(self, method: str) -> int:
-        return 1
+        """Return what the running actor's class declares, if this is its handle. Another actor cannot know that."""
+        value = current_context().value
+        is_own = getattr(getattr(value, ATTRIBUTE, None), "_address", None) == self._address
+        count: int = getattr(getattr(type(value), method, None), "__ray_num_returns__", 1)
+        return count if is_own else 1
 
     @cached_property
     def _router(self) -> CallRouter:

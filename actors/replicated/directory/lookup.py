@@ -302,6 +302,7 @@ class NamedMethod:
 
     object: str
     name: str
+    num_returns: int = 1
 
     def __call__(self, *args: Any, **kwargs: Any) -> None:
         forbid_call_in_method()
@@ -311,9 +312,17 @@ class NamedMethod:
         """Call the method from a replicated method, and return a durable reference."""
         if not in_replicated_method():
             return self()
-        return add_call(OutsideCall(Receiver(self.object), self.name), args, kwargs, 1)
+        return add_call(OutsideCall(Receiver(self.object), self.name), args, kwargs, self.num_returns)
 
-    options = call_async = __call__
+    def options(self, *, num_returns: int = 1, **others: Any) -> NamedMethod:
+        """Return this method with another number of results. A name does not reveal the number that it declares."""
+        if not in_replicated_method():
+            self()
+        if others:
+            raise UsageError(f"a call by name has no option {min(others)}; remove it")
+        return NamedMethod(self.object, self.name, num_returns)
+
+    call_async = __call__
 
 
 def receiver_of(ref: ActorRef) -> Receiver:
