@@ -136,6 +136,15 @@ class Scheduler:
                 del deferred[ticket]
                 self._finish(ticket, with_inputs(result, inputs))
 
+    def _drop_deferred(self, tickets: Iterable[int], reason: str) -> None:
+        """End those of these calls that only wait for the references in their results."""
+        for ticket in tickets:
+            if self.table.deferred.pop(ticket, None) is not None:
+                error = CallCancelled(
+                    f"the method has run, but the wait for its result was cancelled, because {reason}"
+                )
+                self._finish(ticket, pack_exception(error))
+
     def _finish(self, ticket: int, result: bytes) -> None:
         machine = self._machine
         machine.execution.other_results.append(result)
@@ -150,6 +159,7 @@ class Scheduler:
     def withdraw(self, sender: Receiver, name: str) -> None:
         """Cancel the suspended call that another actor knows by this name."""
         tickets = [ticket for ticket, reply in self.table.replies.items() if reply == (sender, name)]
+        self._drop_deferred(tickets, "its caller has cancelled it")
         for task in _found(self.calls, tickets):
             if not call_record(task).cancelled_because:
                 self._abort(task, "its caller has cancelled it")
@@ -165,6 +175,7 @@ class Scheduler:
         loop, moment, self.with_effect = self.loop, self._machine.moment, []
         for ticket in tick.forget:
             self.table.take_result(ticket)
+        self._drop_deferred(tick.cancel, tick.reason)
         with loop.running(self):
             for task in _found(loop.tasks, (*tick.abort, *tick.restart)):
                 if task.cancelling() == 1:
