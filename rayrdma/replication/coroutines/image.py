@@ -1,4 +1,4 @@
-"""The stored form of an event loop, and how its coroutines are recreated by running them from their first line."""
+"""The stored form of an event loop, and how its coroutines are recreated, from their first lines or their frames."""
 
 from __future__ import annotations
 

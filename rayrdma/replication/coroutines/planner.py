@@ -35,9 +35,7 @@ MAX_DEFERRAL_NS, DEFERRAL_POLL_NS = 5_000_000_000, 5_000_000
 RETRY_DELAY_NS = 5_000_000_000
 """The pause after a refused tick that no cancellation can avoid."""
 CALLER_LOST = "its caller has stopped polling for the result"
-STATE_NEEDED = (
-    "a repair or a task that uses files or the network needs the actor's state, and this wait prevents a copy"
-)
+STATE_NEEDED = "a repair or a step that only the leader can run needs the actor's state, and this wait prevents a copy"
 
 
 class Poll(NamedTuple):

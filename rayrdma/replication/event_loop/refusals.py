@@ -11,6 +11,7 @@ from rayrdma.model.errors import UsageError
 
 def refuse_waiting(what: str) -> NoReturn:
     """Raise the error for a method that awaits ``what``, which is outside the actor."""
+    # A method may have put this text into its state, so the replay of a release's command needs it unchanged.
     raise UsageError(
         f"a replicated method cannot await {what}, because each replica would get another response; "
         "use rayrdma.send(task, ..., then=self.method), or do that work in the caller"

@@ -68,7 +68,9 @@ def convert_state(
         if dry_run:
             check_pending_messages(actor.outbox, value, lambda: load(new), lambda: load(old))
         if actor.outgoing:
-            raise UsageError("an upgrade cannot send or cancel messages; do that in a method after the upgrade")
+            raise UsageError(
+                "an upgrade cannot send or cancel messages or calls; do that in a method after the upgrade"
+            )
         return value
     finally:
         actor.outgoing = []
