@@ -166,7 +166,8 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         **{f"replication/coroutines/{name}.py": {"asyncio"} for name in ("call_table", "comparison", "scheduler")},
         "replication/coroutines/later_uses.py": {"asyncio"},  # to recognize a sleep
         "replication/coroutines/construction.py": {"asyncio"},
-        "replication/serde/awaitables.py": {"asyncio"},
+        **{f"replication/serde/{name}.py": {"asyncio"} for name in ("awaitables", "references")},
+        **{f"replication/frames/{name}.py": {"asyncio"} for name in ("loading", "pickler")},
         "replication/serde/python_versions.py": {"asyncio", "pathlib"},  # to recognize queues and paths
     }
     journal = "storage/journal", "storage/epochs.py", "storage/file_names.py", "storage/operations.py"

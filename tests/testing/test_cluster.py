@@ -189,7 +189,6 @@ def test_mistakes_get_one_line(simulated_cluster):
         (lambda: simulated_cluster.kill_leader(Account), "not ReplicatedClass"),
         (SimulatedCluster().__enter__, "already running"),
         (ray.init, "simulated"),
-        (ray.remote(lambda: 1).remote, "simulated"),
     ]:
         with pytest.raises(rayrdma.UsageError, match=message):
             mistake()

@@ -74,7 +74,7 @@ class Counter:
         return self.value
 
     def call_ray(self):
-        ray.put(1)
+        return ray.get(ray.put(1))
 
 
 @contextmanager
@@ -115,7 +115,7 @@ def test_only_top_level_references_are_resolved():
         slow = other.sleep.remote(5)
         assert ray.get(actor.add.remote(item=slow)) == [False]
         assert ray.get(actor.add.remote([slow, other]))[-1] == [slow, other]
-        assert b"ObjectRef" in pickle.dumps(slow)
+        assert pickle.loads(pickle.dumps(slow)) == slow
         with pytest.raises(KeyError, match="missing"):
             ray.get(actor.add.remote(other.fail.remote()))
 
@@ -293,9 +293,6 @@ def test_a_replicated_actor_survives_its_manager_and_replays_exactly(node_count)
     "use",
     [
         lambda: ray.init(),
-        lambda: ray.remote(lambda: None).remote(),
-        lambda: ray.remote(type("Actor", (), {})).options(name="x").remote(),
-        lambda: ray.get_actor("x"),
         lambda: ray.nodes(),
         partial(ray.put, 1),  # the real function, as after `from ray import put`
     ],
@@ -306,15 +303,14 @@ def test_the_real_ray_is_refused_in_one_line(use):
     assert not ray.is_initialized()
 
 
-def test_replicated_methods_cannot_call_ray_and_the_real_ray_is_left_as_it_was():
+def test_the_real_ray_is_left_as_it_was():
     def real_state():
         installed = ray_guard.install_ray_guard.cache_info()
         return ray.get, ray.init, ray.actor.ActorClass._remote, threading.Thread.start, installed
 
     before = real_state()
     with simulated():
-        with pytest.raises(UsageError, match="Ray"):
-            Counter.remote().call_ray()
+        assert Counter.remote().call_ray() == 1
         old = ray.put(1)
     assert real_state() == before
     with pytest.raises(UsageError, match="has ended"):

@@ -165,6 +165,7 @@ class Stopwatch:
         return self.durations
 
 
+@pytest.mark.usefixtures("without_frames")
 def test_the_rollback_of_a_call_with_an_effect_keeps_the_clock_readings_of_earlier_calls():
     with SimulatedCluster():
         stopwatch = Stopwatch.remote()

@@ -28,10 +28,10 @@ class Lingering:
 
 @pytest.mark.parametrize("pause_ns", [0, 10 * CLEANUP_NS])
 def test_an_evicted_call_has_time_to_clean_up_even_if_the_leader_was_paused(monkeypatch, pause_ns):
-    monkeypatch.setattr(tail, "MAX_TAIL_COMMANDS", 3)
+    monkeypatch.setattr(tail, "MAX_TAIL_COMMANDS", 20)
     actor = Driven(Lingering)
     actor.start("wait")
-    for _ in range(5):
+    for _ in range(22):
         actor.call("touch")
     assert actor.blockers() == ["wait"]
     planner = Planner(actor.machine)

@@ -145,10 +145,9 @@ def test_results_and_exceptions_arrive_as_with_ray(box):
             call()
 
 
-@pytest.mark.parametrize("how", ["remote", "call_async"])
-def test_awaiting_another_actor_is_refused(box, how):
-    with pytest.raises(rayrdma.UsageError, match=r"cannot call replicated actors, .* use rayrdma.send"):
-        box.call(box, how)
+def test_awaiting_a_direct_call_is_refused(box):
+    with pytest.raises(rayrdma.UsageError, match=r"cannot call replicated actors, .* use other.method.remote"):
+        box.call(box, "call_async")
 
 
 def test_a_joined_replica_waits_and_fires_timers(box):
@@ -274,7 +273,7 @@ def test_replication_by_state_works_beside_waiting_calls_and_is_refused_beside_a
 
 @pytest.mark.usefixtures("without_frames")
 def test_a_call_that_waits_after_an_effect_is_rolled_back(box):
-    with pytest.raises(rayrdma.UsageError, match="let that method wait before it does anything else"):
+    with pytest.raises(rayrdma.UsageError, match=r"was rolled back, .* keep progress in self"):
         box.read_file_then_wait()
     assert (box.entries(), box.status().tasks.calls) == ([], {})
 

@@ -9,7 +9,6 @@ import ray
 
 import rayrdma
 from rayrdma import UsageError
-from rayrdma.actors.replicated.api import messages
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import READ_MOMENT, UPGRADE, Moment, StateTooLarge
 from rayrdma.replication.serde.calls import pack, unpack
@@ -116,7 +115,7 @@ def test_the_trial_of_a_call_sends_nothing_and_neither_does_a_call_that_is_rolle
 
 
 def test_messages_do_not_multiply_for_ever(monkeypatch):
-    monkeypatch.setattr(messages, "MAX_PENDING_MESSAGES", 50)
+    monkeypatch.setattr("rayrdma.replication.state_machine.context.MAX_PENDING_MESSAGES", 50)
     post = Post()
     with pytest.raises(UsageError, match="this actor already has 50 pending messages"):
         post.call("do", lambda self: [rayrdma.send(self.note, each) for each in count()])

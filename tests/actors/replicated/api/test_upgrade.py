@@ -58,7 +58,8 @@ class Ending(Pairs):
 class Asking(Pairs):
     @classmethod
     def migrate(cls, old: dict[str, Any]) -> Pairs:
-        return ray.get(ray.put(cls()))  # type: ignore[no-any-return]
+        ray.remote(lambda: None).remote()
+        return cls()
 
 
 def test_an_upgrade_that_can_not_be_changes_nothing(clean_world: Any) -> None:
@@ -67,7 +68,7 @@ def test_an_upgrade_that_can_not_be_changes_nothing(clean_world: Any) -> None:
         assert tally.add("a") == 1
         with pytest.raises(KeyError, match="price"):
             tally.upgrade(Refusing)
-        with pytest.raises(UsageError, match="cannot call Ray"):
+        with pytest.raises(UsageError, match="an upgrade cannot send"):
             tally.upgrade(Asking)
         with pytest.raises(UsageError, match=r"upgrade\(\) takes the new version of the class, not 'Pairs'"):
             tally.upgrade("Pairs")  # type: ignore[arg-type]

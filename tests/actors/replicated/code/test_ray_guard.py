@@ -33,15 +33,8 @@ class Shelf:
 
     def do(self, what: str) -> Any:
         return {
-            "put": lambda: ray.put(1),
-            "get": lambda: ray.get([]),
-            "wait": lambda: ray.wait([]),
-            "a task": lambda: ray.remote(abs_of).remote(-1),
-            "an actor": lambda: ray.remote(Plain).remote(),
-            "an actor's method": lambda: self.kept.answer.remote(),
             "a replicated actor": lambda: rayrdma.get_actor("shelf").do("put"),
             "a new replicated actor": lambda: rayrdma.Counter("made here").add(),
-            "its end": lambda: ray.kill(self.kept),
             "a thread": lambda: ThreadPoolExecutor().submit(ray.put, 1).result(),
         }[what]()
 
@@ -53,10 +46,6 @@ class Shelf:
     def pop(self) -> Any:
         self.kept, kept = None, self.kept
         return kept
-
-
-def abs_of(number: int) -> int:
-    return abs(number)
 
 
 class Transfers:
@@ -100,30 +89,12 @@ def test_a_method_that_writes_is_no_read(shelf: Handle) -> None:
 
 
 @pytest.mark.versions
-def test_a_method_has_no_effects(shelf: Handle) -> None:
-    actor = ray.remote(num_cpus=0)(Plain).options(name="plain", lifetime="detached").remote()
-    shelf.keep(actor)
-    for what in (
-        "put",
-        "get",
-        "wait",
-        "a task",
-        "an actor",
-        "an actor's method",
-        "a replicated actor",
-        "a new replicated actor",
-        "its end",
-        "a thread",
-    ):
-        with pytest.raises(UsageError) as error:
+def test_calls_that_every_replica_would_repeat_are_refused(shelf: Handle) -> None:
+    for what in "a replicated actor", "a new replicated actor":
+        with pytest.raises(UsageError, match="cannot call replicated actors, because every replica would repeat"):
             shelf.do(what)
-        assert str(error.value) == (
-            f"a method of Shelf cannot call {'replicated actors' if 'replicated' in what else 'Ray'}, because every "
-            "replica would repeat the call; use rayrdma.send(other.method, ...), or return a value "
-            "and let the caller make the call"
-        )
-    assert ray.get(shelf.get().answer.remote()) == 42, "and what is detached can be kept"
-    ray.kill(actor)
+    with pytest.raises(UsageError, match="a thread that a replicated method has started cannot call Ray"):
+        shelf.do("a thread")
 
 
 @pytest.mark.slow
@@ -135,16 +106,6 @@ def test_half_a_method_stays_unless_it_is_atomic(on_ray: str, atomic: bool) -> N
         shelf.move("a", "?", 1)
     assert shelf.move("a", "b", 0) == {"a": -3 if atomic else -4, "b": 3}
     shelf.stop()
-
-
-@pytest.mark.slow
-def test_what_ray_forgets_is_not_kept(shelf: Handle) -> None:
-    reference = ray.put(1)
-    for keep in shelf.keep, lambda thing: Shelf.remote([thing]):
-        with pytest.raises(UsageError, match=r"^(an argument|the first state) contains an ObjectRef"):
-            keep({"ray": reference, "ObjectRef": reference})
-    shelf.keep(["ObjectRef", "ActorHandle", ray.ObjectRef])
-    assert shelf.get() == ["ObjectRef", "ActorHandle", ray.ObjectRef]
 
 
 @pytest.mark.slow

@@ -12,7 +12,14 @@ import rayrdma
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.serde.calls import error_in, pack
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.testing import SimulatedCluster
 from tests.actors.replicated.outside.callees import Account, Async, Office, Plain, apply, create, double
+
+
+@pytest.fixture
+def cluster():
+    with SimulatedCluster() as cluster:
+        yield cluster
 
 
 @pytest.mark.parametrize("options", [{}, {"atomic": True}, {"verify": True}], ids=str)
@@ -185,3 +192,17 @@ def test_a_command_that_a_release_has_refused_is_refused_in_its_replay(cluster, 
     result = machine.call("keep", pack((lambda self: double.remote(1),)), Moment(1, 1, key=key))
     assert "cannot call Ray, because every replica would repeat the call; use rayrdma.send" in error_in(result)
     assert machine.outbox.pending_count == 0
+
+
+def test_a_local_dict_is_not_copied_with_a_coroutine(cluster):
+    class Caching:
+        @rayrdma.local
+        def cache(self):
+            return {}
+
+        async def fill(self):
+            cache = self.cache
+            cache["value"] = await double.remote(1)
+
+    with pytest.raises(rayrdma.UsageError, match="read that property again after each await"):
+        create(Caching).fill()

@@ -7,7 +7,13 @@ import sys
 
 import pytest
 import ray
-from ray.exceptions import ActorDiedError, ActorUnavailableError, RayTaskError, TaskCancelledError, WorkerCrashedError
+from ray.exceptions import (
+    ActorDiedError,
+    ActorUnavailableError,
+    RayTaskError,
+    TaskCancelledError,
+    WorkerCrashedError,
+)
 
 import rayrdma
 from rayrdma.replication.coroutines import tail
@@ -16,6 +22,12 @@ from rayrdma.testing import SimulatedCluster
 from tests.actors.replicated.outside.callees import Account, Async, Bank, Office, Plain, apply, create, double
 
 in_any_actor = pytest.mark.parametrize("options", [{}, {"atomic": True}, {"pool": "pool"}, {"verify": True}], ids=str)
+
+
+@pytest.fixture
+def cluster():
+    with SimulatedCluster() as cluster:
+        yield cluster
 
 
 def test_a_waiting_call_outlasts_any_traffic(cluster, monkeypatch):
@@ -292,3 +304,11 @@ def test_what_cannot_work_is_refused(cluster, method, function, text):
     actor.keep(lambda self: double.remote(1, 99))
     with pytest.raises(rayrdma.UsageError, match=text):
         getattr(actor, method)(function)
+
+
+def test_a_cancellation_ends_the_wait_for_a_reference_in_the_result(cluster):
+    result = create(Plain).run.remote(lambda self: double.remote(1, 100))
+    cluster.advance(1)
+    ray.cancel(result)
+    with pytest.raises(TaskCancelledError):
+        ray.get(result, timeout=20)

@@ -1,0 +1,82 @@
+"""Calls from methods on a real Ray, whose references, handles and errors the simulator only imitates."""
+
+import asyncio
+import os
+import signal
+import threading
+
+import pytest
+import ray
+from ray.exceptions import ActorDiedError, RayError, TaskCancelledError, WorkerCrashedError
+
+import rayrdma
+from tests.actors.replicated.outside.callees import Async, Office, Plain, apply, create, double
+
+pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.versions]
+
+
+@pytest.fixture
+def actor(on_ray, tmp_path):
+    actor = create(Async, [ray.put("first")], name="caller", storage_path=str(tmp_path))
+    yield actor
+    actor.stop()
+
+
+def kill_leader(actor):
+    os.kill(actor.status().leader.pid, signal.SIGKILL)
+
+
+def test_references_and_handles_survive_a_kill(actor):
+    async def collects(self, office, nested):
+        office.note.remote("told")
+        self.kept += [*nested, ray.put(bytes(200_000)), ray.put(await office.note.remote("awaited"))]
+        self.office = office
+        self.room = Office.remote(ray.get(double.remote(4)))
+
+    office = Office.remote()
+    ray.get(actor.wait.remote(collects, office, [double.remote("coat")]))
+    waiting = actor.wait.remote(lambda self: asyncio.gather(double.remote(double.remote(1, 1)), double.remote(3)))
+    room = actor.run(lambda self: self.room)
+    kill_leader(actor)
+    assert ray.get(waiting) == [4, 6]
+    assert ray.get(actor.get()) == ["first", "coatcoat", bytes(200_000), 2]
+    assert actor.run(lambda self: (self.office, self.room)) == (office, room)
+    notes = actor.run(lambda self: ray.get([self.office.noted.remote(), self.room.noted.remote()]))
+    assert notes == [["told", "awaited"], [8]]
+    ray.kill(office)
+    actor.stop()
+    with pytest.raises(ActorDiedError):  # noqa: PT012
+        for _ in range(100):  # Ray kills it in the background
+            ray.get(room.note.remote("late", 0.1))
+
+
+def test_tasks_fail_as_in_ray(actor):
+    with pytest.raises(ValueError, match="invalid literal"):
+        actor.wait(lambda self: apply.remote(int, "x"))
+    with pytest.raises(WorkerCrashedError):
+        actor.wait(lambda self: apply.options(max_retries=0).remote(os._exit, 1))
+    with pytest.raises(RayError, match="pickle"):
+        actor.wait(lambda self: apply.remote(threading.Lock))
+
+    actor.keep(lambda self: double.options(resources={"missing": 1}).remote(1))
+    waiting = actor.wait.remote(lambda self: self.kept)
+    assert actor.run(lambda self: ray.wait([self.kept], timeout=0)[0]) == []
+    assert "double" in str(actor.status().tasks.awaiting)
+    actor.run(lambda self: ray.cancel(self.kept))
+    with pytest.raises(TaskCancelledError):
+        ray.get(waiting)
+
+
+def test_an_actor_gets_several_results_from_itself(on_ray):
+    class Pairs(Plain):
+        @ray.method(num_returns=2)
+        def pair(self):
+            return 1, 2
+
+        async def both(self):
+            by_name = rayrdma.get_actor("pairs").pair.options(num_returns=2).remote()
+            return await asyncio.gather(*by_name, *ray.get_runtime_context().current_actor.pair.remote())
+
+    actor = create(Pairs, name="pairs")
+    assert actor.both() == [1, 2, 1, 2]
+    actor.stop()
