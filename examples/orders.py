@@ -4,21 +4,21 @@ python examples/orders.py ~/shop book lamp    # places two orders, kills the lea
 python examples/orders.py ~/shop              # later, on a new Ray: the reminders still arrive
 """
 
+import asyncio
 import os
 import signal
 import sys
-from contextlib import suppress
-from functools import partial
-from queue import Empty
+import time
 
 import ray
 
 import rayrdma
 
-PRICE, REMIND_AFTER = 30, 3
+PRICE = 30
+REMIND_AFTER_S = 10
 
 
-@ray.remote(num_cpus=0)
+@ray.remote(num_cpus=0, retry_exceptions=True)
 def ship(item, number):
     """Ship an item. A Ray task may use the network, but may run twice: pass `number` on as an idempotency key."""
     return f"parcel {number}"
@@ -31,30 +31,48 @@ class Account:
 
     def charge(self, price):
         if price > self.money:
-            raise ValueError(f"only {self.money} is left")
+            raise ValueError(f"not paid, only {self.money} is left")
         self.money -= price
 
 
 @rayrdma.replicated
 class Orders:
-    def __init__(self, account, news):
-        self.account, self.news = account, news
+    def __init__(self, account):
+        self.account = account
+        self.orders = []
+        self.processing = 0
+        self.news = []
 
-    def order(self, item):
-        rayrdma.send(self.account.charge, PRICE, then=partial(self.charged, item))
+    async def place(self, item):
+        """Start an order in the background, so that the customer need not wait for the reminder."""
+        number = len(self.orders) + 1
+        self.processing += 1
+        self.orders.append(asyncio.create_task(self.order(item, number)))
 
-    def charged(self, item, error):
-        if error:
-            rayrdma.send(self.news.put, f"{item}: not paid, {error}")
-        else:
-            rayrdma.send(ship, item, then=partial(self.shipped, item))
+    async def order(self, item, number):
+        """Process one order. After a failover or a restore, it continues at the `await` that it had reached."""
+        try:
+            await self.account.charge.remote(PRICE)
+            parcel = await ship.remote(item, number)
+        except ray.exceptions.RayTaskError as error:
+            self.news.append(f"{item}: {error.cause}")
+            return
+        finally:
+            self.processing -= 1
+        self.news.append(f"{item}: shipped as {parcel}")
+        await asyncio.sleep(REMIND_AFTER_S)
+        self.news.append(f"{item}: how do you like it?")
 
-    def shipped(self, item, parcel):
-        if isinstance(parcel, Exception):
-            rayrdma.send(ship, item, after=60, then=partial(self.shipped, item))
-        else:
-            rayrdma.send(self.news.put, f"{item}: shipped as {parcel}")
-            rayrdma.send(self.news.put, f"{item}: how do you like it?", after=REMIND_AFTER)
+    @rayrdma.read
+    def is_done(self, with_reminders):
+        if with_reminders:
+            return all(order.done() for order in self.orders)
+        return self.processing == 0
+
+    def take_news(self):
+        news = self.news
+        self.news = []
+        return news
 
 
 if len(sys.argv) < 2:
@@ -62,14 +80,14 @@ if len(sys.argv) < 2:
 folder, *items = sys.argv[1:]
 ray.init(log_to_driver=False, logging_level="error")
 rayrdma.init(storage_path=folder)
-news = rayrdma.Queue(name="news")
 account = Account.options(name="account", get_if_exists=True).remote(50)
-orders = Orders.options(name="orders", get_if_exists=True).remote(account, news)
+orders = Orders.options(name="orders", get_if_exists=True).remote(account)
 
 for item in items:
-    orders.order(item)
+    orders.place(item)
 if items and (leader := orders.status().leader):
     os.kill(leader.pid, signal.SIGKILL)
-while (outbox := orders.status().messages).due or (outbox.timers and not items) or not news.empty():
-    with suppress(Empty):
-        print(news.get(timeout=0.2))
+while not orders.is_done(with_reminders=not items):
+    time.sleep(0.1)
+for line in orders.take_news():
+    print(line)

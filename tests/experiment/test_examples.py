@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-import rayrdma
 from rayrdma import Experiment, RunConfig, ScalingConfig
 from rayrdma.benchmarks.ports import free_port
 from rayrdma.studies.exploration.exploration import explore
@@ -136,13 +135,27 @@ def test_a_replay_buffer_survives_its_cluster(private: tuple[str, Path], tmp_pat
 
 @pytest.mark.slow
 @pytest.mark.live
-def test_orders_are_charged_shipped_and_reminded_of(on_ray: str, tmp_path: Path) -> None:
-    (here := tmp_path / "here").mkdir()
-    said = "".join(run("orders.py", here, str(tmp_path / "shop"), *items) for items in (("book", "lamp"), ()))
-    for name in "orders", "account", "news":
-        rayrdma.get_actor(name).stop()
-    news = ["book: how do you like it", "book: shipped as parcel", "lamp: not paid"]
-    assert sorted(re.findall(r"(?m)^(?:book|lamp):(?: [a-z]+)+", said)) == news
+def test_orders_are_charged_shipped_and_reminded_of(
+    authenticated: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RAY_ADDRESS", "local")  # each run starts a Ray of its own
+    monkeypatch.setenv("RAY_TMPDIR", str(authenticated))
+    here = tmp_path / "here"
+    here.mkdir()
+    shop = str(tmp_path / "shop")
+    news = re.compile(r"(?:book|lamp): .*")
+    before = news.findall(run("orders.py", here, shop, "book", "lamp"))
+    after = news.findall(run("orders.py", here, shop))
+    assert sorted(before) == ["book: shipped as parcel 1", "lamp: not paid, only 20 is left"]
+    assert after == ["book: how do you like it?"]
+
+
+@pytest.mark.slow
+@pytest.mark.live
+def test_a_scheduler_finishes_across_a_kill_and_a_restart_of_ray(private: tuple[str, Path], tmp_path: Path) -> None:
+    output = run("scheduler.py", tmp_path)
+    assert re.findall(r"(\d) of 3 tasks have finished", output) == ["1", "2", "3"]
+    assert "words: 9\n" in output
 
 
 @pytest.mark.slow
