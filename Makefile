@@ -95,7 +95,7 @@ soak: $(STAMP) ## run the soak test: 100 times as many schedules, examples and k
 bench: $(STAMP) ## measure decisions, transports and the simulator on this machine
 	$(BIN)/rayrdma bench
 
-compare: $(STAMP) ## benchmark replicated actors against plain actors, PySyncObj (added to .venv), Redis and etcd; PAGE=1 rewrites the docs' page
+compare: $(STAMP) ## benchmark replicated actors against plain actors, PySyncObj and DBOS (added to .venv), Redis, etcd and Temporal; PAGE=1 rewrites the docs' page
 	@$(BIN)/python -m pip install --quiet $(ISOLATION) -e '.[compare]'
 	$(if $(PAGE),$(BIN)/python -m benchmarks.page,$(BIN)/rayrdma compare)
 

@@ -1,4 +1,7 @@
-"""Compare a replicated actor with a plain actor, PySyncObj, SQLite, Redis and etcd, using one counter on one host."""
+"""Compare a replicated actor with a plain actor, PySyncObj, SQLite, Redis and etcd, using one counter on one host.
+
+The steps of a workflow are compared with DBOS and Temporal.
+"""
 
 from __future__ import annotations
 
@@ -27,15 +30,16 @@ from .figures import Bench, Figure, against, figure
 from .raft import raft
 from .servers import SERVERS, servers
 from .sqlite import sqlite
+from .steps import awaited_calls, missing_peers, peer_versions, steps
 from .terminal import show_tables
 from .waits import waits
 
 IDLE_ROW_NAMES = f"of a processor, idle: {REPLICA_COUNT} plain Ray actors", "of a processor, idle: a replicated actor"
-PARTS = 6
+PARTS = 7
 
 
 def compare(progress: Callable[[str, int, int], None]) -> Bench:
-    """Measure calls, start time, idle CPU use, wake-up latency, large arrays and the effect of ``kill -9``.
+    """Measure calls, start time, idle CPU use, wake-up latency, large arrays, awaited steps and ``kill -9``.
 
     Args:
         progress: called with the current part's name, the number of finished parts, and the total.
@@ -63,11 +67,14 @@ def compare(progress: Callable[[str, int, int], None]) -> Bench:
         figures += waits()
         progress("large arrays", 4, PARTS)
         figures += arrays()
-        progress("kill -9", 5, PARTS)
+        progress("awaited steps", 5, PARTS)
+        figures += steps(Path(folder))
+        figures += awaited_calls()
+        progress("kill -9", 6, PARTS)
         with raft(led_here=False) as syncobj:
             for each in *actors, syncobj, *others:
                 figures += measure_kill(each, runner)
-    return Bench(figures, versions() | {"pysyncobj": version("pysyncobj")})
+    return Bench(figures, versions() | {"pysyncobj": version("pysyncobj")} | peer_versions())
 
 
 def starts() -> list[Figure]:
@@ -85,9 +92,10 @@ def starts() -> list[Figure]:
 
 
 def show(console: Console, bench: Bench) -> None:
-    """Print the results, each system's guarantees, and the servers that were skipped because they are not installed."""
+    """Print the results, each system's guarantees, and the systems that were skipped because they are not installed."""
     show_tables(console, bench)
     for name, guarantee in GUARANTEES.items():
         console.print(f"{name} {guarantee}", soft_wrap=True)
-    if missing := [program for program in SERVERS if shutil.which(program) is None]:
+    missing = [program for program in SERVERS if shutil.which(program) is None] + missing_peers()
+    if missing:
         console.print(f"skipped because they are not installed: {', '.join(missing)}", soft_wrap=True)

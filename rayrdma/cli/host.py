@@ -54,7 +54,7 @@ def bench(
 
 
 def compare(as_json: AsJson = False) -> int:
-    """Benchmark replicated actors against plain Ray actors, PySyncObj, and Redis and etcd if installed."""
+    """Benchmark replicated actors against plain actors, PySyncObj, and Redis, etcd, DBOS and Temporal if installed."""
     from rayrdma.benchmarks.compare import compare as run_compare
     from rayrdma.benchmarks.compare import show
 

@@ -1,0 +1,88 @@
+"""Measure the awaited steps of a workflow, against a plain actor, DBOS and Temporal."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import statistics
+import time
+from collections.abc import Mapping
+from importlib.metadata import version
+from importlib.util import find_spec
+from pathlib import Path
+
+from rayrdma.actors.laboratory.step_benchmark import Workflow, call_workflows, task_workflows
+
+from .figures import Figure, against
+
+STEPS = 50
+CALLS_IN_FLIGHT = 1000
+ROUNDS = 10
+SETTLE_S = 0.2
+"""The pause between two systems' turns, so that neither pays for the other's background work."""
+
+
+def missing_peers() -> list[str]:
+    """Return the packages and programs of DBOS and Temporal that are not installed."""
+    missing = [package for package in ("dbos", "temporalio") if find_spec(package) is None]
+    if shutil.which("temporal") is None:
+        missing.append("temporal")
+    return missing
+
+
+def peer_versions() -> dict[str, str]:
+    """Return the package name and version of each peer that can be measured on this host."""
+    missing = set(missing_peers())
+    requirements = {"dbos": {"dbos"}, "temporalio": {"temporalio", "temporal"}}
+    return {package: version(package) for package, required in requirements.items() if missing.isdisjoint(required)}
+
+
+def steps(folder: Path, count: int = STEPS, rounds: int = ROUNDS) -> list[Figure]:
+    """Measure the time per step of a workflow of ``count`` steps. The systems store their results under ``folder``.
+
+    Raises:
+        EnvironmentProblem: Temporal's server is installed but did not start.
+    """
+    peers = peer_versions()
+    with contextlib.ExitStack() as stack:
+        plain, stored = stack.enter_context(task_workflows(folder / "workflows"))
+        workflows = {"a plain Ray actor": plain, "a replicated actor on disk": stored}
+        # The peers are optional, and their modules cannot be imported without them.
+        if "dbos" in peers:
+            from .dbos_steps import dbos_workflow
+
+            workflows["DBOS on SQLite"] = stack.enter_context(dbos_workflow(folder))
+        if "temporalio" in peers:
+            from .temporal_steps import temporal_workflow
+
+            workflows["Temporal's development server"] = stack.enter_context(temporal_workflow(folder))
+        times = time_in_turns(workflows, count, rounds)
+    # A sample is the mean of a whole workflow, so it says nothing about the 99th percentile of a step.
+    baseline, *others = (Figure(f"an awaited step: {name}", step_s * 1e3, None, "ms") for name, step_s in times.items())
+    return [baseline, *(against(each, "a plain Ray actor", baseline) for each in others)]
+
+
+def awaited_calls(count: int = CALLS_IN_FLIGHT, rounds: int = ROUNDS) -> list[Figure]:
+    """Measure the calls per second of an actor that awaits ``count`` calls to another actor at once."""
+    with call_workflows() as (plain, replicated):
+        times = time_in_turns({"two plain Ray actors": plain, "two replicated actors": replicated}, count, rounds)
+    group = f"awaited calls a second, {count:,} in flight"
+    baseline, measured = (Figure(f"{group}: {name}", 1 / call_s, None, "1/s") for name, call_s in times.items())
+    return [baseline, against(measured, "two plain Ray actors", baseline)]
+
+
+def time_in_turns(workflows: Mapping[str, Workflow], count: int, rounds: int) -> dict[str, float]:
+    """Return each workflow's median seconds per step. An additional first round is not counted.
+
+    The caller keeps the time, because a clock inside a durable workflow returns recorded timestamps.
+    """
+    samples: dict[str, list[float]] = {name: [] for name in workflows}
+    for _ in range(rounds + 1):
+        for name, workflow in workflows.items():
+            began = time.perf_counter()
+            completed = workflow(count)
+            samples[name].append((time.perf_counter() - began) / count)
+            if completed != count:
+                raise RuntimeError(f"{name} completed {completed} of {count} steps")
+            time.sleep(SETTLE_S)
+    return {name: statistics.median(times[1:]) for name, times in samples.items()}
