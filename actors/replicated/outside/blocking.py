@@ -6,6 +6,7 @@ import logging
 from collections import Counter
 from contextlib import suppress
 from typing import Any
+from weakref import WeakSet
 
 import ray
 from ray.exceptions import GetTimeoutError
@@ -25,7 +26,7 @@ MAX_FUTILE_POLLS = 1000
 """How often one call may poll a reference that cannot be settled before it returns. More is an endless loop."""
 _POSTED = Cancellation("", False)
 """Keeps the place of an entry of ``outgoing`` that is already in the outbox. It changes nothing."""
-_warned_classes: set[str] = per_process(set)
+_warned_classes: WeakSet[type] = per_process(WeakSet)
 
 logger = logging.getLogger(__name__)
 
@@ -147,6 +148,7 @@ def start_calls(machine: ActorMachine) -> Launcher:
             machine.outgoing[position] = _POSTED
     waits.posted = len(machine.outgoing)
     machine.report_calls()
+    machine.execution.has_started_calls = True
     outside_method(launcher.start_now)
     return launcher
 
@@ -154,12 +156,13 @@ def start_calls(machine: ActorMachine) -> Launcher:
 def _start(machine: ActorMachine, pending: list[Any]) -> dict[ray.ObjectRef, tuple[str, list[ray.ObjectRef]]]:
     """Start the calls. For each reference that remains pending, map its ObjectRef to its call's name and ObjectRefs."""
     begin_effect(machine, "blocks in ray.get or ray.wait")
-    if (kind := type(machine.value).__name__) not in _warned_classes:
+    kind = type(machine.value)
+    if kind not in _warned_classes:
         _warned_classes.add(kind)
         logger.warning(
             "a method of %s blocks, so a failover during it can repeat the calls that it has made; await them instead "
             "if that matters",
-            kind,
+            kind.__name__,
         )
     launcher = start_calls(machine)
     real = {}

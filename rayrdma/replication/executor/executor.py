@@ -209,6 +209,9 @@ class Executor(Auditor):
             outcome = replace(outcome, clock_jumps=tuple(moment.clock_jumps))
         if self._execution.call_news:
             self.ends_batch = any(news.is_release for _, news in self._execution.call_news)  # O4
+        if self._execution.has_started_calls:  # a failover during the next command must not repeat these calls too
+            self._execution.has_started_calls = False
+            self.ends_batch = True
         outcomes.append(outcome)
         return result
 

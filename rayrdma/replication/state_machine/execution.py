@@ -55,6 +55,7 @@ class Execution:
         log_time_ns: returns the current log time. None if there is no log.
         new_blob: turns the large parts of results and snapshots into blobs.
         call_news: what the leader's batch has changed in ``.remote()`` calls, each with the id of its pooled actor.
+        has_started_calls: whether the leader's latest command has started calls before its commit (rule O4).
         launcher: starts the calls to Ray; None if this process runs no replica.
     """
 
@@ -65,6 +66,7 @@ class Execution:
         "digest_work",
         "effect",
         "has_old_rules",
+        "has_started_calls",
         "is_first",
         "is_replay",
         "launcher",
@@ -91,6 +93,7 @@ class Execution:
         self.log_time_ns: Callable[[], int] | None = None
         self.new_blob: NewBlob | None = None
         self.call_news: list[tuple[str, CallNews]] = []
+        self.has_started_calls = False
         self.launcher: Launcher | None = None
 
     @contextmanager

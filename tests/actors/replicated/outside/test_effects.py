@@ -206,3 +206,13 @@ def test_a_local_dict_is_not_copied_with_a_coroutine(cluster):
 
     with pytest.raises(rayrdma.UsageError, match="read that property again after each await"):
         create(Caching).fill()
+
+
+def test_a_failover_repeats_only_the_method_that_is_blocking(cluster):
+    office = Office.remote()
+    actor = create(Plain, office)
+    calls = [actor.run.remote(lambda self, n: ray.get(self.kept.note.remote(n, 1)), n) for n in range(6)]
+    cluster.advance(4.5)
+    cluster.kill_leader(actor)
+    ray.get(calls)
+    assert ray.get(office.noted.remote()) == [0, 1, 2, 3, 4, 4, 5]
