@@ -255,6 +255,7 @@ class Unrepeatable(Tally):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("without_frames")
 def test_an_actor_does_not_spread_while_only_its_leader_has_the_right_state(world):
     world.linker.patch(manager_actor, "SPREAD_CHECK_INTERVAL_S", 0.5)
     tally = rayrdma.replicated(Unrepeatable).remote()
