@@ -86,14 +86,22 @@ def call_task(function: Any, args: Any = None, kwargs: Any = None, **options: An
     return add_call(call, args or (), kwargs or {}, 1 if count is None and not function._is_generator else count)
 
 
-def put(value: Any, **_: Any) -> DurableRef:
+def put_later(value: Any) -> Any:
+    """Return the argument. Stored pickles name this function."""
+    return value
+
+
+_PUT_LATER: Any = ray.remote(num_cpus=0, max_retries=-1)(put_later)
+
+
+def put(value: Any, **_: Any) -> Any:
     """Implement ``ray.put``."""
     machine = running_machine()
     if isinstance(value, ray.ObjectRef):
         raise TypeError("Calling 'put' on an ray.ObjectRef is not allowed.")
     answer, pending = dump_result(value, None)
-    if pending:
-        raise UsageError("ray.put cannot take the reference of an unfinished call; pass that to .remote() instead")
+    if pending:  # a settled reference holds all its values, so a task has to wait for them
+        return call_task(_PUT_LATER, (value,), **_PUT_LATER._default_options)
     waits = waits_of(machine)
     waits.puts += 1
     name = f"{next_message_name(machine)}-{waits.puts}"

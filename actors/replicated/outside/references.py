@@ -6,7 +6,6 @@ import asyncio
 import logging
 import os
 from collections.abc import Generator
-from contextlib import suppress
 from hashlib import blake2b
 from typing import Any, NoReturn
 from zlib import crc32
@@ -15,6 +14,7 @@ import ray
 
 from rayrdma.actors.replicated.common.fork_hooks import forks
 from rayrdma.actors.replicated.outside import blocking
+from rayrdma.actors.replicated.outside.aliases import alias_of, forwarded
 from rayrdma.actors.replicated.outside.answers import NotReady, as_task_error, fetch_answer, put_answer, value_of
 from rayrdma.actors.replicated.outside.context import is_loading_for_ray, outside_method
 from rayrdma.model.errors import UsageError
@@ -38,6 +38,7 @@ class DurableRef(Reference, ray.ObjectRef):  # type: ignore[misc]
     """
 
     _unseen_error = ""
+    _id = b""
 
     def __init__(
         self,
@@ -111,9 +112,12 @@ class DurableRef(Reference, ray.ObjectRef):  # type: ignore[misc]
 
     def binary(self) -> bytes:
         """Return an id that is equal on all replicas. That of a caller's ObjectRef is Ray's."""
-        with suppress(ValueError):
-            return bytes.fromhex(self.name)
-        return blake2b(f"{self.name} {self.index}".encode(), digest_size=ID_BYTES).digest()
+        if not self._id:
+            try:
+                self._id = bytes.fromhex(self.name)
+            except ValueError:
+                self._id = blake2b(f"{self.name} {self.index}".encode(), digest_size=ID_BYTES).digest()
+        return self._id
 
     def hex(self) -> str:
         return self.binary().hex()
@@ -125,13 +129,13 @@ class DurableRef(Reference, ray.ObjectRef):  # type: ignore[misc]
         return False
 
     def __eq__(self, other: object) -> bool:
-        return type(other) is DurableRef and (self.name, self.index) == (other.name, other.index)
+        return type(other) is DurableRef and self.binary() == other.binary()
 
     def __ne__(self, other: object) -> bool:
         return not self == other
 
     def __hash__(self) -> int:
-        return crc32(self.name.encode(), self.index)
+        return crc32(self.binary())
 
     def __repr__(self) -> str:
         return f"ObjectRef({self.hex()})"
@@ -166,9 +170,11 @@ def load_durable_ref(identity: tuple[Any, ...], answer: bytes) -> ray.ObjectRef:
     ref = DurableRef(*identity[:-1])
     outcome = answer or INPUTS.get({}).get(ref.name, b"")
     if isinstance(outcome, list):  # the launcher has the ObjectRefs of the unfinished call
-        return outcome[ref.index]
+        return alias_of(outcome[ref.index], ref.binary())
     if outcome and is_loading_for_ray():
-        return put_answer(outcome, ref.index, ref.count, ref.target)
+        if (original := forwarded.get(ref.binary())) is not None:  # it equals only itself
+            return original
+        return alias_of(put_answer(outcome, ref.index, ref.count, ref.target), ref.binary())
     ref.answer = outcome
     return ref
 

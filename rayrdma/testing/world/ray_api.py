@@ -32,6 +32,7 @@ from rayrdma.actors.replicated.directory.ray_proxy import (
     publish_proxy,
     withdraw_proxy,
 )
+from rayrdma.actors.replicated.outside.aliases import alias_of
 from rayrdma.clusters.needs import NODE_ID_LABEL
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.state_machine.context import in_replicated_method
@@ -149,6 +150,7 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
         ray_private.REMOTE_DECORATOR: ray_private.find(ray_private.REMOTE_DECORATOR),
     }
     linker.substitute(ray_private.find, private_names.get)
+    linker.substitute(alias_of, ray_objects.SimulatedObjectRef.alias)
     linker.substitute(ray_private.actor_facts, ray_user_code.actor_facts)
     linker.substitute(ray_private.actor_entry, ray_user_code.actor_entry)
     # Here ray.get_actor finds only plain actors, so a named actor needs no proxy.

@@ -46,6 +46,7 @@ class SimulatedObjectRef(ray.ObjectRef):  # type: ignore[misc]
         self.cancel: Callable[[], object] | None = None
         self.done = self.failed = self.is_of_task = False
         self._data = b""
+        self._identity = self.binary()
         self._callbacks: list[Callable[[], object]] = []
 
     def resolve(self, data: bytes, failed: bool = False) -> None:
@@ -87,6 +88,13 @@ class SimulatedObjectRef(ray.ObjectRef):  # type: ignore[misc]
             self.when_done(partial(resolve, part, index))
         return parts
 
+    def alias(self, identity: bytes) -> SimulatedObjectRef:
+        """Simulate `aliases.alias_of`."""
+        alias = SimulatedObjectRef(self._kernel, self.description)
+        alias._identity = identity
+        self.when_done(lambda: alias.resolve(self._data, self.failed))
+        return alias
+
     def load(self) -> Any:
         """Return the value that has arrived, or raise the exception as Ray does."""
         if not self._owner.alive:
@@ -126,16 +134,16 @@ class SimulatedObjectRef(ray.ObjectRef):  # type: ignore[misc]
         return self._number.to_bytes(28, "little")
 
     def hex(self) -> str:
-        return self.binary().hex()
+        return self._identity.hex()
 
     def __hash__(self) -> int:
-        return self._number
+        return int.from_bytes(self._identity, "little")
 
     def __eq__(self, other: object) -> bool:
-        return self is other
+        return type(other) is SimulatedObjectRef and self._identity == other._identity
 
     def __ne__(self, other: object) -> bool:
-        return self is not other
+        return not self == other
 
     def __repr__(self) -> str:
         return f"ObjectRef({self.hex()})"

@@ -13,7 +13,6 @@ from collections.abc import Callable, Generator
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Any
-from weakref import WeakValueDictionary
 
 import ray
 
@@ -21,10 +20,9 @@ from rayrdma.actors.replicated.caller.remote.call import DirectCall
 from rayrdma.actors.replicated.caller.remote.forwarding import forwarder
 from rayrdma.actors.replicated.common.fork_hooks import forks
 from rayrdma.actors.replicated.common.loop_inbox import LoopInbox
+from rayrdma.actors.replicated.outside.aliases import forwarded
 from rayrdma.process_state import per_process
 
-forwarded: WeakValueDictionary[bytes, DirectObjectRef] = per_process(WeakValueDictionary)
-"""The references that have been forwarded, by the id of their real ObjectRef."""
 _inboxes: dict[weakref.ref[asyncio.AbstractEventLoop], weakref.ref[LoopInbox]] = per_process(dict)
 """The results that event loops have yet to take. Only its loop's scheduled callback keeps an inbox alive.
 

@@ -15,10 +15,11 @@ from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.replicated.caller.remote import waiting
 from rayrdma.actors.replicated.caller.remote.forwarding import forwarder
 from rayrdma.actors.replicated.caller.remote.hook_checks import FLATTEN_ARGS, check_hooks_fit, check_hooks_work
-from rayrdma.actors.replicated.caller.remote.object_ref import DirectObjectRef, forget_real_refs, forwarded, real_ref
+from rayrdma.actors.replicated.caller.remote.object_ref import DirectObjectRef, forget_real_refs, real_ref
 from rayrdma.actors.replicated.caller.remote.sender import sender
 from rayrdma.actors.replicated.caller.remote.worker_exit import delay_exit
 from rayrdma.actors.replicated.common.background_failures import describe
+from rayrdma.actors.replicated.outside.aliases import forwarded
 
 SWITCH = "RAYRDMA_DIRECT_REMOTE"
 """The environment variable that turns the hooks off if it is 0."""

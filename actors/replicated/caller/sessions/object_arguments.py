@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeAlias
@@ -15,11 +16,18 @@ from rayrdma.actors.replicated.common.fork_hooks import forks
 from rayrdma.actors.replicated.common.ray_tasks import get_result
 from rayrdma.actors.replicated.common.threads import in_new_thread
 from rayrdma.actors.replicated.outside.answers import NotReady, fetch_answer
+from rayrdma.actors.replicated.outside.references import SLOW_FETCH_S
 from rayrdma.replication.serde.inputs import with_inputs
 from rayrdma.replication.serde.values import MSGPACK_TYPES
 
 Arguments: TypeAlias = tuple[tuple[Any, ...], dict[str, Any]]
 _is_reference = partial(type.__instancecheck__, ray.ObjectRef)
+SLOW_ARGUMENT = (
+    "a call to a replicated actor waits for an ObjectRef inside its arguments, and so do this handle's later calls; "
+    "if the value depends on those, let the actor start that task itself"
+)
+
+logger = logging.getLogger(__name__)
 
 
 def has_object_refs(args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
@@ -97,8 +105,12 @@ async def with_nested_values_async(arguments: bytes, nested: dict[str, ray.Objec
     answers: dict[str, bytes] = {}
     for name, ref in nested.items():
         while name not in answers:
-            with suppress(Exception):  # the answer has the error
-                await asyncio.shield(ref)
+            warning = asyncio.get_running_loop().call_later(SLOW_FETCH_S, logger.warning, SLOW_ARGUMENT)
+            try:
+                with suppress(Exception):  # the answer has the error
+                    await asyncio.shield(ref)
+            finally:
+                warning.cancel()
             try:
                 answers[name] = fetch_answer([nested[name]], timeout=0)
             except NotReady as missing:

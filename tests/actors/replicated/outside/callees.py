@@ -93,3 +93,21 @@ class Bank:
 
 def create(cls, *args, name=None, **options):
     return rayrdma.replicated(**options)(cls).options(name=name).remote(*args)
+
+
+def check_identities(actor):
+    """Check that references equal their originals after they have passed through an `Async` actor."""
+    actor.keep(lambda self: {ray.put(1), *apply.options(num_returns=2).remote(divmod, 7, 2)})
+    theirs = actor.run(lambda self: sorted(self.kept, key=str))
+    assert {*theirs} == actor.get()
+    assert sorted(ray.get([double.remote(ref) for ref in ray.wait(theirs, num_returns=3)[0]])) == [2, 2, 6]
+    assert actor.run(lambda self, refs: self.kept == refs, ray.get(apply.remote(set, theirs)))
+    ours = [ray.put(1), double.remote(1), actor.run.remote(bool)]
+    assert {*ours} == actor.run(lambda self, refs: {*refs}, ours)
+
+    async def wraps(self):
+        pending = double.remote(2)
+        (unwrapped,) = await ray.put([pending])
+        return unwrapped == pending, await unwrapped
+
+    assert actor.wait(wraps) == (True, 4)

@@ -10,7 +10,7 @@ import ray
 from ray.exceptions import ActorDiedError, RayError, TaskCancelledError, WorkerCrashedError
 
 import rayrdma
-from tests.actors.replicated.outside.callees import Async, Office, Plain, apply, create, double
+from tests.actors.replicated.outside.callees import Async, Office, Plain, apply, check_identities, create, double
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.versions]
 
@@ -80,3 +80,7 @@ def test_an_actor_gets_several_results_from_itself(on_ray):
     actor = create(Pairs, name="pairs")
     assert actor.both() == [1, 2, 1, 2]
     actor.stop()
+
+
+def test_a_reference_keeps_its_identity(actor):
+    check_identities(actor)

@@ -19,7 +19,17 @@ import rayrdma
 from rayrdma.replication.coroutines import tail
 from rayrdma.replication.state_machine import context
 from rayrdma.testing import SimulatedCluster
-from tests.actors.replicated.outside.callees import Account, Async, Bank, Office, Plain, apply, create, double
+from tests.actors.replicated.outside.callees import (
+    Account,
+    Async,
+    Bank,
+    Office,
+    Plain,
+    apply,
+    check_identities,
+    create,
+    double,
+)
 
 in_any_actor = pytest.mark.parametrize("options", [{}, {"atomic": True}, {"pool": "pool"}, {"verify": True}], ids=str)
 
@@ -294,7 +304,6 @@ def test_an_upgrade_keeps_pending_references_and_waits_for_coroutines(cluster):
         ("look", lambda self: ray.get(self.kept), "remove @rayrdma.read"),
         ("look", lambda self: self.kept, "cannot return the reference of an unfinished call"),
         ("run", lambda self: pickle.dumps(self.kept), "pass it as an argument"),
-        ("run", lambda self: ray.put([self.kept]), "pass that to .remote"),
         ("run", lambda self: rayrdma.send(self.run, self.kept), "pass it to .remote"),
         ("run", lambda self: create(Plain), "cannot create a replicated actor"),
     ],
@@ -312,3 +321,12 @@ def test_a_cancellation_ends_the_wait_for_a_reference_in_the_result(cluster):
     ray.cancel(result)
     with pytest.raises(TaskCancelledError):
         ray.get(result, timeout=20)
+
+
+def test_a_reference_keeps_its_identity(cluster):
+    check_identities(create(Async))
+
+
+def test_a_long_wait_for_a_nested_reference_is_reported(cluster, caplog):
+    ray.get(create(Plain).run.remote(lambda self, refs: None, [double.remote(1, 30)]))
+    assert caplog.text.count("waits for an ObjectRef inside its arguments") == 1
