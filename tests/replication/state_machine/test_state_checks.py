@@ -56,7 +56,7 @@ def chain(length: int) -> Any:
     return state
 
 
-HOW = "; create it in the method that uses it, or exclude it from the state with __getstate__"
+HOW = "; create it in the method that uses it, or in a property with @rayrdma.local"
 
 
 @pytest.mark.sampled
