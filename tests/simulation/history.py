@@ -102,6 +102,7 @@ class History:
         failed_messages: the latest failures of each ledger's timers and callbacks, as its status describes them.
         unrepeatable: the methods that the ledgers' statuses report as nondeterministic.
         starts: the executions of the ledgers' calls to tasks and plain actors, in order.
+        early_starts: the calls that have broken rule O1 or O4, each after the step that it has not waited for.
         outcomes: what the reference of each of the ledgers' calls held at the end, by the id of its operation.
         remaining_items: the items that the queue held at the end.
         free_permits: how many permits could be acquired at the end; None without a semaphore.
@@ -123,6 +124,7 @@ class History:
     closed_gates: set = field(default_factory=set)
     unrepeatable: set = field(default_factory=set)
     starts: list = field(default_factory=list)
+    early_starts: list = field(default_factory=list)
     outcomes: dict = field(default_factory=dict)
     remaining_items: list = field(default_factory=list)
     free_permits: int | None = None

@@ -7,13 +7,16 @@ from typing import NamedTuple
 
 import ray
 
+from rayrdma.replication.state_machine.context import next_message_name
+from tests.simulation import patching
 from tests.simulation.actors import STARTS_LOGGER, TASKS, Server
-from tests.simulation.checks import LEADER_LOSSES, positions, require, surviving_heads
+from tests.simulation.checks import LEADER_LOSSES, Violation, positions, require, surviving_heads
 from tests.simulation.clients import Client
 from tests.simulation.history import STORAGE_FAILURES
 
 KINDS = "call_out", "call_and_block", "call_and_await"
 SERVER = "server"
+ACT_ON = "call_launcher.CallLauncher._act_on"
 LOST_PROCESS_ERRORS = "WorkerCrashedError", "ActorUnavailableError", "ActorDiedError"
 DISTURBANCES = *LEADER_LOSSES, *STORAGE_FAILURES, "add_nodes"
 
@@ -32,6 +35,24 @@ def record_starts(world, history):
     world.linker.patch(logging.getLogger(STARTS_LOGGER), "filters", filters)
 
 
+def record_early_starts(world, history):
+    """Add each call that starts too early to the history. A callee would notice only if a fault followed at once."""
+    act_on = patching.current(ACT_ON)
+
+    def check_and_act(launcher, due):
+        incarnation = launcher._supervisor.incarnation
+        applied = incarnation.replica.state.applied
+        if due.is_own_release:
+            running_command = next_message_name(incarnation.machine).rpartition("-")[0] if due.slot > applied else ""
+            if not due.name.startswith(running_command):  # a method that blocks may start its own calls
+                history.early_starts.append(("committed", due))
+            if incarnation.wal_writer is not None and incarnation.wal_writer._stored_slot < min(due.slot, applied):
+                history.early_starts.append(("stored", due))
+        return act_on(launcher, due)
+
+    patching.replace(world, ACT_ON, check_and_act)
+
+
 class Delegator(Client):
     """Each operation's kind is the name of its method, and its value names the target."""
 
@@ -41,9 +62,10 @@ class Delegator(Client):
 
     def step(self):
         name, pool = self.random.choice(self.configuration.ledgers)
-        kinds = ["call_out"] * 2 + ["call_and_block"] * (not pool)
+        kinds = ["call_out"] + ["call_and_block"] * 2 * (not pool)
         kinds += ["call_and_await"] * 3 * self.configuration.waits(name)
-        self._call(name, self.random.choices(kinds, k=self.random.choice([1, 1, 3])))
+        burst = ["call_out"] * self.random.choice([0, 2, 4])  # calls that arrive together share a batch
+        self._call(name, burst + self.random.choices(kinds, k=self.random.choice([1, 3])))
 
     def _call(self, name, kinds):
         """Submit all these calls, and then collect them."""
@@ -65,6 +87,8 @@ class Delegator(Client):
 
 def check_outside_calls(history):
     """A ledger's calls start only once committed, in order, as often as their targets allow, and are settled."""
+    for step, due in history.early_starts:
+        raise Violation(f"a call started before its command was {step}", due)
     starts = [*history.starts]
     settled = defaultdict(list)
     for entries in history.ledgers.values():

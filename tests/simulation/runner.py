@@ -26,7 +26,7 @@ from tests.simulation.firewall import install_firewall
 from tests.simulation.history import History
 from tests.simulation.limits import apply_limits
 from tests.simulation.nemesis import Nemesis
-from tests.simulation.outside_calls import Delegator, check_outside_calls, record_starts
+from tests.simulation.outside_calls import Delegator, check_outside_calls, record_early_starts, record_starts
 from tests.simulation.primitive_clients import Holder, Tenant, Worker
 from tests.simulation.prober import Prober
 from tests.simulation.recoveries import count_recoveries
@@ -95,6 +95,7 @@ class Run:
         apply_limits(self.world, self.configuration)
         self.history.recoveries = count_recoveries(self.world)
         record_starts(self.world, self.history)
+        record_early_starts(self.world, self.history)
         self.finish([self.start_client(Founder)], "creating the actors")
         if not self.configuration.verified:  # those calls wait for a follower's next poll
             self.finish([prober := self.start_client(Prober)], "probing the actors")
