@@ -32,6 +32,8 @@ from rayrdma.steady_clock import monotonic
 HANDOVER_S = 5.0
 """How long an earlier leader has to deliver the results of the calls that must not be repeated."""
 SWEEP_INTERVAL_S = 1.0
+START_SLICE_S = 0.02
+"""How long a leader starts calls at a time. Its heartbeats and its callers need the same lock."""
 STORAGE_WAIT_S = 30.0
 """How long a method that blocks waits for earlier commands to be stored. The storage may need the replica's lock."""
 
@@ -126,7 +128,10 @@ class CallLauncher:
     def _start_due(self) -> None:
         replica = self._supervisor.incarnation.replica
         visible = min(replica.state.applied, next(iter(replica.state.sessions.unverified), math.inf) - 1)
+        deadline = monotonic() + START_SLICE_S
         while self._queue and self._queue[0].slot <= visible and replica.leader is self._term:
+            if monotonic() > deadline:
+                return self._job.run_in(START_SLICE_S)
             if not self._is_stored(self._queue[0].slot, 0):
                 return self._job.run_in(0)
             self._act_on(self._queue.popleft())
