@@ -11,6 +11,7 @@ from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.frames import layout, loading
 from rayrdma.replication.frames.pickler import EndOfState, FramePickler, as_wakeup, callbacks_of, live_frame
+from rayrdma.replication.frames.set_order import variable_names
 from rayrdma.replication.serde.awaitables import WithTasks, attributes_of
 from rayrdma.replication.serde.refusals import CannotKeep
 from rayrdma.replication.serde.state import state_pieces, trial_pickler
@@ -71,7 +72,7 @@ def _named_parts(owner: Any, seen: set[int]) -> Iterator[tuple[str, Any]]:
         return
     seen.add(id(owner))
     code = layout.code_of(owner)
-    names = iter([*dict.fromkeys(code.co_varnames + code.co_cellvars), *code.co_freevars])
+    names = iter(variable_names(code))
     for part in live_frame(owner).slots:
         name = next(names, "")
         yield from _named_parts(part, seen)

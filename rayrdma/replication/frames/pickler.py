@@ -8,7 +8,7 @@ import pickle
 import sys
 from contextvars import Context, ContextVar
 from operator import methodcaller
-from types import CellType, CodeType, FunctionType, MethodType, NoneType, TracebackType
+from types import BuiltinMethodType, CellType, CodeType, FunctionType, MethodType, NoneType, TracebackType
 from typing import Any
 
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
@@ -17,6 +17,7 @@ from rayrdma.replication.frames import layout, loading
 from rayrdma.replication.frames.code_index import code_hash, code_in_module, definitions_in, find_definition
 from rayrdma.replication.frames.iterators import DETACHED_ITERATOR_TYPES, reduce_iterator
 from rayrdma.replication.frames.liveness import is_live
+from rayrdma.replication.frames.set_order import refuse_paired_sets
 from rayrdma.replication.serde.awaitables import PRIMITIVE_TYPES, attributes_of, user_variables
 from rayrdma.replication.serde.definitions import is_by_value, is_importable
 from rayrdma.replication.serde.local_values import is_local_value
@@ -79,6 +80,10 @@ class FramePickler(CloudPickler):
         for value in frame.slots:
             if type(value) in _MUTABLE_BUILTINS:  # pickle does not pass these to `reducer_override`
                 _refuse_local_value(value)
+        with_dead_variables = layout.read_frame(owner)
+        refuse_paired_sets(layout.code_of(owner), with_dead_variables)
+        if not {"__dict__", "vars"}.isdisjoint(layout.code_of(owner).co_names):
+            frame.slots[:] = [_attached(value, with_dead_variables.slots) for value in frame.slots]
         state = owner.__name__, owner.__qualname__, *frame
         return _filled(loading.new_frame, (self._definition(layout.function_of(owner)),), state, loading.fill_frame)
 
@@ -128,6 +133,17 @@ def live_frame(owner: Any) -> layout.Frame:
         if type(value) not in (CellType, layout.Bits) and not is_live(code, frame.instruction, name, value):
             frame.slots[index] = None
     return frame
+
+
+def _attached(value: Any, variables: list[Any]) -> Any:
+    """Return what loads as a value. If it is the ``__dict__`` of a variable, pickle would make it a separate dict."""
+    if type(value) is BuiltinMethodType and type(value.__self__) is dict:
+        return Reduced(getattr, _attached(value.__self__, variables), value.__name__)
+    for variable in variables if type(value) is dict else ():
+        for instance in gc.get_referents(variable) if type(variable) is CellType else [variable]:
+            if type(instance).__dictoffset__ and vars(instance) is value:
+                return Reduced(vars, instance)
+    return value
 
 
 def _refuse_local_value(part: Any) -> None:

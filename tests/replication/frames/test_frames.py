@@ -112,6 +112,17 @@ async def iterates(self):
     return [value for value in self.items.values() if await self.wait()]
 
 
+async def pairs_a_set(self):
+    self.names = {1, 2}
+    return dict(zip(self.names, await asyncio.gather(*[self.wait() for _ in self.names]), strict=True))
+
+
+async def numbers_a_set(self):
+    names = {1, 2}
+    await self.wait()
+    return [*enumerate(names)]
+
+
 async def iterates_in_order(self):
     return [key for key in OrderedDict(self.items) if await self.wait()]
 
@@ -127,6 +138,8 @@ async def keeps_a_view(self):
     [
         (holds_a_socket, "the variable connection in holds_a_socket cannot be copied"),
         (iterates_in_order, "over list(...)"),
+        (pairs_a_set, "order of the set self.names"),
+        (numbers_a_set, "order of the set names"),
     ],
 )
 def test_only_the_call_with_an_obstacle_is_evicted(function, text):
@@ -151,6 +164,25 @@ def result_after_a_change(function):
 
 def test_a_dead_variable_is_dropped_and_a_view_follows_its_dict():
     assert [*map(result_after_a_change, (has_closed_a_socket, keeps_a_view))] == [1, [1, 7]]
+
+
+def test_a_set_whose_order_cannot_matter_is_copied():
+    async def pairs_safely(self):
+        names = {1, 2}
+        results = [index for index, _ in enumerate(names) if await self.wait()]
+        return dict(zip(sorted(names), results, strict=True))
+
+    assert result_after_a_change(pairs_safely) == {1: 0, 2: 1}
+
+
+def test_the_dict_of_an_instance_stays_attached():
+    async def updates(self):
+        attributes = vars(self)
+        self.__dict__.update(first=await self.wait())
+        attributes["second"] = 2
+        return self.first, self.second
+
+    assert result_after_a_change(updates) == (1, 2)
 
 
 def test_an_iterator_follows_its_dict_unlike_one_that_pickle_has_copied(monkeypatch):
