@@ -33,11 +33,13 @@ IN_METHODS = {
     "ray.remote_function.RemoteFunction._remote": "calls.call_task",
     "ray.actor.ActorClass._remote": "actors.create_actor",
     "ray.actor.ActorMethod._remote": "handles.call_actor",
+    "ray.util.placement_group": "placement_groups.create",
+    "ray.util.placement_group:PlacementGroup.ready": "placement_groups.ready",
 }
 """For each of Ray's functions, the one in the package ``outside`` that takes its place in a method."""
 LEADER_ONLY = (
     *("ray.nodes", "ray.cluster_resources", "ray.available_resources", "ray.util.list_named_actors"),
-    *("ray.util.placement_group", "ray.util.get_placement_group", "ray.util.remove_placement_group"),
+    *("ray.util.get_placement_group", "ray.util.remove_placement_group"),
     *("ray.util.placement_group_table", "ray.util.placement_group:PlacementGroup.wait"),
     *(f"ray.experimental.internal_kv._internal_kv_{name}" for name in ("get", "put", "del", "list", "exists")),
 )

@@ -28,6 +28,11 @@ class AliasRef(ray.ObjectRef):  # type: ignore[misc]
     def hex(self) -> str:
         return self._identity.hex()
 
+    def __repr__(self) -> str:
+        return f"ObjectRef({self.hex()})"
+
+    __str__ = __repr__
+
     def __eq__(self, other: Any) -> bool:
         return type(other) in (AliasRef, ray.ObjectRef) and self.hex() == other.hex()
 

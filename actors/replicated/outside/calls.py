@@ -91,7 +91,7 @@ def put_later(value: Any) -> Any:
     return value
 
 
-_PUT_LATER: Any = ray.remote(num_cpus=0, max_retries=-1)(put_later)
+PUT_LATER: Any = ray.remote(num_cpus=0, max_retries=-1)(put_later)
 
 
 def put(value: Any, **_: Any) -> Any:
@@ -101,7 +101,7 @@ def put(value: Any, **_: Any) -> Any:
         raise TypeError("Calling 'put' on an ray.ObjectRef is not allowed.")
     answer, pending = dump_result(value, None)
     if pending:  # a settled reference holds all its values, so a task has to wait for them
-        return call_task(_PUT_LATER, (value,), **_PUT_LATER._default_options)
+        return call_task(PUT_LATER, (value,), **PUT_LATER._default_options)
     waits = waits_of(machine)
     waits.puts += 1
     name = f"{next_message_name(machine)}-{waits.puts}"

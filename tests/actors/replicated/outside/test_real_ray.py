@@ -8,6 +8,7 @@ import threading
 import pytest
 import ray
 from ray.exceptions import ActorDiedError, RayError, TaskCancelledError, WorkerCrashedError
+from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
 import rayrdma
 from tests.actors.replicated.outside.callees import Async, Office, Plain, apply, check_identities, create, double
@@ -84,3 +85,13 @@ def test_an_actor_gets_several_results_from_itself(on_ray):
 
 def test_a_reference_keeps_its_identity(actor):
     check_identities(actor)
+
+
+def test_a_placement_group_must_outlive_the_leader(actor):
+    with pytest.raises(rayrdma.UsageError, match='lifetime="detached"'):
+        actor.keep(lambda self: ray.util.placement_group([{"CPU": 0.1}]))
+    actor.keep(lambda self: ray.util.placement_group([{"CPU": 0.1}], lifetime="detached"))
+    strategy = PlacementGroupSchedulingStrategy(actor.wait(lambda self: self.kept.ready()))
+    kill_leader(actor)
+    assert actor.wait(lambda self: double.options(scheduling_strategy=strategy).remote(1)) == 2
+    actor.run(lambda self: ray.util.remove_placement_group(self.kept))
