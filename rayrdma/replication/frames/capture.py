@@ -76,4 +76,7 @@ def _named_parts(owner: Any, seen: set[int]) -> Iterator[tuple[str, Any]]:
     for part in live_frame(owner).slots:
         name = next(names, "")
         yield from _named_parts(part, seen)
-        yield f"{f'the variable {name}' if name else 'a for or with statement'} in {code.co_qualname}", part
+        if type(part) in layout.PREFIXES and not name:
+            yield f"the call of {part.__qualname__}", part
+        else:
+            yield f"{f'the variable {name}' if name else 'a for or with statement'} in {code.co_qualname}", part

@@ -18,8 +18,8 @@ _DICT_ITERATORS: dict[type, tuple[Any, str]] = {
     for start in (iter, reversed)
     for view in ("keys", "values", "items")
 }
-_SET_ITERATOR = type(iter(set()))
-_ORDERED_DICT_ITERATOR = type(iter(OrderedDict()))
+_SET_ITERATOR: type = type(iter(set()))
+_ORDERED_DICT_ITERATOR: type = type(iter(OrderedDict()))
 DETACHED_ITERATOR_TYPES = {*_DICT_ITERATORS, _SET_ITERATOR, _ORDERED_DICT_ITERATOR}
 
 

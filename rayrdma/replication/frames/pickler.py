@@ -6,6 +6,7 @@ import asyncio
 import gc
 import pickle
 import sys
+from contextlib import suppress
 from contextvars import Context, ContextVar
 from operator import methodcaller
 from types import BuiltinMethodType, CellType, CodeType, FunctionType, MethodType, NoneType, TracebackType
@@ -44,6 +45,7 @@ class FramePickler(CloudPickler):
         self._definitions: dict[tuple[CodeType, int], Reduced] = {}
         self._homes: set[FunctionType] = set()
         self._is_strict = False
+        self._owners: dict[int, Any] = {}  # instances by the id of their __dict__; empty until a frame may hold one
 
     def reducer_override(self, part: Any) -> Any:
         kind = type(part)
@@ -63,7 +65,8 @@ class FramePickler(CloudPickler):
             attributes = {name: getattr(part, name) for name in _FUNCTION_ATTRIBUTES}
             return _filled(loading.new_function, (self._definition(part), part.__closure__), attributes)
         if kind is CellType:
-            return _filled(loading.new_cell, (), {"cell_contents": each for each in gc.get_referents(part)})  # noqa: B035
+            contents = [("cell_contents", self._attached(each)) for each in gc.get_referents(part)]
+            return _filled(loading.new_cell, (), dict(contents))
         if kind is MethodType and type(part.__func__) is FunctionType and _is_overridden(part):
             return loading.new_method, (part.__func__, part.__self__)
         if kind is Context:
@@ -83,9 +86,26 @@ class FramePickler(CloudPickler):
         with_dead_variables = layout.read_frame(owner)
         refuse_paired_sets(layout.code_of(owner), with_dead_variables)
         if not {"__dict__", "vars"}.isdisjoint(layout.code_of(owner).co_names):
-            frame.slots[:] = [_attached(value, with_dead_variables.slots) for value in frame.slots]
+            self._note_owners(with_dead_variables.slots)
+        if self._owners:
+            frame.slots[:] = map(self._attached, frame.slots)
         state = owner.__name__, owner.__qualname__, *frame
         return _filled(loading.new_frame, (self._definition(layout.function_of(owner)),), state, loading.fill_frame)
+
+    def _note_owners(self, variables: list[Any]) -> None:
+        """Record the instances among a frame's variables, and the first time also those in the state."""
+        in_state = [] if self._owners else [part for _, part in self.memo.copy().values()]
+        in_cells = gc.get_referents(*(each for each in variables if type(each) is CellType))
+        for part in (*in_state, *variables, *in_cells):
+            if type(part).__dictoffset__ and not issubclass(type(part), type):
+                with suppress(TypeError):  # a compiled type may hide its dict
+                    self._owners[id(vars(part))] = part
+
+    def _attached(self, value: Any) -> Any:
+        """Return what loads as a value. If it is the ``__dict__`` of an instance, pickle would make it another dict."""
+        if type(value) is BuiltinMethodType and id(value.__self__) in self._owners:
+            return Reduced(getattr, self._attached(value.__self__), value.__name__)
+        return Reduced(vars, self._owners[id(value)]) if id(value) in self._owners else value
 
     def _definition(self, function: FunctionType) -> Reduced:
         """Return what loads as a function's code and globals."""
@@ -133,17 +153,6 @@ def live_frame(owner: Any) -> layout.Frame:
         if type(value) not in (CellType, layout.Bits) and not is_live(code, frame.instruction, name, value):
             frame.slots[index] = None
     return frame
-
-
-def _attached(value: Any, variables: list[Any]) -> Any:
-    """Return what loads as a value. If it is the ``__dict__`` of a variable, pickle would make it a separate dict."""
-    if type(value) is BuiltinMethodType and type(value.__self__) is dict:
-        return Reduced(getattr, _attached(value.__self__, variables), value.__name__)
-    for variable in variables if type(value) is dict else ():
-        for instance in gc.get_referents(variable) if type(variable) is CellType else [variable]:
-            if type(instance).__dictoffset__ and vars(instance) is value:
-                return Reduced(vars, instance)
-    return value
 
 
 def _refuse_local_value(part: Any) -> None:

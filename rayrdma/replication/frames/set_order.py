@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import dis
+from collections.abc import Iterator
 from functools import lru_cache
 from inspect import getattr_static
+from itertools import takewhile
 from types import CellType, CodeType
 from typing import Any
 
@@ -12,6 +14,8 @@ from rayrdma.replication.frames.layout import Frame
 from rayrdma.replication.serde.refusals import CannotKeep
 
 PAIRING_FUNCTIONS = "zip", "enumerate"
+UNORDERED_FUNCTIONS = "sorted", "len", "min", "max", "sum"
+"""The functions whose results do not depend on the order of their arguments."""
 
 
 def variable_names(code: CodeType) -> list[str]:
@@ -34,32 +38,28 @@ def refuse_paired_sets(code: CodeType, frame: Frame) -> None:
 
 @lru_cache(maxsize=4096)
 def _paired_names(code: CodeType, offset: int) -> list[list[str]]:
-    """Return the leading arguments, as dotted names, of the calls of `PAIRING_FUNCTIONS` that end after ``offset``."""
+    """Return the dotted names in the arguments of the calls of `PAIRING_FUNCTIONS` that end after ``offset``."""
     steps = [*dis.get_instructions(code)]
-    found: list[list[str]] = []
-    for index, step in enumerate(steps):
-        if step.opname == "LOAD_GLOBAL" and step.argval in PAIRING_FUNCTIONS and _call_offset(steps, index) > offset:
-            found += _leading_names(steps[index + 1 :])
+    unordered = [*_calls(steps, UNORDERED_FUNCTIONS)]
+    paired: set[int] = set()
+    for call in _calls(steps, PAIRING_FUNCTIONS):
+        if steps[call.stop].offset > offset:
+            paired |= set(call).difference(*(inner for inner in unordered if inner.start in call))
+    found = []
+    for index in sorted(paired):
+        step = steps[index]
+        if step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")):
+            *others, last = step.argval if isinstance(step.argval, tuple) else [step.argval]
+            attributes = takewhile(lambda each: each.opname == "LOAD_ATTR", steps[index + 1 :])
+            found += [[name] for name in others]
+            found.append([last, *(each.argval for each in attributes)])
     return found
 
 
-def _call_offset(steps: list[dis.Instruction], index: int) -> int:
-    """Return where the function that an instruction loads is called. Both begin at one position in the source."""
-
-    def start(step: dis.Instruction) -> object:
-        return step.positions and (step.positions.lineno, step.positions.col_offset)
-
-    calls = (step for step in steps[index:] if step.opname.startswith("CALL") and start(step) == start(steps[index]))
-    return next(calls, steps[index]).offset
-
-
-def _leading_names(steps: list[dis.Instruction]) -> list[list[str]]:
-    names: list[list[str]] = []
-    for step in steps:
-        if step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")):
-            names += [[name] for name in (step.argval if isinstance(step.argval, tuple) else [step.argval])]
-        elif step.opname == "LOAD_ATTR" and names:
-            names[-1].append(step.argval)
-        else:
-            break
-    return names
+def _calls(steps: list[dis.Instruction], functions: tuple[str, ...]) -> Iterator[range]:
+    """Yield the indexes from each load of these functions up to its call. Both begin at one position in the source."""
+    starts = [step.positions and (step.positions.lineno, step.positions.col_offset) for step in steps]
+    calls = [index for index, step in enumerate(steps) if step.opname.startswith("CALL")]
+    for load, step in enumerate(steps):
+        if step.opname == "LOAD_GLOBAL" and step.argval in functions:
+            yield range(load, next((call for call in calls if call > load and starts[call] == starts[load]), load))

@@ -10,6 +10,7 @@ import sys
 import sysconfig
 from collections import OrderedDict
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -120,7 +121,7 @@ async def pairs_a_set(self):
 async def numbers_a_set(self):
     names = {1, 2}
     await self.wait()
-    return [*enumerate(names)]
+    return sorted(enumerate(list(names)))
 
 
 async def iterates_in_order(self):
@@ -176,13 +177,18 @@ def test_a_set_whose_order_cannot_matter_is_copied():
 
 
 def test_the_dict_of_an_instance_stays_attached():
-    async def updates(self):
-        attributes = vars(self)
-        self.__dict__.update(first=await self.wait())
-        attributes["second"] = 2
-        return self.first, self.second
+    async def fills(attributes, awaitable):
+        attributes["first"] = await awaitable
+        return 2
 
-    assert result_after_a_change(updates) == (1, 2)
+    async def updates(self):
+        self.part = SimpleNamespace()
+        captured = vars(self)
+        self.part.__dict__.update(second=await fills(vars(self), self.wait()))
+        (lambda: captured.update(third=3))()
+        return self.first, self.part.second, self.third
+
+    assert result_after_a_change(updates) == (1, 2, 3)
 
 
 def test_an_iterator_follows_its_dict_unlike_one_that_pickle_has_copied(monkeypatch):
