@@ -96,7 +96,7 @@ def blocked_actor(seconds):
     actor.start("wait")
     for each in seconds:
         actor.start("block", each)
-    add(actor, LIMIT)
+    add(actor, LIMIT + 15)  # the base that begins at the limit needs some commands to fail
     return actor
 
 

@@ -91,7 +91,7 @@ def test_a_method_that_writes_is_no_read(shelf: Handle) -> None:
 @pytest.mark.versions
 def test_calls_that_every_replica_would_repeat_are_refused(shelf: Handle) -> None:
     for what in "a replicated actor", "a new replicated actor":
-        with pytest.raises(UsageError, match="cannot call replicated actors, because every replica would repeat"):
+        with pytest.raises(UsageError, match=r"cannot (call replicated actors|create a replicated actor)"):
             shelf.do(what)
     with pytest.raises(UsageError, match="a thread that a replicated method has started cannot call Ray"):
         shelf.do("a thread")

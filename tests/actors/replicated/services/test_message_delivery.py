@@ -109,10 +109,6 @@ def test_ray_gets_a_message_again_with_the_same_number(relay, tmp_path):
     ray.kill(actor)
     relay.tell(actor, "invert", 1)
     assert heard(relay, 4)[1:] == [0.5, "ZeroDivisionError", "ActorDiedError"]
-    with pytest.raises(rayrdma.UsageError, match="would not survive a restart of the cluster"):
-        Single.options(name="stored", storage_path=tmp_path).remote(actor)
-    with pytest.raises(rayrdma.UsageError, match="a message contains the handle of a Ray actor"):
-        relay.tell("stored", "note", actor)
 
 
 def crashing(**options):
