@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Sequence
-from types import FunctionType
+from functools import lru_cache
+from types import FrameType, FunctionType
 from typing import Any
 
 from rayrdma.replication.serde.linked import inner_parts
 from rayrdma.replication.serde.references import Reference
+
+_STATE_MODULES = tuple(
+    f"rayrdma.replication.{name}" for name in ("event_loop", "frames", "serde", "coroutines.call_table")
+)
+"""The parts of rayrdma whose objects can hold a user's values."""
 
 
 class ReferenceTable:
@@ -53,7 +59,17 @@ def pending_references(roots: list[Any]) -> dict[str, list[Reference]]:
         functions = (each for each in gc.get_referents(part) if type(each) is FunctionType)
         captured = (inner for each in functions for inner in (each.__closure__, each.__defaults__, each.__kwdefaults__))
         for inner in (*inner_parts(part), *captured):
-            if id(inner) not in seen:
+            kind: type = type(inner)
+            if id(inner) not in seen and not _leads_outside(kind):
                 seen.add(id(inner))
                 found.append(inner)
     return {name: sorted(group, key=lambda each: each.index) for name, group in references.items()}
+
+
+@lru_cache(maxsize=1024)
+def _leads_outside(kind: type) -> bool:
+    """Return whether an object belongs to the runtime, which leads to the references in other copies."""
+    module = str(kind.__module__)
+    if module.startswith("rayrdma."):
+        return not (module.startswith(_STATE_MODULES) or issubclass(kind, Reference))
+    return kind is FrameType  # a traceback leads to the runtime's variables
