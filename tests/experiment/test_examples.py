@@ -146,8 +146,8 @@ def test_orders_are_charged_shipped_and_reminded_of(
     news = re.compile(r"(?:book|lamp): .*")
     before = news.findall(run("orders.py", here, shop, "book", "lamp"))
     after = news.findall(run("orders.py", here, shop))
-    assert sorted(before) == ["book: shipped as parcel 1", "lamp: not paid, only 20 is left"]
-    assert after == ["book: how do you like it?"]
+    assert sorted(before[:2]) == ["book: shipped as parcel 1", "lamp: not paid, only 20 is left"]
+    assert before[2:] + after == ["book: how do you like it?"]  # on a slow host, it is due in the first run
 
 
 @pytest.mark.slow

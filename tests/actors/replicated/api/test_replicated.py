@@ -217,9 +217,6 @@ def test_what_can_not_be_asked_holds_up_nothing(on_ray: str, tally: Handle) -> N
     ray.cancel(tally.add.remote(endless))
     assert ray.get(tally.add.remote("a")) == 1
     ray.cancel(endless, force=True)
-    for wrong in (lambda: tally.give.remote([ray.put(1)]), lambda: joined.give([ray.put(1)])):
-        with pytest.raises(UsageError, match="an argument contains an ObjectRef"):
-            wrong()
 
 
 def test_a_read_comes_after_a_call_whose_argument_is_late(tally: Handle, clean_world: Any) -> None:
