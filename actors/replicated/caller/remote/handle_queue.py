@@ -99,7 +99,8 @@ class HandleQueue:
             dependencies = object_refs_in(args, kwargs)
             args, kwargs = with_values(args, kwargs, dict.fromkeys(dependencies))
         arguments, nested = noting_pending(ref.spec.pack, args, kwargs, ref.callers.new_blob)
-        if len(arguments) > MIN_PARKED_BYTES and sender.backlog_bytes > MAX_BACKLOG_BYTES:
+        # A pooled actor's call is not parked, because a call through one of its neighbours could then overtake it.
+        if len(arguments) > MIN_PARKED_BYTES and sender.backlog_bytes > MAX_BACKLOG_BYTES and not ref.method_suffix:
             dependencies[None], arguments = ray.put(bytes(arguments)), b""
         call = DirectCall(ref, method, arguments, ref.spec.skips_log(method))
         call.dependencies = dependencies or None
