@@ -39,6 +39,7 @@ from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.serving import Redirect, Response
 from rayrdma.replication.lifecycle.replay import StoredBatch
 from rayrdma.replication.pools.pool_machine import FINISH_MOVE, START_MOVE
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.steady_clock import monotonic
 from rayrdma.storage.files import local_path, open_storage_files, run_storage_steps
@@ -143,6 +144,7 @@ class WalWriter:
         self._last_write_was_fast = False
         self._journal = JournalWriter(self._epoch, uuid.uuid4().hex)
         self._term: Leader | None = None  # the leadership term that the journal belongs to
+        self._caught_up_term: Leader | None = None  # the latest term that has stored the slots of earlier ones
         self._heartbeat_at = -math.inf  # when the last heartbeat began, which found no claim of another cluster
         self._is_bucket, self._responded_at = local_path(storage.place) is None, -math.inf
         # The pause that the last heartbeat announced, and how late the next one may be before responses wait for it.
@@ -156,6 +158,23 @@ class WalWriter:
         self._replica, state = replica, replica.state
         self._previous_batch_at = monotonic()
         state.on_applied = self._enqueue_batch
+        replica.must_wait = self._must_wait
+
+    def _must_wait(self, request: Request) -> bool:
+        """Hold the commands of an actor that makes calls, until this term has stored what came before it.
+
+        That may take a snapshot. A method that blocks would prevent the snapshot, while it waits for the storage.
+        """
+        if self._caught_up_term is self._replica.leader or type(request) is not Command:
+            return False
+        machine = self._replica.state.sessions.machine
+        if not (isinstance(machine, ActorMachine) and machine.outbox.digest()):
+            return False
+        with self._lock:
+            self._applied_slot = max(self._applied_slot, self._replica.state.applied)
+            self._has_waiter = True
+            self._work_available.notify_all()
+        return True
 
     def _enqueue_batch(self, slot: int, batch: Batch, encoded: bytes) -> None:
         """Queue a batch that has just been applied."""
@@ -341,6 +360,8 @@ class WalWriter:
                     self._start_journal(leader)
                 if due:
                     self._store_pending()
+                    if self._stored_slot >= leader.tail:
+                        self._caught_up_term = leader
                 now = monotonic()
                 is_idle = not is_awaited and now > max(self._previous_batch_at, self._responded_at) + IDLE_AFTER_S
                 if now > self._heartbeat_at + HEARTBEAT_INTERVAL_S + self._pause_s * is_idle:

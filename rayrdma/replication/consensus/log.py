@@ -95,6 +95,9 @@ class Replica:
         leader: the current term, or None if this replica is a follower.
     """
 
+    must_wait: Callable[[Submission], bool] | None = None
+    """Returns whether the storage is not ready for a request, which must then be sent again."""
+
     def __init__(
         self,
         process: Process,
@@ -235,7 +238,7 @@ class Replica:
         leader, is_held = self.leader, self.state.sessions.is_held
         if leader is None:
             return answer(AskAgain())
-        if is_held is not None and is_held(request):
+        if (is_held is not None and is_held(request)) or (self.must_wait is not None and self.must_wait(request)):
             answer(AskAgain())
         elif more or self.requests.waiting or self.requests.backlog or not leader.try_propose_now(request, answer):
             self.requests.add(request, answer)
