@@ -14,6 +14,7 @@ from rayrdma.replication.serde.calls import error_in, pack
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.testing import SimulatedCluster
 from tests.actors.replicated.outside.callees import Account, Async, Office, Plain, apply, create, double
+from tests.simulation import patching
 
 
 @pytest.fixture
@@ -216,3 +217,12 @@ def test_a_failover_repeats_only_the_method_that_is_blocking(cluster):
     cluster.kill_leader(actor)
     ray.get(calls)
     assert ray.get(office.noted.remote()) == [0, 1, 2, 3, 4, 4, 5]
+
+
+def test_a_new_leader_stores_its_snapshot_before_a_method_blocks(cluster):
+    actor = create(Plain, name="it", flush_seconds=50)
+    assert actor.run(lambda self: ray.get(double.remote(1))) == 2
+    for _ in range(2 * patching.current("limits.POOL_SHAPE").ring):  # the followers drop batches that are not stored
+        actor.keep(bool)
+    cluster.kill_leader(actor)
+    assert actor.run(lambda self: ray.get(double.remote(2))) == 4
