@@ -165,16 +165,22 @@ class WalWriter:
 
         That may take a snapshot. A method that blocks would prevent the snapshot, while it waits for the storage.
         """
-        if self._caught_up_term is self._replica.leader or type(request) is not Command:
-            return False
-        machine = self._replica.state.sessions.machine
-        if not (isinstance(machine, ActorMachine) and machine.outbox.digest()):
+        if self._caught_up_term is self._replica.leader or type(request) is not Command or not self._makes_calls():
             return False
         with self._lock:
             self._applied_slot = max(self._applied_slot, self._replica.state.applied)
             self._has_waiter = True
             self._work_available.notify_all()
         return True
+
+    def _makes_calls(self) -> bool:
+        """Return whether this is a stand-alone actor that has ever used its outbox."""
+        machine = self._replica.state.sessions.machine
+        return isinstance(machine, ActorMachine) and bool(machine.outbox.digest())
+
+    def _may_leave_gap(self) -> bool:
+        """Return whether a leader may drop a batch. As in `_must_wait`, that could fail a method that blocks."""
+        return self._queued_bytes > MAX_UNSTORED_BYTES and (bool(self.last_error) or not self._makes_calls())
 
     def _enqueue_batch(self, slot: int, batch: Batch, encoded: bytes) -> None:
         """Queue a batch that has just been applied."""
@@ -197,7 +203,7 @@ class WalWriter:
             self._batches.append(UnstoredBatch(slot, data, len(batch.requests), now))
             self._queued_bytes += len(data)
             while len(self._batches) > self._replica.shape.ring and (
-                self._replica.leader is None or self._queued_bytes > MAX_UNSTORED_BYTES
+                self._replica.leader is None or self._may_leave_gap()
             ):
                 self._drop_oldest_batch()  # safe: another leader has stored the batch, or a snapshot will replace it
 
