@@ -43,7 +43,7 @@ def test_an_unsupported_ray_call_is_named(simulated_cluster):
         (ray.nodes, "^ray.nodes cannot"),
         (ray.init, "^ray.init cannot .*; pass ignore_reinit_error=True$"),
         (lambda: ray.get_actor("w"), "no plain actor .* use rayrdma.get_actor$"),
-        (lambda: ray.kill(object()), "^a plain Ray actor cannot "),
+        (lambda: ray.kill(object()), "^ray.kill takes an actor of this simulated cluster"),
         (lambda: ray.util.placement_group([{"CPU": 1}]), "^Ray's placement_group cannot"),
         (lambda: get(wallet.balance.remote()), "^`from ray import get` .*; write ray.get$"),
     ]:

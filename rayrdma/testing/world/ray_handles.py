@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 from rayrdma.actors.replicated.outside.handles import reduce_handle
+from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.references import RAY_REDUCERS
 from rayrdma.replication.state_machine.context import forbid_call_in_method
 from rayrdma.replication.state_machine.methods import RAY_METHODS
@@ -129,6 +130,8 @@ def get_actor(kernel: Kernel, name: str, namespace: str | None = None) -> Simula
 
 def kill(kernel: Kernel, actor: SimulatedActorHandle, *, no_restart: bool = True) -> None:
     """Simulate ``ray.kill``."""
+    if not isinstance(actor, SimulatedActorHandle):
+        raise UsageError(f"ray.kill takes an actor of this simulated cluster, not this {type(actor).__name__}")
     if current_worker(kernel).request() is actor._actor.store:
         actor._actor.kill(no_restart)
 
