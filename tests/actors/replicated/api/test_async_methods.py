@@ -298,7 +298,7 @@ def test_a_timer_with_an_effect_waits_for_a_blocker_but_not_for_ever(cluster, bo
     time.sleep(1.2)
     assert box.entries() == []
     if seconds is None:
-        with pytest.raises(rayrdma.CallCancelled, match="the network needs the actor's state"):
+        with pytest.raises(rayrdma.CallCancelled, match="only the leader can run needs the actor's state"):
             ray.get(blocker)
     else:
         assert ray.get(blocker) == 1
