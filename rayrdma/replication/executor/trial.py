@@ -7,6 +7,9 @@ the same differences.
 from __future__ import annotations
 
 import gc
+from contextlib import suppress
+from itertools import chain, repeat
+from operator import indexOf
 from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
@@ -43,10 +46,11 @@ def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine, expected: St
         expected: returns the actor's digest, or 0 if it has none.
     """
     sets = sets_in(copy.value)
-    shared = {*map(id, sets and sets_in(actor.value))}  # for example in an enum's member, which is not copied
-    for each in sets:
+    originals = sets and sets_in(actor.value)
+    shared = {*map(id, originals)}  # for example in an enum's member, which is not copied
+    for each, original in zip(sets, chain(originals, repeat(set())), strict=False):
         if id(each) not in shared:
-            _reorder(each)
+            reorder(each, original)
     copy.execution = actor.execution
     with actor.execution.replaying():
         copy.call(*call)
@@ -65,12 +69,23 @@ def sets_in(value: Any) -> list[set[Any]]:
     return [each for each in seen.values() if type(each) is set and len(each) > 1]
 
 
-def _reorder(elements: set[Any]) -> None:
-    """Change the order of a set in place. Removing elements one by one does not shrink its table."""
+def reorder(elements: set[Any], kept: set[Any]) -> None:
+    """Change the order of a set in place. Removing elements one by one does not shrink its table.
+
+    Args:
+        kept: what the command has left in the actor's set. The next `pop` returns one of those if possible, so that it
+            cannot agree with the actor's by chance.
+    """
     # The padding of a huge set would take gigabytes, so its table only has to grow at all.
     count = min(TABLE_GROWTH_FACTOR * len(elements), MAX_SEARCHED_PARTS + 3 * len(elements))
-    padding = [object() for _ in range(count)]
-    elements.update(set(padding))
+    padding = {object() for _ in range(count)}
+    elements.update(padding)
+    first, *others = (each for each in elements if each not in padding)
+    next_popped = others[0]
+    with suppress(Exception):  # none is kept, or the elements cannot be compared
+        next_popped = next(each for each in (*others, first) if each in kept)
+    # `pop` resumes where it has stopped. An element returns to its place only while the table has no other holes.
+    for _ in range(indexOf(map(id, elements), id(next_popped))):
+        elements.add(elements.pop())
     for each in padding:
         elements.remove(each)
-    elements.add(elements.pop())  # the first element may have kept its place, but the next `pop` now starts behind it
