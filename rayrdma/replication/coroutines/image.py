@@ -17,7 +17,7 @@ from rayrdma.replication.coroutines.call_table import CallOrigin, CallRecord, Ca
 from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.event_loop.origins import Origin, TheActor
-from rayrdma.replication.event_loop.tasks import Task
+from rayrdma.replication.event_loop.tasks import Task, state_of
 from rayrdma.replication.frames.loading import link
 from rayrdma.replication.serde.awaitables import AWAITABLE_TYPES, WithTasks
 from rayrdma.replication.serde.digest import decompose_part, digest
@@ -130,9 +130,9 @@ def run_again(machine: ActorMachine, scheduler: Scheduler, record: LoopRecord) -
     loop.stored_timers = {number: deque(timers) for number, timers in record.timers.items()}
     for root in record.roots:
         task = loop.task_numbered(root.number) if root.call is None else scheduler.add_call(root.number, root.call)
-        task.label = root.label
+        state_of(task).label = root.label
         if isinstance(task.origin, Origin):
-            task.origin = task.origin.substituted(TheActor, machine.value)
+            state_of(task).origin = task.origin.substituted(TheActor, machine.value)
     try:
         execution.blocks_effects = True
         with loop.running(scheduler):

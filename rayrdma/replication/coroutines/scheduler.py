@@ -24,7 +24,7 @@ from rayrdma.replication.coroutines.call_table import (
 )
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallCancelled, CallSuspended, Tick
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.event_loop.tasks import Task, close_coroutine
+from rayrdma.replication.event_loop.tasks import Task, close_coroutine, state_of
 from rayrdma.replication.serde.awaitables import is_waiter
 from rayrdma.replication.serde.calls import error_in, pack, pack_exception
 from rayrdma.replication.serde.inputs import dump_result, with_inputs
@@ -109,8 +109,10 @@ class Scheduler:
     def add_call(self, number: int, record: CallRecord, loaded: Any = None) -> Task:
         """Create the parked task of a call."""
         task = self.calls[record.ticket] = self.loop.task_numbered(number)
-        task.origin, task.label = CallOrigin(record, self._machine.value, self.loop.semaphores, loaded), record.method
-        task._ticket = record.ticket
+        state = state_of(task)
+        state.origin = CallOrigin(record, self._machine.value, self.loop.semaphores, loaded)
+        state.label = record.method
+        state.ticket = record.ticket
         return task
 
     def is_unfinished(self, ticket: int) -> bool:
@@ -167,8 +169,8 @@ class Scheduler:
     def on_outside_call(self) -> None:
         """Record that the running task has made a ``.remote()`` call."""
         current = self.loop.current
-        if current is not None and current._ticket in self.calls:
-            _update(self.calls[current._ticket], has_called_outside=True)
+        if current is not None and state_of(current).ticket in self.calls:
+            _update(self.calls[state_of(current).ticket], has_called_outside=True)
 
     def tick(self, tick: Tick) -> None:
         """Execute a `Tick`."""
@@ -192,7 +194,7 @@ class Scheduler:
                 task.restart()
             for number, family in self.roots().items() if tick.force else ():
                 for task in family if number in tick.abort or number in tick.restart else ():
-                    task.is_doomed = True
+                    state_of(task).is_doomed = True
             if tick.due_ns:
                 self._start_parked()
             loop.run_until_idle()

@@ -20,7 +20,7 @@ from weakref import WeakSet
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.event_loop.origins import origin_of
 from rayrdma.replication.event_loop.refusals import RefusingLoop, refuse_waiting
-from rayrdma.replication.event_loop.tasks import Task, close_coroutine
+from rayrdma.replication.event_loop.tasks import Task, close_coroutine, state_of
 
 MAX_PASSES = 256
 """How often one command goes through the ready callbacks. A task that keeps yielding continues in the next command."""
@@ -157,7 +157,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
     def finalize_generator(self, generator: Any) -> None:
         """Let an async generator that a method has abandoned run its ``finally`` blocks, as asyncio does."""
         if self.host is not None and asyncio._get_running_loop() is self:
-            self.create_task(generator.aclose()).label = generator.__name__
+            state_of(self.create_task(generator.aclose())).label = generator.__name__
         elif not self._is_closed:  # the garbage collector has run between commands
             self.ready.append(asyncio.Handle(self.finalize_generator, (generator,), self, self.context.copy()))
 
@@ -295,7 +295,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         if str(sys._getframe(2).f_globals.get("__name__")).startswith("asyncio."):
             return self.add_timer(when, callback, *args, context=context)
         task = self.create_task(call_when_due(when, callback, *args), context=context)
-        task.label = getattr(callback, "__name__", "a callback")
+        state_of(task).label = getattr(callback, "__name__", "a callback")
         return DelayedCall(task, when)
 
     def _timer_handle_cancelled(self, handle: Any) -> None:
@@ -315,14 +315,15 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         if (task := self.tasks.get(number)) is None:
             task = Task(self, number, self._within_actor(context), coro)
         else:  # the restored state refers to this task, so it was created with the state
-            task.coroutine = coro
+            state_of(task).coroutine = coro
             task.release()
-        task.origin, task.label = origin_of(coro), getattr(coro, "__name__", "a task")
+        state_of(task).origin = origin_of(coro)
+        state_of(task).label = getattr(coro, "__name__", "a task")
         if name is not None:
             task.set_name(name)
         if parent is not None:
             parent.children.append(number)
-            task._ticket = parent._ticket
+            state_of(task).ticket = state_of(parent).ticket
         return task
 
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> Any:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Coroutine, Generator, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
 from contextlib import suppress
 from contextvars import Context
-from sys import _getframe
+from operator import attrgetter
 from typing import Any, Protocol
 
 from rayrdma.model.errors import UsageError
@@ -23,12 +23,9 @@ class Startable(Protocol):
         """Return a new coroutine."""
 
 
-class Task(asyncio.Task[Any]):
-    """A task whose hash is its number, so that a set of tasks has the same order on every replica.
+class TaskState:
+    """What a loop keeps about a task. It is apart from the task, on which users may set attributes of their own.
 
-    Args:
-        loop: the `ReplicatedLoop`.
-        coroutine: None parks the task. Once it is released, it gets a coroutine from ``origin``.
     Attributes:
         label: the name of the task's method or function, for messages.
         origin: how to create the coroutine again; None if that is impossible.
@@ -38,27 +35,64 @@ class Task(asyncio.Task[Any]):
         children: the numbers of the tasks that this one has created in its latest step.
         restarts: whether the task is parked again when its coroutine ends.
         is_doomed: whether the coroutine is closed at its next step, because it has ignored its cancellation.
+        ticket: that of the call from which the task descends; 0 if there is none.
+        first_step, stored_wait: see `Task.continue_after`.
+    """
+
+    label = ""
+    origin: Startable | None = None
+    gate: asyncio.Future[None] | None = None
+    began: Any = None
+    last_step = 0
+    restarts = False
+    is_doomed = False
+    ticket = 0
+    first_step: asyncio.Handle
+    stored_wait: Iterator[Any] | None = None
+
+    def __init__(self, number: int, context: Context, coroutine: Coroutine[Any, Any, Any] | None) -> None:
+        self.number = number
+        self.context = context
+        self.coroutine = coroutine
+        self.children: list[int] = []
+
+
+def _read_only(name: str) -> Any:
+    """Return a property of a task that reads an attribute of its `TaskState`."""
+
+    def refuse(task: Task, value: object) -> None:
+        raise UsageError(f"rayrdma uses the attribute {name} of an actor's tasks; give yours another name")
+
+    return property(attrgetter(f"_rayrdma.{name}"), refuse)
+
+
+class Task(asyncio.Task[Any]):
+    """A task whose hash is its number, so that a set of tasks has the same order on every replica.
+
+    Args:
+        loop: the `ReplicatedLoop`.
+        coroutine: None parks the task. Once it is released, it gets a coroutine from ``origin``.
     """
 
     # The instance's dictionary holds only the user's attributes.
-    __slots__ = (
-        *("began", "children", "context", "coroutine", "gate", "is_doomed", "label", "last_step", "number", "origin"),
-        *("restarts", "_first_step", "_ticket", "_stored_wait"),
-    )
+    __slots__ = ("_rayrdma",)
 
-    _first_step: asyncio.Handle
+    number: int = _read_only("number")
+    context: Context = _read_only("context")
+    coroutine: Coroutine[Any, Any, Any] | None = _read_only("coroutine")
+    children: list[int] = _read_only("children")
+    label: str = _read_only("label")
+    origin: Startable | None = _read_only("origin")
+    gate: asyncio.Future[None] | None = _read_only("gate")
+    began: Any = _read_only("began")
+    last_step: int = _read_only("last_step")
+    restarts: bool = _read_only("restarts")
+    is_doomed: bool = _read_only("is_doomed")
 
     def __init__(
         self, loop: Any, number: int, context: Context, coroutine: Coroutine[Any, Any, Any] | None = None
     ) -> None:
-        self.number, self.context, self.coroutine, self.label = number, context, coroutine, ""
-        self.origin: Startable | None = None
-        self.gate: asyncio.Future[None] | None = None
-        self.began: Any = None
-        self.last_step, self.restarts, self.is_doomed = 0, False, False
-        self.children: list[int] = []
-        self._ticket = 0  # that of the call from which the task descends; 0 if there is none
-        self._stored_wait: Iterator[Any] | None = None  # see `continue_after`
+        self._rayrdma = TaskState(number, context, coroutine)
         super().__init__(_Driver(self, loop), loop=loop, name=f"Task-{number}", context=context)
         self._log_destroy_pending = False
         loop.tasks[number] = self
@@ -66,23 +100,18 @@ class Task(asyncio.Task[Any]):
             self._park(loop)
 
     def __hash__(self) -> int:
-        return self.number
-
-    def __setattr__(self, name: str, value: Any) -> None:
-        if name in Task.__slots__ and not _getframe(1).f_globals.get("__name__", "").startswith("rayrdma."):
-            raise UsageError(f"rayrdma uses the attribute {name} of an actor's tasks; give yours another name")
-        super().__setattr__(name, value)
+        return self._rayrdma.number
 
     def get_coro(self) -> Any:
         return super().get_coro() if self.coroutine is None else self.coroutine
 
     def cancel(self, msg: Any = None) -> bool:
-        self.restarts = False
+        self._rayrdma.restarts = False
         return super().cancel(msg)
 
     def restart(self) -> None:
         """Cancel the coroutine, and park the task when it has ended. References to the task remain valid."""
-        self.restarts = super().cancel()
+        self._rayrdma.restarts = super().cancel()
 
     def release(self) -> None:
         """Let a parked task start."""
@@ -101,17 +130,25 @@ class Task(asyncio.Task[Any]):
         """
         for _ in range(cancelling):
             super().cancel()
-        self._stored_wait = iter([None]) if future is None else future.__await__()
-        self._first_step._run()
-        self._stored_wait = None
-        del self._first_step
+        self._rayrdma.stored_wait = iter([None]) if future is None else future.__await__()
+        self._rayrdma.first_step._run()
+        self._rayrdma.stored_wait = None
+        del self._rayrdma.first_step
         if message:
             super().cancel(*message)
             self.uncancel()
 
     def _park(self, loop: Any) -> None:
-        self.gate, self.coroutine, self.began, self.restarts = asyncio.Future(loop=loop), None, None, False
-        self.children, self.is_doomed, loop.parked[self.number] = [], False, self
+        state = self._rayrdma
+        state.gate = asyncio.Future(loop=loop)
+        state.coroutine = state.began = None
+        state.restarts = state.is_doomed = False
+        state.children = []
+        loop.parked[state.number] = self
+
+
+state_of: Callable[[Task], TaskState] = attrgetter("_rayrdma")
+"""Return the state of a task, in order to change it."""
 
 
 class FinishedTask(asyncio.Future[Any]):
@@ -162,27 +199,30 @@ class _Driver(Coroutine[Any, Any, Any]):
         raise TypeError("await the task instead of its coroutine")
 
     def _step(self, error: BaseException | None) -> Any:
-        task, loop = self._task, self._loop
-        if task._stored_wait is not None:
-            return next(task._stored_wait)
-        if task.gate is not None:
-            if error is None and not task.gate.done():
-                return next(task.gate.__await__())
-            task.gate = None
-            loop.parked.pop(task.number, None)
+        state = self._task._rayrdma
+        loop = self._loop
+        if state.stored_wait is not None:
+            return next(state.stored_wait)
+        if state.gate is not None:
+            if error is None and not state.gate.done():
+                return next(state.gate.__await__())
+            state.gate = None
+            loop.parked.pop(state.number, None)
         loop.steps += 1
-        task.last_step, task.children, loop.current = loop.steps, [], task
+        state.last_step = loop.steps
+        state.children = []
+        loop.current = self._task
         try:
-            if task.began is None:
-                task.began = loop.host.mark_beginning()
-            if task.is_doomed and task.coroutine is not None:
-                close_coroutine(task.coroutine)
+            if state.began is None:
+                state.began = loop.host.mark_beginning()
+            if state.is_doomed and state.coroutine is not None:
+                close_coroutine(state.coroutine)
                 raise asyncio.CancelledError
-            if task.coroutine is None:
-                if error is not None or task.origin is None:
+            if state.coroutine is None:
+                if error is not None or state.origin is None:
                     raise error or asyncio.CancelledError
-                task.coroutine = task.origin.start()
-            return task.coroutine.send(None) if error is None else task.coroutine.throw(error)
+                state.coroutine = state.origin.start()
+            return state.coroutine.send(None) if error is None else state.coroutine.throw(error)
         except BaseException as outcome:
             return self._end(outcome)
         finally:
@@ -198,7 +238,7 @@ class _Driver(Coroutine[Any, Any, Any]):
             return self._step(None)
         del loop.tasks[task.number], self._task
         loop.host.on_task_end(task, outcome)
-        task.coroutine = task.origin = None
+        task._rayrdma.coroutine = task._rayrdma.origin = None
         if loop.generators:
             _drop_tracebacks(outcome)
         if isinstance(outcome, Exception | asyncio.CancelledError):

@@ -8,7 +8,7 @@ from typing import Any
 
 from rayrdma.model.regions import Piece
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.event_loop.tasks import Task
+from rayrdma.replication.event_loop.tasks import Task, state_of
 from rayrdma.replication.frames import layout, loading
 from rayrdma.replication.frames.pickler import EndOfState, FramePickler, as_wakeup, callbacks_of, live_frame
 from rayrdma.replication.frames.set_order import variable_names
@@ -18,7 +18,7 @@ from rayrdma.replication.serde.state import state_pieces, trial_pickler
 
 TASK_ATTRIBUTES = (
     *("began", "children", "coroutine", "gate", "is_doomed"),
-    *("label", "last_step", "origin", "restarts", "_ticket"),
+    *("label", "last_step", "origin", "restarts", "ticket"),
 )
 
 
@@ -31,14 +31,15 @@ class _WithLoop(WithTasks):
 
     def __reduce__(self) -> tuple[Any, ...]:
         loop = self._loop
-        tasks = [(task, task.get_name(), _state_of(task)) for task in loop.tasks.values()]
+        tasks = [(task, task.get_name(), _parts_of(task)) for task in loop.tasks.values()]
         ready = [as_wakeup(handle._callback) or handle for handle in loop.ready]  # type: ignore[attr-defined]
         parked = [*loop.parked.values()]
         return loading.fill_loop, (self.value, EndOfState(), loop.semaphores, tasks, parked, loop.timers, ready)
 
 
-def _state_of(task: Task) -> tuple[dict[str, Any], list[Any]]:
-    return {name: getattr(task, name) for name in TASK_ATTRIBUTES} | attributes_of(task), callbacks_of(task)
+def _parts_of(task: Task) -> tuple[dict[str, Any], tuple[dict[str, Any], list[Any]]]:
+    """Return the attributes of a task's `TaskState`, and what it has in common with any future."""
+    return {name: getattr(state_of(task), name) for name in TASK_ATTRIBUTES}, (attributes_of(task), callbacks_of(task))
 
 
 def frame_pieces(value: Any, loop: ReplicatedLoop) -> list[Piece]:
@@ -55,7 +56,7 @@ def find_obstacles(value: Any, loop: ReplicatedLoop) -> dict[int, str]:
         return {}
     obstacles = {}
     for number, task in loop.tasks.items():
-        parts = (*_named_parts(task.coroutine, set()), (f"the task {task.label}", (task, _state_of(task))))
+        parts = (*_named_parts(task.coroutine, set()), (f"the task {task.label}", (task, _parts_of(task))))
         for name, part in parts:
             try:
                 dump(part)

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.event_loop.tasks import Task
+from rayrdma.replication.event_loop.tasks import Task, state_of
 from rayrdma.replication.frames import layout
 from rayrdma.replication.frames.code_index import Definition
 from rayrdma.replication.serde.awaitables import loading_loop
@@ -137,10 +137,11 @@ def fill_loop(value: Any, _: object, semaphores: Any, tasks: Any, parked: Any, t
     loop = loading_loop()
     loop.semaphores = semaphores
     for handle in loop.ready:
-        handle._callback.__self__._first_step = handle  # type: ignore[attr-defined]
+        state_of(handle._callback.__self__).first_step = handle  # type: ignore[attr-defined]
     loop.ready.clear()
-    for task, name, state in tasks:
+    for task, name, (own, state) in tasks:
         task.set_name(name)
+        vars(state_of(task)).update(own)
         fill_pending_future(task, state)
         loop.steps = max(loop.steps, task.last_step)
     loop.tasks = {task.number: task for task, _, _ in tasks}

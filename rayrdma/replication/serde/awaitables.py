@@ -16,7 +16,7 @@ from typing import Any
 
 from rayrdma.replication.event_loop.loop import ReplicatedLoop, Timer
 from rayrdma.replication.event_loop.origins import Origin
-from rayrdma.replication.event_loop.tasks import FinishedTask, Task
+from rayrdma.replication.event_loop.tasks import FinishedTask, Task, state_of
 from rayrdma.replication.serde.references import Reference
 from rayrdma.replication.serde.refusals import CannotKeep, warn_safely
 
@@ -60,7 +60,7 @@ def loading_loop() -> ReplicatedLoop:
 def attach_origins(value: Any, origins: list[tuple[Task, Origin]]) -> Any:
     """Give each task its origin, and return ``value``."""
     for task, origin in origins:
-        task.origin = origin
+        state_of(task).origin = origin
     return value
 
 
