@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from functools import lru_cache
+from types import UnionType
+from typing import Any, TypeVar, get_args
 
 import msgspec
 
@@ -109,6 +112,14 @@ class Region:
         except MALFORMED_DATA_ERRORS:
             return None
 
+    def values_of(self, answers: Sequence[bytes | None]) -> tuple[Any, ...]:
+        """Return `value_of` for each register of a range."""
+        if _has_flat_values(self.of):  # those need no check of their nesting, which costs more than decoding them
+            decode = self.decode
+            with suppress(*MALFORMED_DATA_ERRORS):
+                return tuple([None if answer is None else decode(answer) for answer in answers])
+        return tuple([None if answer is None else self.value_of(answer) for answer in answers])
+
     def check_register(self, register: int) -> None:
         """Raise NoSuchRegister if ``register`` is not a valid index into this region."""
         if not 0 <= register < self.registers:
@@ -208,6 +219,16 @@ def with_tail(value: Any, tail: Any) -> Any:
 
 def _is_flat(value: Any) -> bool:
     return isinstance(value, Record) and {int, bytes}.issuperset(map(type, msgspec.structs.astuple(value)))
+
+
+@lru_cache(maxsize=256)
+def _has_flat_values(kind: Any) -> bool:
+    """Return whether a type allows only integers, byte strings and records of those."""
+    if isinstance(kind, UnionType):
+        return all(map(_has_flat_values, get_args(kind)))
+    if isinstance(kind, type) and issubclass(kind, Record):
+        return all(each.type in (int, bytes) for each in msgspec.structs.fields(kind))
+    return kind in (int, bytes)
 
 
 def decode_checked(decode: Callable[[bytes], T], data: bytes) -> T:

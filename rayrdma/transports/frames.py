@@ -135,7 +135,7 @@ class FrameCodec:
             return NAK
         region = self._regions[operation.region]
         if operation.kind == READ_RANGE:
-            return tuple(map(region.value_of, reply.value))
+            return region.values_of(reply.value)
         if operation.kind == READ_REGION:
             covered = [self._regions[name] for name in region.covers] or [region]
             owners = [part for part in covered for _ in range(part.registers)]

@@ -230,7 +230,7 @@ class Leader:
         # d: Step down if the memory has seen a higher term.
         if self.highest_term_seen > self.number:
             return False
-        recovered = await self.fetch_blobs(memory, entries)
+        recovered = entries if self.prepared.done else await self.fetch_blobs(memory, entries)
         if not self.prepared.done:
             self._recovered_entries[memory] = recovered
             if len(self._recovered_entries) == self.majority and not self.adopt():

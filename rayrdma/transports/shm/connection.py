@@ -58,7 +58,7 @@ class ShmConnection:
             answers = endpoint.read_region() if whole else endpoint.read_range(operation.register, operation.argument)
             if not isinstance(answers, list):
                 return answers
-            return tuple([None if answer is None else region.value_of(answer) for answer in answers])
+            return region.values_of(answers)
         if kind == WRITE_RANGE:
             return endpoint.write_range(operation.register, [region.encode(value) for value in operation.argument])
         if kind == CHANGE_PERMISSION:

@@ -28,6 +28,7 @@ from .segment import NO_SPACE_ERRORS, NoRoom, Segment
 
 NAME = b"/"
 """The first byte of a register that holds a file name. No encoded value longer than one byte starts with it."""
+_NAME_BYTE = NAME[0]
 _written_files: dict[int, tuple[weakref.ref[Any], str]] = {}
 """Each long value that this OS process has written and still holds, and its latest file, by the value's id. Writing the
 value to another register then takes only a hard link.
@@ -150,7 +151,7 @@ class FileEndpoint(Endpoint):
         if not isinstance(values := super().read_range(first, count), list):
             return values
         # A file may be gone by now. Registers must be read in order, so start again at the first that names one.
-        start = next((index for index, held in enumerate(values) if held is not None and held[:1] == NAME), count)
+        start = next((index for index, held in enumerate(values) if held and held[0] == _NAME_BYTE), count)
         for index in range(start, count):
             if (value := self.read(first + index)) is not None and not isinstance(value, bytes):
                 return value
