@@ -21,7 +21,9 @@ from rayrdma.replication.state_machine.outbox import removed_positions
 from rayrdma.replication.state_machine.outcomes import is_reproduced
 
 CALL_WEIGHT_BYTES = 256
-"""The weight of a call in a history, besides its arguments, its result and its duration."""
+"""The weight of a call in a history, besides its arguments and its result."""
+QUICK_CALL_NS = 50_000
+"""The duration that this weight includes. Most of it is the cost of making any call."""
 PICKLE_NS_PER_BYTE = 20
 """The assumed speed of pickling. It converts a call's duration into weight, which bounds the duration of a rollback."""
 MIN_HISTORY_BYTES = 1 << 15
@@ -176,4 +178,4 @@ class ExecutionUnit(ActorMachine, ABC):
 
 def call_weight(arguments: bytes, duration_ns: int) -> int:
     """Return what a command adds to `History.weight`, in bytes."""
-    return CALL_WEIGHT_BYTES + len(arguments) + duration_ns // PICKLE_NS_PER_BYTE
+    return CALL_WEIGHT_BYTES + len(arguments) + max(0, duration_ns - QUICK_CALL_NS) // PICKLE_NS_PER_BYTE
