@@ -15,7 +15,7 @@ from typing import Any
 import cloudpickle
 from ray.exceptions import RaySystemError, RayTaskError, TaskCancelledError
 
-from rayrdma.actors.replicated.caller.remote.object_ref import real_ref
+from rayrdma.actors.replicated.caller.remote.object_ref import task_argument
 from rayrdma.replication.state_machine.methods import RAY_METHODS
 from rayrdma.testing.world.kernel import Kernel, Process, WaitQueue
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef, check_simulated
@@ -31,7 +31,7 @@ class Arguments:
     """
 
     def __init__(self, kernel: Kernel, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> None:
-        values: dict[Any, Any] = {key: real_ref(value) for key, value in (*enumerate(args), *kwargs.items())}
+        values: dict[Any, Any] = {key: task_argument(value) for key, value in (*enumerate(args), *kwargs.items())}
         self.dependencies = {key: value for key, value in values.items() if isinstance(value, SimulatedObjectRef)}
         for ref in self.dependencies.values():
             check_simulated(kernel, ref)

@@ -68,13 +68,17 @@ class ResultForwarder:
             self.client = client
             sender.post(ray_client.set_context, client)
 
-    def forward(self, call: DirectCall, index: int, count: int) -> ray.ObjectRef:
-        """Return a real ObjectRef of item ``index`` of the ``count`` results of a call."""
+    def wait_briefly(self, call: DirectCall) -> None:
+        """Give a call whose result is about to be passed on the chance to finish."""
         forks.require_ray()
         # While one forwarded call is unfinished, later ones do not wait: each would delay the caller again.
-        if call.outcome is None and call.ticket is None and not (sender.is_current or self._waiting):
+        if call.outcome is None and call.ticket is None and not (sender.is_current or self._waiting or call.is_seen):
             wait_for_any((call,), GRACE_S)
         call.is_seen = True
+
+    def forward(self, call: DirectCall, index: int, count: int) -> ray.ObjectRef:
+        """Return a real ObjectRef of item ``index`` of the ``count`` results of a call."""
+        self.wait_briefly(call)
         with ray_private.nested_serialization():
             if call.outcome is not None:
                 try:

@@ -11,10 +11,12 @@ import operator
 import weakref
 from collections.abc import Callable, Generator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import ray
+from ray.exceptions import RayError
 
 from rayrdma.actors.replicated.caller.remote.call import DirectCall
 from rayrdma.actors.replicated.caller.remote.forwarding import forwarder
@@ -22,6 +24,9 @@ from rayrdma.actors.replicated.common.fork_hooks import forks
 from rayrdma.actors.replicated.common.loop_inbox import LoopInbox
 from rayrdma.actors.replicated.outside.aliases import forwarded
 from rayrdma.process_state import per_process
+
+MAX_INLINE_BYTES = 100 << 10
+"""Ray's default for the largest result that travels inside a task. Tasks share a larger one in the object store."""
 
 _inboxes: dict[weakref.ref[asyncio.AbstractEventLoop], weakref.ref[LoopInbox]] = per_process(dict)
 """The results that event loops have yet to take. Only its loop's scheduled callback keeps an inbox alive.
@@ -168,3 +173,17 @@ def forget_real_refs() -> None:
 def real_ref(value: Any) -> Any:
     """Return the real ObjectRef of a `DirectObjectRef`, and any other value unchanged."""
     return value.real if type(value) is DirectObjectRef else value
+
+
+def task_argument(value: Any) -> Any:
+    """Return what to give Ray for a task's argument. A small result replaces its reference, as Ray's own results do."""
+    if type(value) is not DirectObjectRef:
+        return value
+    call = value.call
+    forwarder.wait_briefly(call)
+    if type(call.outcome) is bytes and len(call.outcome) <= MAX_INLINE_BYTES:
+        with suppress(RayError):  # the task has to fail with this error, and not its submission
+            result = value.value()
+            if not isinstance(result, ray.ObjectRef):  # Ray would resolve that one too
+                return result
+    return value.real

@@ -15,7 +15,12 @@ from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.replicated.caller.remote import waiting
 from rayrdma.actors.replicated.caller.remote.forwarding import forwarder
 from rayrdma.actors.replicated.caller.remote.hook_checks import FLATTEN_ARGS, check_hooks_fit, check_hooks_work
-from rayrdma.actors.replicated.caller.remote.object_ref import DirectObjectRef, forget_real_refs, real_ref
+from rayrdma.actors.replicated.caller.remote.object_ref import (
+    DirectObjectRef,
+    forget_real_refs,
+    real_ref,
+    task_argument,
+)
 from rayrdma.actors.replicated.caller.remote.sender import sender
 from rayrdma.actors.replicated.caller.remote.worker_exit import delay_exit
 from rayrdma.actors.replicated.common.background_failures import describe
@@ -35,7 +40,8 @@ def has_hooks() -> bool:
 def _with_real_arguments(real: Callable[..., Any], first: Any, args: Any, kwargs: dict[str, Any]) -> Any:
     """Call a function of Ray that prepares the arguments of a task."""
     if DirectObjectRef in map(type, (*args, *kwargs.values())):
-        args, kwargs = [*map(real_ref, args)], {name: real_ref(value) for name, value in kwargs.items()}
+        args = [*map(task_argument, args)]
+        kwargs = {name: task_argument(value) for name, value in kwargs.items()}
     return real(first, args, kwargs)
 
 
