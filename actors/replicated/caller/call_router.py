@@ -237,8 +237,7 @@ class CallRouter:
             try:
                 if not ray.is_initialized():  # as with Ray's own actors, this connects, unless the actor is gone
                     ref.require_gateways()
-                if can_restore(ref):
-                    router.probe_if_idle()
+                if can_restore(ref) and not router.probe_if_idle():
                     router.ref.gateways.check_alive()
                 is_relayed = not has_hooks()
                 if is_relayed:
@@ -373,16 +372,18 @@ class CallRouter:
 
         return self.with_recovery(check, True, timeout)
 
-    def probe_if_idle(self, timeout: float | None = None) -> None:
-        """Restore a stored actor if it was lost while this router was idle.
+    def probe_if_idle(self, timeout: float | None = None) -> bool:
+        """Restore a stored actor if it was lost while this router was idle. Return whether a probe has reached it.
 
         The probe is a read. If a command failed instead, we could not know whether it had been applied.
         """
         if self.ref.spec.storage is None:
-            return
-        if monotonic() > self._last_used + PROBE_AFTER_IDLE_S:
+            return False
+        was_idle = monotonic() > self._last_used + PROBE_AFTER_IDLE_S
+        if was_idle:
             self.with_recovery(lambda router: probe(router.ref, timeout), True, timeout)
         self._last_used = monotonic()
+        return was_idle
 
     async def _probe_if_idle_async(self, repeatable: bool) -> None:
         """Run `probe_if_idle` for an event loop. Later calls wait for the probe, so that they keep their order."""
@@ -404,4 +405,5 @@ class CallRouter:
         is_needed = not repeatable and self.ref.spec.storage is not None
         while is_needed and monotonic() > self._last_used + PROBE_AFTER_IDLE_S:
             with contextlib.suppress(GetTimeoutError):
-                return await in_new_thread(self.probe_if_idle, ASYNC_PROBE_TIMEOUT_S)
+                await in_new_thread(self.probe_if_idle, ASYNC_PROBE_TIMEOUT_S)
+                return

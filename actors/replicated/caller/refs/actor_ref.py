@@ -31,10 +31,15 @@ from rayrdma.actors.ray_support.nodes import (
     this_node_id,
 )
 from rayrdma.actors.ray_support.spread_record import has_spread
-from rayrdma.actors.replicated.caller.refs.endpoints import close_sessions_of_stopped_actors, local_session_pool
+from rayrdma.actors.replicated.caller.refs.endpoints import (
+    close_sessions_of_stopped_actors,
+    local_session_pool,
+    share_session_pool,
+    shared_session_pool,
+)
 from rayrdma.actors.replicated.caller.refs.gateway_selector import GatewaySelector, find_gateways
 from rayrdma.actors.replicated.caller.refs.ray_actors import SHUTDOWN_TIMEOUT_S, stop_helper_actors
-from rayrdma.actors.replicated.caller.sessions.placement_dialers import remote_dialer
+from rayrdma.actors.replicated.caller.sessions.placement_dialers import TunnelDialer, remote_dialer
 from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
 from rayrdma.actors.replicated.code.bundle import NO_CODE
 from rayrdma.actors.replicated.common.fork_hooks import forks
@@ -120,6 +125,8 @@ class ActorRef:
     def callers(self) -> SessionPool:
         """This process's sessions with the actor's log."""
         forbid_call_in_method()
+        if (shared := shared_session_pool(self.spec.birth)) is not None:
+            return shared
         directory_name = self._home
         # Fall back to TCP if the actor is on another node or belongs to another user.
         with contextlib.suppress(EnvironmentProblem, PermissionError):
@@ -128,7 +135,9 @@ class ActorRef:
         gateways = self.gateways
         dialer = remote_dialer(self.name, self.spec.birth, gateways.query("shares"), gateways.known_gateways)
         dialer.source = gateways.position
-        return SessionPool(self.name, dialer, instance_id=self.spec.birth)
+        callers = SessionPool(self.name, dialer, instance_id=self.spec.birth)
+        # A port may have been closed only for the moment, so the next handle probes it again.
+        return callers if isinstance(dialer, TunnelDialer) else share_session_pool(self.spec.birth, callers)
 
     @property
     def gateways(self) -> GatewaySelector:
@@ -257,7 +266,7 @@ class ActorRef:
         ray.kill(manager)
         LogDirectory(self._home).remove()
         close_sessions_of_stopped_actors()
-        # The call above closes only the sessions of local actors, so close those over TCP to another node here.
+        # The call above does not wait to learn that an actor on another node has stopped.
         if (callers := vars(self).get("callers")) is not None:
             callers.close()
 
