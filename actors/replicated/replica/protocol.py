@@ -18,6 +18,7 @@ from rayrdma.actors.process.live_process import LiveProcess
 from rayrdma.actors.process.omega import is_process_running
 from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Modules
 from rayrdma.actors.replicated.common.forked_call import fork_call
+from rayrdma.actors.replicated.common.time_slices import TimeSlices
 from rayrdma.actors.replicated.determinism.written_bytes import start_measuring
 from rayrdma.actors.replicated.node.segments import Segments
 from rayrdma.actors.replicated.replica.blob_carrier import BlobCarrier
@@ -28,6 +29,7 @@ from rayrdma.actors.replicated.replica.memory_connections import MemoryConnectio
 from rayrdma.actors.replicated.replica.wal_writer import WalWriter
 from rayrdma.actors.replicated.replica.watchdog import SharedMarkers
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.model.cached import cached_property
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS, Record, Region, Value
 from rayrdma.model.waits import Change, Watch
@@ -73,7 +75,17 @@ class ReplicaProcess(LiveProcess):
     def has_local_memories(self) -> bool:
         return self.memory_connections.verbs is None
 
+    @cached_property
+    def _slices(self) -> TimeSlices:
+        return TimeSlices()
+
+    def share_core(self) -> None:
+        """Let other threads run during a long catch-up, unless callers are waiting for this replica to take over."""
+        if self._omega.leader != self.id:
+            self._slices.yield_if_due()
+
     def step(self) -> bool:
+        self._slices.begin()
         happened = super().step()
         if (verbs := self.memory_connections.verbs) is not None:
             self._has_device_news = not verbs.prepare_to_sleep()
@@ -176,6 +188,7 @@ class ReplicaProtocol(Protocol):
             new_sessions=partial(create_sessions, host=host),
             carrier=cast(ReplicaProcess, process).carrier,
         )
+        self.replica.between_slots = cast(ReplicaProcess, process).share_core
         storage = self.spec.storage
         self.replica.state.sessions.time = self.spec.first_time_ns if storage is None else storage.began
         stored = cast(ReplicaProcess, process).wal_writer

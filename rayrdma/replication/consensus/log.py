@@ -97,6 +97,8 @@ class Replica:
 
     must_wait: Callable[[Submission], bool] | None = None
     """Returns whether the storage is not ready for a request, which must then be sent again."""
+    between_slots: Callable[[], None] | None = None
+    """Called while a follower catches up, whenever it has applied a slot and another one follows."""
 
     def __init__(
         self,
@@ -313,6 +315,8 @@ class Replica:
                     break
                 if slot == self.state.applied + 1:  # otherwise another memory's task has already applied it
                     self.apply(slot, batch)
+                    if slot < commit and self.between_slots is not None:
+                        self.between_slots()
                 slot += 1
 
     def apply(self, slot: int, batch: bytes) -> None:
