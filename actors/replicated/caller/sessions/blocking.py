@@ -24,7 +24,7 @@ from rayrdma.actors.replicated.node.dialing import Connection, Dialer
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.process_state import per_process
-from rayrdma.replication.client.failover import INITIAL_ATTEMPT_TIMEOUT_S, MIN_LIVENESS_CHECK_S, Request
+from rayrdma.replication.client.failover import MIN_LIVENESS_CHECK_S, Request
 from rayrdma.replication.client.pipeline import Call, Pipeline
 from rayrdma.replication.client.session import AbandonedCommands, Session
 from rayrdma.replication.consensus.entries import Command
@@ -38,6 +38,8 @@ RESPONSE_SPIN_S = 0.0005
 """How long a thread spins for its response before it sleeps, if no other thread is waiting. This is long enough to
 cover a write to a fast disk.
 """
+MAX_FIRST_CHECK_S = 0.05
+"""The longest wait for a reply before the first check that its replica is still alive."""
 FOLLOWER_READ_TIMEOUT_S = 0.02
 """How long a read waits for a replica on this node to catch up, before the read is sent to the leader instead."""
 _waiting_clients: set[LogClient] = per_process(set, reset_on_fork=True)
@@ -106,6 +108,8 @@ class LogClient:
         self._connections = Connections(dialer, check_replicas, self._last_known_leader)
         self._failover, self._session, self._numbers = self._connections.failover, Session(), count(1)
         self._spin = BusyWait(RESPONSE_SPIN_S)
+        self._last_wait_s = 0.0
+        self._expected_wait_s = 0.0  # the shorter of the last two waits, so that one slow call changes nothing
 
     def command(
         self,
@@ -239,11 +243,16 @@ class LogClient:
             if failover.replica in failover.slow and (reply := self._wait(numbered, connection, pid, 0.0)) is not None:
                 return reply  # the late reply to an earlier attempt
             connection.send(numbered)
-            failover.on_attempt(monotonic())
+            sent_at = monotonic()
+            failover.on_attempt(sent_at)
             _waiting_clients.add(self)
             if (reply := self._wait(numbered, connection, pid, give_up_at)) is None:
                 timed_out = monotonic() >= min(give_up_at, failover.deadline(numbered.request))
                 connections.on_no_reply(numbered.request, timed_out)
+            elif type(numbered.request) is not WaitCall:
+                wait_s = monotonic() - sent_at
+                self._expected_wait_s = min(self._last_wait_s, wait_s)
+                self._last_wait_s = wait_s
             return reply
         except BaseException:  # Ctrl-C may have interrupted a partly read reply, which would corrupt the next one
             connections.disconnect()
@@ -255,11 +264,16 @@ class LogClient:
         self, numbered: ClientRequest, connection: Connection, pid: int | None, give_up_at: float
     ) -> Response | Redirect | None:
         """Wait for the reply to a request. Return None after a timeout, or if the replica dies or is replaced."""
-        request, data = numbered.request, None
-        if len(_waiting_clients) == 1 and pid is not None and type(request) is not WaitCall:
+        request = numbered.request
+        data = None
+        # Spinning or checking before a reply can be expected only takes CPU time from the leader. With many calling
+        # processes, that would make every reply later still.
+        is_quick = self._expected_wait_s < RESPONSE_SPIN_S and len(_waiting_clients) == 1
+        if is_quick and pid is not None and type(request) is not WaitCall:
             data = self._spin.until(connection.receive)
-        elif give_up_at == math.inf:  # nearly every reply arrives before the first check, so defer the arithmetic
-            data = connection.receive(min(MIN_LIVENESS_CHECK_S * len(_waiting_clients), INITIAL_ATTEMPT_TIMEOUT_S))
+        else:
+            first_check_s = max(MIN_LIVENESS_CHECK_S * len(_waiting_clients), 2 * self._expected_wait_s)
+            data = connection.receive(max(0.0, min(first_check_s, MAX_FIRST_CHECK_S, give_up_at - monotonic())))
             if data is None and self._is_replaced(pid, connection):
                 return None
         while True:
