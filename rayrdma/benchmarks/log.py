@@ -17,7 +17,8 @@ from rayrdma.actors.replicated.code.bundle import bundle_class
 from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.segments import MachineShare
-from rayrdma.actors.replicated.replica.incarnation import MIN_FOLLOWER_POLL_S, Incarnation
+from rayrdma.actors.replicated.replica.incarnation import Incarnation
+from rayrdma.actors.replicated.replica.poll_interval import MIN_FOLLOWER_POLL_S
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.replication.consensus.entries import Command, LogShape, MemorySet, Open
 from rayrdma.replication.consensus.serving import ReadCall

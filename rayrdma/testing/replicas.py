@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from rayrdma.actors.replicated.replica.incarnation import MAX_FOLLOWER_POLL_S
+from rayrdma.actors.replicated.replica.poll_interval import MAX_FOLLOWER_POLL_S
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.machine import CoroutineMachine

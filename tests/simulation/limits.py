@@ -88,8 +88,8 @@ ECONOMICAL = {
     # A real leader digests few of a busy actor's calls, because that takes time. In a simulation it takes none.
     "auditor.MAX_CALL_DIGEST_BYTES": 0,
     "failure_detector.MULTI_NODE_HEARTBEAT_INTERVAL_S": 0.1,
-    "incarnation.MULTI_NODE_FOLLOWER_POLL_S": 0.16,
-    "incarnation.MIN_FOLLOWER_POLL_S": 0.04,
+    "poll_interval.BUSY_FOLLOWER_POLL_S": 0.16,
+    "poll_interval.MIN_FOLLOWER_POLL_S": 0.04,
     "live_process.REMOTE_POLL_INTERVAL_S": 1.0,
     "leader.TERM_POLL_DELAY_MS": 100.0,
     "leader.IDLE_COMMIT_DELAY_MS": 20.0,

@@ -26,6 +26,7 @@ from rayrdma.actors.replicated.replica.blob_carrier import BlobCarrier
 from rayrdma.actors.replicated.replica.clock import log_clock
 from rayrdma.actors.replicated.replica.failure_detector import create_omega, heartbeat_board
 from rayrdma.actors.replicated.replica.memory_connections import MemoryConnections
+from rayrdma.actors.replicated.replica.poll_interval import BUSY_FOLLOWER_POLL_S, MAX_FOLLOWER_POLL_S
 from rayrdma.actors.replicated.replica.protocol import ReplicaProcess, ReplicaProtocol, decode_request, on_main_thread
 from rayrdma.actors.replicated.replica.reachability import MultiNodeBoard
 from rayrdma.actors.replicated.replica.wal_writer import WalWriter
@@ -50,16 +51,6 @@ from rayrdma.transports.shm import ShmConnection, ShmFan
 from rayrdma.transports.shm.files import stored_bytes
 from rayrdma.transports.verbs.files import WriteWatch
 
-MIN_FOLLOWER_POLL_S = 0.01
-"""The shortest interval at which a follower polls the log for decided slots.
-
-No caller waits for this polling, and applying many slots at once costs little more than applying one. A request or a
-leader change wakes the follower at once.
-"""
-MULTI_NODE_FOLLOWER_POLL_S = 0.08
-"""The interval at which an active follower of a multi-node log polls the memories."""
-MAX_FOLLOWER_POLL_S = 1.0
-"""The longest interval at which an active follower of a single-node log polls. It also caps the supervisor's sleep."""
 LOG_CHANGE_POLL_S = 0.2
 """The interval at which a sleeping replica checks whether the log's local memories have been written to."""
 
@@ -210,7 +201,7 @@ class Incarnation:
             clockwork=CrashCountdown(None, kill_this_process),
             identity=Identity(signer, Verifier({id: signer.public})),
             trace=False,
-            pause=MAX_FOLLOWER_POLL_S if segments.single_node else MULTI_NODE_FOLLOWER_POLL_S,
+            pause=MAX_FOLLOWER_POLL_S if segments.single_node else BUSY_FOLLOWER_POLL_S,
         )
         self.process.wal_writer = self.wal_writer
         self.process.memory_connections = memories

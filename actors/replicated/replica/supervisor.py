@@ -36,13 +36,12 @@ from rayrdma.actors.replicated.node.membership import ReplicaId
 from rayrdma.actors.replicated.persistence.ownership import encode_stored_snapshot
 from rayrdma.actors.replicated.replica.follower_reports import FollowerReports
 from rayrdma.actors.replicated.replica.incarnation import (
-    MAX_FOLLOWER_POLL_S,
-    MIN_FOLLOWER_POLL_S,
     Diverged,
     Incarnation,
     Interrupted,
 )
 from rayrdma.actors.replicated.replica.machine_factory import build_machine
+from rayrdma.actors.replicated.replica.poll_interval import MIN_FOLLOWER_POLL_S, next_poll_interval
 from rayrdma.actors.replicated.replica.protocol import on_main_thread
 from rayrdma.actors.replicated.replica.wal_writer import WalWriter
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
@@ -314,7 +313,11 @@ class ReplicaSupervisor:
 
     def _drive(self, incarnation: Incarnation) -> None:
         """Step an incarnation until it fails, its log moves to other memories, or this replica stops."""
-        next_check, sleep_s, stable_at = 0.0, MIN_FOLLOWER_POLL_S, monotonic() + STABLE_AFTER_S
+        next_check = 0.0
+        stable_at = monotonic() + STABLE_AFTER_S
+        sleep_s = MIN_FOLLOWER_POLL_S
+        has_changed = True
+        cpu_s = time.thread_time()
         while not self.stopped.is_set() and incarnation.error is None:
             was_idle = incarnation.omega.idle
             self.step()
@@ -331,11 +334,14 @@ class ReplicaSupervisor:
                     background_failures.resolve(self.spec.origin, RUN_JOB)
                 next_check = monotonic() + HEALTH_CHECK_INTERVAL_S
             if incarnation.error is None and (idle_s := incarnation.process.idle_seconds):
-                sleep_s = (
-                    MIN_FOLLOWER_POLL_S
-                    if incarnation.wait_for_work(min(idle_s, sleep_s))
-                    else min(2 * sleep_s, MAX_FOLLOWER_POLL_S)
+                previous_cpu_s = cpu_s
+                cpu_s = time.thread_time()
+                # A replica in a user's process serves that process's reads.
+                is_awaited = incarnation.executor.may_verify or self._modules is USER_PROCESS_MODULES
+                sleep_s = next_poll_interval(
+                    sleep_s, has_changed=has_changed, work_s=cpu_s - previous_cpu_s, is_awaited=is_awaited
                 )
+                has_changed = incarnation.wait_for_work(min(idle_s, sleep_s))
                 # The replica has just become active. Its polls were scheduled at the long idle interval, so poll now.
                 if was_idle and not incarnation.omega.idle:
                     incarnation.process.poll_now()
