@@ -84,3 +84,14 @@ def test_the_storage_thread_survives_a_response_that_cannot_be_sent(tmp_path: Pa
         assert result(joined.call("sell", pack([3]), False, TIMEOUT_S)) == 3
         assert not errors
         assert replica._supervisor.incarnation is incarnation
+
+
+def test_a_caller_stops_spinning_once_two_responses_were_slow(tmp_path, monkeypatch):
+    monkeypatch.setattr(failover, "INITIAL_ATTEMPT_TIMEOUT_S", TIMEOUT_S)
+    with held(restored(tmp_path)) as (replica, _), monkeypatch.context() as disk:
+        disk.setattr(os, "fdatasync", lambda descriptor: time.sleep(0.05))
+        client = LogClient(LocalDialer(replica._supervisor.log_dir))
+        for _ in range(3):
+            client.command("sell", pack([1]), TIMEOUT_S)
+        disk.setattr(client._spin, "until", lambda poll: pytest.fail("the caller has spun"))
+        assert result(client.command("sell", pack([1]), TIMEOUT_S)) == 4
