@@ -12,17 +12,18 @@ from pathlib import Path
 import ray
 
 import rayrdma
+from benchmarks.tables import table
 from tests.actors.leftovers import wait_for
 from tests.machines.callers import Texts, on
 from tests.machines.hosts import machines, run, tell
 
-SETTLES, SECONDS = 20, 30
+SETTLES, SECONDS = 13, 8
 PLAIN = b"ray::Texts"
 OURS = b"ray::ActorManager", b"ray::LogMemoryHost", b"ray::ReplicaHost"
 KINDS = {
-    "an object on one machine": {"machines": 1},
-    "an object on three": {"machines": 3},
-    "a pool on three": {"shares": "pool"},
+    "An actor on one node": {"machines": 1},
+    "An actor on three nodes": {"machines": 3},
+    "A pool on three nodes": {"shares": "pool"},
 }
 
 
@@ -38,7 +39,7 @@ def used() -> dict[int, tuple[bytes, int, int]]:
     return found
 
 
-def measure() -> str:
+def measure() -> tuple[float, ...]:
     """What the object takes on this machine, and a plain actor in the same seconds."""
     before, began = used(), time.monotonic()
     time.sleep(SECONDS)
@@ -48,12 +49,7 @@ def measure() -> str:
     actors = sum(title.startswith(OURS) for title, *_ in after.values())
     memory = sum(after[pid][2] for pid in percent)
     shared = sum(512 * file.stat().st_blocks for file in Path("/dev/shm").glob("rayrdma-*/*"))
-    if not actors:
-        return ""
-    return (
-        f"{actors} actors, {memory / 1e6:.0f} MB, {shared / 1e6:.1f} MB of /dev/shm, {sum(percent.values()):.2f} % "
-        f"of a processor; as many plain actors take {actors * plain:.2f} %"
-    )
+    return actors, memory / 1e6, shared / 1e6, sum(percent.values()), actors * plain
 
 
 def main() -> None:
@@ -65,9 +61,9 @@ def main() -> None:
         texts.append("key", "word")
         wait_for(lambda texts=texts: texts.status().whole, "all replicas")
         time.sleep(SETTLES)
-        for found in ray.get([ray.remote(num_cpus=0)(measure).options(**on(each)).remote() for each in range(3)]):
-            if found:
-                tell([f"{name}: {found}"])
+        nodes = ray.get([ray.remote(num_cpus=0)(measure).options(**on(each)).remote() for each in range(3)])
+        actors, *costs = map(max, zip(*nodes, strict=True))
+        tell([name, str(actors), *costs])
         texts.stop()
 
 
@@ -76,5 +72,7 @@ if __name__ == "__main__":
         main()
     else:
         with machines():
-            for (line,) in run("-m", "benchmarks.idle", "on machine 0"):
-                print(line)
+            rows = run("-m", "benchmarks.idle", "on machine 0")
+        print(
+            table(("", "Ray actors", "Memory, MB", "`/dev/shm`, MB", "CPU, %", "CPU of as many plain actors, %"), rows)
+        )

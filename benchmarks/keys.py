@@ -3,15 +3,15 @@
 import asyncio
 import sys
 import time
-from statistics import median
 
 import rayrdma
+from benchmarks import tables
 from benchmarks.sizes import memory
 from rayrdma.actors.ray_support.cluster import ray_session
 from tests.actors.leftovers import wait_for
 from tests.actors.object_kills import settled
 
-SIZES, FILL_BATCH, CALLS = (10**4, 10**5, 10**6), 10_000, 100_000
+SIZES, FILL_BATCH, CALLS = (10**4, 10**6), 10_000, 25_000
 WARM_UP_CALLS = 1_000
 """The calls that are reported separately, because the followers are still catching up with the bulk load."""
 
@@ -85,12 +85,9 @@ def measure(name, size):
     empty, call = memory(pids), fill(actor, size)
     times = [timed(call, number) for number in range(CALLS)]
     per_item = (memory(pids) - empty) / size
-    print(
-        f"{name}, {size:,} items: {median(times) * 1e6:.0f} us a call, "
-        f"{max(times[WARM_UP_CALLS:]) * 1e3:.0f} ms at most, {max(times[:WARM_UP_CALLS]) * 1e3:.0f} ms after the load, "
-        f"{per_item:,.0f} bytes an item"
-    )
     handle.stop()
+    slowest_ms = max(times[WARM_UP_CALLS:]) * 1e3, max(times[:WARM_UP_CALLS]) * 1e3
+    return tables.label(name), size, tables.quartiles(times, 1e6), *slowest_ms, per_item
 
 
 def timed(call, *args):
@@ -101,6 +98,5 @@ def timed(call, *args):
 
 if __name__ == "__main__":
     with ray_session():
-        for name in sys.argv[1:] or CASES:
-            for size in SIZES:
-                measure(name, size)
+        header = "", "Items", "Write, µs", "Slowest, ms", "Slowest of the first 1,000, ms", "Bytes per item"
+        print(tables.table(header, [measure(name, size) for name in sys.argv[1:] or CASES for size in SIZES]))

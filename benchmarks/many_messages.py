@@ -1,15 +1,16 @@
 """Measure how fast pooled actors deliver one message each: ``python -m benchmarks.many_messages``."""
 
 import argparse
-import os
 import tempfile
 import time
 from pathlib import Path
 
 import rayrdma
+from benchmarks.tables import label, table
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
 
+PHASES = "backlog, first contact", "backlog", "calls that each send one"
 SETUP_S_PER_ACTOR = 0.005
 """The time that a backlog's messages are delayed for each sender, so that all are sent before the first is due."""
 
@@ -29,50 +30,45 @@ class Peer:
         return self.received_at
 
 
-def cpu_seconds(pid: int) -> float:
-    """Return the CPU time that a process has used."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
 def naming(name: str, storage: Path | str) -> dict[str, Path | str]:
     """Return the options of an actor. Only a stored one gets a name, because that makes its creation much slower."""
     return {"name": name, "storage_path": storage} if storage else {}
 
 
-def measure(count: int, pools: tuple[str, str], storage: Path | str) -> None:
-    """Print the delivery rates of a backlog and of messages that are sent meanwhile, with the leader's CPU time."""
+def measure(count: int, pools: tuple[str, str], storage: Path | str) -> list[float]:
+    """Return the messages per second in each of `PHASES`."""
     senders, receivers = (
         [rayrdma.replicated(Peer).options(pool=pool, **naming(f"{role} {n}", storage)).remote() for n in range(count)]
         for role, pool in zip(("sender", "receiver"), pools, strict=True)
     )
     refs = {name: find_running_actor(name) for name in (senders[0].status().pool, receivers[0].status().pool)}
-    pool, leader = refs[senders[0].status().pool], senders[0].status().leader.pid
-    for round, what in enumerate(("backlog, first contact", "backlog", "calls that each send one"), 1):
+    pool = refs[senders[0].status().pool]
+    rates = []
+    for round, what in enumerate(PHASES, 1):
         is_backlog = what.startswith("backlog")
-        began, cpu_s = time.time() + is_backlog * (1 + SETUP_S_PER_ACTOR * count), cpu_seconds(leader)
+        began = time.time() + is_backlog * (1 + SETUP_S_PER_ACTOR * count)
         for sender, receiver in zip(senders, receivers, strict=True):
             sender.send(receiver, began)
         if is_backlog:
             time.sleep(began - time.time() - 0.05)  # this raises if the setup was too slow
-            cpu_s = cpu_seconds(leader)
         for receiver in receivers[:: -max(1, count // 20)]:  # a sample, because frequent reads would slow the pool
             while len(receiver.arrivals()) < round:
                 time.sleep(0.05)
         time.sleep(0.2)
         while pool.status().messages.due:
             time.sleep(0.5)
-        cpu_s, arrivals = cpu_seconds(leader) - cpu_s, [receiver.arrivals() for receiver in receivers]
+        arrivals = [receiver.arrivals() for receiver in receivers]
         assert {*map(len, arrivals)} == {round}
         took_s = max(each[-1] for each in arrivals) - began
-        print(f"  {what}: {count / took_s:,.0f} messages a second, {1e6 * cpu_s / count:.0f} us of the leader each")
+        rates.append(count / took_s)
     for ref in refs.values():
         ref.stop()
+    return rates
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="Measure messages between many pooled actors.")
-    parser.add_argument("--senders", type=int, default=2_000)
+    parser.add_argument("--senders", type=int, default=500)
     parser.add_argument("--cases", nargs="+", choices=("same", "other", "stored"), default=("same", "other", "stored"))
     options = parser.parse_args()
     with ray_session(), tempfile.TemporaryDirectory() as folder:
@@ -81,9 +77,9 @@ def main() -> None:
             "other": ("receivers in another pool", ("b", "c"), ""),
             "stored": ("receivers in the same stored pool", ("d", "d"), Path(folder)),
         }
-        for title, pools, storage in map(cases.__getitem__, options.cases):
-            print(title, flush=True)
-            measure(options.senders, pools, storage)
+        chosen = map(cases.__getitem__, options.cases)
+        rows = [(label(title), *measure(options.senders, pools, storage)) for title, pools, storage in chosen]
+    print(table(("Messages per second", *map(label, PHASES)), rows))
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import rayrdma
+from benchmarks import tables
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.benchmarks.calls import DURABLE_DIRECTORY
 from tests.actors.leftovers import wait_for
@@ -42,6 +43,11 @@ def timed(call, *args):
     began = time.perf_counter()
     call(*args)
     return began, time.perf_counter() - began
+
+
+def slowest_ms(times):
+    """Return the longest of some results of `timed`."""
+    return max(took for _, took in times) * 1e3
 
 
 def measure(directory, keys_per_call, value=text, read=None, is_stored=False, **own_options):
@@ -94,6 +100,5 @@ CASES = {
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory(dir=DURABLE_DIRECTORY) as directory, ray_session():
-        for case in sys.argv[1:] or CASES:
-            write, read, other = (max(took for _, took in times) * 1e3 for times in measure(directory, **CASES[case]))
-            print(f"{case}: the slowest write takes {write:.0f} ms, read {read:.0f} ms, neighbour {other:.0f} ms")
+        rows = [(f"`{case}`", *map(slowest_ms, measure(directory, **CASES[case]))) for case in sys.argv[1:] or CASES]
+    print(tables.table(("Case", "Slowest write, ms", "Slowest read, ms", "A neighbour's slowest call, ms"), rows))

@@ -1,124 +1,95 @@
-"""Runs the comparison, and rewrites the tables and the chart of docs/benchmarks.md: make compare PAGE=1"""
+"""Measures and writes every figure of docs/benchmarks.md, its chart, and the README's ratios: make compare PAGE=1
 
+Results stay in ``build/benchmarks`` until the page is written, so a run that has failed continues where it stopped.
+"""
+
+from __future__ import annotations
+
+import os
 import re
+import shutil
+import subprocess
 import sys
+from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 
 import msgspec
-from matplotlib import rc_context
-from matplotlib.figure import Figure as Plot
-from matplotlib.ticker import FuncFormatter, NullFormatter
-from rich.console import Console
 
-from rayrdma.benchmarks.calls import GUARANTEES
-from rayrdma.benchmarks.figures import Figure
-from tests.machines.hosts import machines, missing, run
+from benchmarks import comparison
+from rayrdma.benchmarks.figures import Bench
+from tests.machines.hosts import missing
 
-DOCS = Path(__file__).parents[1] / "docs"
-WRITE, READ, THROUGHPUT = "a call, 1 caller", "a read, 1 caller", "a call, 100 callers"
-WAIT, LOST = "longest wait at a kill -9", "answered calls lost by kill -9"
-OURS, OTHERS = "#1f6fb2", "#8a8f98"
-
-
-def by_contender(figures, group):
-    return {name: each for each in figures for what, _, name in [each.name.partition(": ")] if what == group}
+ROOT = Path(__file__).parents[1]
+SCRIPTS = (
+    *("patterns", "carriers", "failovers", "speed", "scale", "idle"),
+    *("many", "many_messages", "moves", "pauses", "sizes", "keys"),
+)
+"""The modules of this package whose tables fill the page's sections of the same names."""
+MEASURED_CODE = "actors", "rayrdma"
+SECTION = re.compile(r"(<!-- generated: (\w+) -->).*?\1", re.DOTALL)
 
 
-def amount(value):
-    return f"{float(f'{value:.3g}'):,.0f}"
+def measured_commit() -> str:
+    """Return the last commit that has changed the measured code. Exit if that code has changed since."""
+    git = partial(subprocess.run, cwd=ROOT, capture_output=True, text=True)
+    commit = git(["git", "log", "-1", "--format=%h", "--", *MEASURED_CODE]).stdout.strip()
+    if not commit or git(["git", "status", "--porcelain", "--", *MEASURED_CODE]).stdout:
+        sys.exit("the page names the commit that it has measured; commit your changes to actors/ and rayrdma/ first")
+    return commit
 
 
-def label(name):
-    text = re.sub(r"^an? ", "", name)
-    return text if text.startswith("etcd") else text[0].upper() + text[1:]
+def run_comparison() -> str:
+    """Return the result of ``rayrdma compare`` as JSON."""
+    from rayrdma.benchmarks.compare import compare  # needs PySyncObj, which only make compare installs
+
+    return msgspec.json.encode(compare(lambda part, *_: print(f"  {part}", file=sys.stderr))).decode()
 
 
-def table(header, rows):
-    return "\n".join(f"| {' | '.join(row)} |" for row in (header, ["---"] * len(header), *rows))
+def run_script(name: str) -> str:
+    """Return the tables that a script prints, without the lines that Ray adds."""
+    done = subprocess.run([sys.executable, "-m", f"benchmarks.{name}"], cwd=ROOT, stdout=subprocess.PIPE, text=True)
+    tables = re.findall(r"(?:^\|.*\n)+", done.stdout, re.MULTILINE)
+    if done.returncode or not tables:
+        sys.exit(f"python -m benchmarks.{name} has failed; fix that, and run this command again to continue")
+    return "\n".join(tables).strip()
 
 
-def calls_table(figures):
-    writes, reads, many = (by_contender(figures, group) for group in (WRITE, READ, THROUGHPUT))
-    header = (
-        "",
-        "Write p50, µs",
-        "Write p99, µs",
-        "p50 ÷ plain actor's",
-        "Read p50, µs",
-        "Writes per second, 100 callers",
-    )
-    rows = [
-        (
-            *(label(name), amount(each.p50), amount(each.p99), f"{each.ratio or 1:.2f}", amount(reads[name].p50)),
-            amount(many[name].a_second) if name in many else "",
-        )
-        for name, each in writes.items()
-    ]
-    return table(header, rows)
+def measure_once(path: Path, measure: Callable[[], str]) -> str:
+    """Return the result that an unfinished run has left in a file, or else measure it and keep it there."""
+    if not path.exists():
+        print(f"measuring {path.name}", file=sys.stderr)
+        path.write_text(measure(), "utf-8")
+    return path.read_text("utf-8")
 
 
-def failover_table(figures):
-    lost = by_contender(figures, LOST)
-    rows = [
-        (label(name), amount(wait.p50), f"{lost[name].p50:,.0f} of {lost[name].bare_p50:,.0f}")
-        for name, wait in by_contender(figures, WAIT).items()
-    ]
-    return table(("", "Longest wait, ms", "Acknowledged calls lost"), rows)
-
-
-def nodes_table(figures):
-    unique = {each.name: each for each in figures}
-    return table(
-        ("", "p50, µs", "p99, µs"), [(label(name), amount(f.p50), amount(f.p99)) for name, f in unique.items()]
-    )
-
-
-def guarantees_list():
-    return "\n".join(f"* **{label(name)}** {text}." for name, text in GUARANTEES.items())
-
-
-def draw_chart(figures, path):
-    """Draw each contender's median and 99th percentile of a write, fastest first."""
-    writes = sorted(by_contender(figures, WRITE).items(), key=lambda item: -item[1].p50)
-    plot = Plot(figsize=(8.5, 1 + 0.3 * len(writes)), layout="constrained")
-    axes = plot.subplots()
-    for row, (name, each) in enumerate(writes):
-        color = OURS if name.startswith(("a replicated", "a pooled")) else OTHERS
-        axes.plot([each.p50, each.p99], [row, row], color=color, linewidth=1)
-        axes.plot(each.p50, row, "o", color=color, label=None if row else "p50")
-        axes.plot(each.p99, row, "|", color=color, markersize=8, label=None if row else "p99")
-    axes.set(xscale="log", xlabel="Latency of a write by one caller, µs")
-    axes.set_yticks(range(len(writes)), [label(name) for name, _ in writes])
-    axes.xaxis.set(major_formatter=FuncFormatter(lambda value, _: f"{value:,.0f}"), minor_formatter=NullFormatter())
-    axes.grid(axis="x", which="both", color="#ececec")
-    axes.spines[["top", "right"]].set_visible(False)
-    axes.legend(loc="upper right", frameon=False)
-    with rc_context({"svg.hashsalt": "rayrdma"}):
-        plot.savefig(path, metadata={"Date": None, "Creator": None} if path.suffix == ".svg" else None)
-
-
-def replace_section(page, name, text):
-    """Replace the text between a page's two comments with this name."""
-    before, _, after = page.split(marker := f"<!-- generated: {name} -->")
-    return f"{before}{marker}\n\n{text}\n\n{marker}{after}"
-
-
-def write_page(figures, between_nodes, docs=DOCS):
-    sections = {"calls": calls_table(figures), "failover": failover_table(figures), "guarantees": guarantees_list()}
-    page = (path := docs / "benchmarks.md").read_text("utf-8")
-    for name, text in (sections | {"nodes": nodes_table(between_nodes)}).items():
-        page = replace_section(page, name, text)
+def replace_sections(path: Path, sections: Mapping[str, str]) -> None:
+    """Replace the text between each pair of comments. A section without a new text raises KeyError."""
+    page = SECTION.sub(lambda found: f"{found[1]}\n\n{sections[found[2]]}\n\n{found[1]}", path.read_text("utf-8"))
     path.write_text(page, "utf-8")
-    draw_chart(figures, docs / "_static" / "benchmarks.svg")
+
+
+def write_pages(root: Path, commit: str, bench: Bench, tables: Mapping[str, str]) -> None:
+    """Write the results of the comparison and the scripts' tables into the checkout at ``root``."""
+    names = "python", "ray", "pysyncobj", "dbos", "temporalio"
+    versions = ", ".join(f"{name} {bench.versions[name]}" for name in names if name in bench.versions)
+    run = f"This run measured commit {commit} on {len(os.sched_getaffinity(0))} cores, with {versions}."
+    replace_sections(root / "docs" / "benchmarks.md", {"run": run, **comparison.sections(bench.figures), **tables})
+    replace_sections(root / "README.md", {"headlines": comparison.headlines(bench.figures)})
+    comparison.draw_chart(bench.figures, root / "docs" / "_static" / "benchmarks.svg")
+
+
+def main() -> None:
+    if lack := missing():
+        sys.exit(f"the rows between nodes need {lack}; run make compare without PAGE=1 for the other rows")
+    commit = measured_commit()
+    results = ROOT / "build" / "benchmarks" / commit
+    results.mkdir(parents=True, exist_ok=True)
+    bench = msgspec.json.decode(measure_once(results / "comparison", run_comparison), type=Bench)
+    tables = {name: measure_once(results / name, partial(run_script, name)) for name in SCRIPTS}
+    write_pages(ROOT, commit, bench, tables)
+    shutil.rmtree(results)
 
 
 if __name__ == "__main__":
-    from rayrdma.benchmarks.compare import compare, show  # needs PySyncObj, which only make compare installs
-
-    if lack := missing():
-        sys.exit(f"the rows between nodes need {lack}; run make compare without PAGE=1 for the other rows")
-    bench = compare(lambda part, done, total: print(f"compare: {part} ({done + 1} of {total})", file=sys.stderr))
-    show(Console(), bench)
-    with machines():
-        (measured,) = run("-m", "benchmarks.speed", "here")
-    write_page(bench.figures, msgspec.convert(measured, list[Figure]))
+    main()

@@ -7,7 +7,8 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import rayrdma
-from benchmarks.moves import CALL_INTERVAL_S, timed
+from benchmarks import tables
+from benchmarks.moves import CALL_INTERVAL_S, slowest_ms, timed
 from rayrdma.actors.ray_support.cluster import ray_session
 from tests.actors.leftovers import wait_for
 from tests.actors.object_kills import settled
@@ -80,8 +81,9 @@ CASES = {
 }
 
 if __name__ == "__main__":
+    rows = []
     with ray_session():
         for case in sys.argv[1:] or CASES:
             size, phases = measure(**CASES[case])
-            slowest = (f"{phase} {max(took for _, took in times) * 1e3:.0f} ms" for phase, times in phases.items())
-            print(f"{case} ({size / 1e6:.1f} MB): slowest {', '.join(slowest)}", flush=True)
+            rows.append((f"`{case}`", size / 1e6, *map(slowest_ms, phases.values())))
+    print(tables.table(("Case", "State, MB", *(f"{tables.label(phase)}, ms" for phase in phases)), rows))

@@ -12,6 +12,7 @@ from statistics import median
 import ray
 
 import rayrdma
+from benchmarks.tables import table
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.benchmarks.calls import DURABLE_DIRECTORY
 from tests.actors.leftovers import wait_for
@@ -86,9 +87,9 @@ def messages():
     for key in range(MESSAGES):
         receiver.put(key, key)
     calls = MESSAGES / (time.perf_counter() - middle)
-    print(f"{MESSAGES / (middle - began):,.0f} messages a second, and {calls:,.0f} direct calls of one caller")
     for one in both:
         one.stop()
+    return MESSAGES / (middle - began), calls
 
 
 def first_answer(size):
@@ -100,14 +101,17 @@ def first_answer(size):
             started = time.perf_counter() - began
             assert len(rayrdma.Dict("shelf", storage_path=folder, shares=None)) == size // VALUE
             took = time.perf_counter() - began
-    print(f"{size // MB} MB, stored: the first answer after {took:.1f} s, of which Ray's start takes {started:.1f} s")
+    return f"{size // MB} MB", took - started
+
+
+def fill_row(size, runs):
+    ratio, slowest, most = map(median, zip(*(fill_both(size) for _ in range(runs)), strict=True))
+    return f"{size // MB} MB", ratio, slowest * 1e3, most / MB
 
 
 if __name__ == "__main__":
     with ray_session():
-        messages()
-        for size, runs in (MB, 3), (50 * MB, 3), (500 * MB, 1):
-            ratio, slowest, most = map(median, zip(*(fill_both(size) for _ in range(runs)), strict=True))
-            print(f"{size // MB} MB: {ratio:.2f} x a plain actor's time, {slowest:.3f} s at most, {most // MB:,} MB")
-    for size in MB, 100 * MB:
-        first_answer(size)
+        header = "State", "Time to fill ÷ plain actor's", "Slowest call, ms", "Peak memory with the processes, MB"
+        print(table(header, [fill_row(MB, 3), fill_row(50 * MB, 3), fill_row(500 * MB, 1)]), end="\n\n")
+        print(table(("Messages per second between two actors", "Direct calls per second"), [messages()]), end="\n\n")
+    print(table(("Stored state", "First response after Ray has restarted, s"), map(first_answer, (MB, 100 * MB))))

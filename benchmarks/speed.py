@@ -11,22 +11,21 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-import msgspec
 import ray
 import zmq
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
-from rich.console import Console
 
 import rayrdma
+from benchmarks.tables import label, spread, table
 from rayrdma import Experiment, RunConfig, ScalingConfig
 from rayrdma.actors.laboratory.call_benchmark import TimedCounter
-from rayrdma.benchmarks.figures import Bench, Figure, against, figure
-from rayrdma.benchmarks.terminal import show_bench
+from rayrdma.benchmarks.figures import Figure, figure
 from tests.machines.hosts import machines, run, tell
 
 SAMPLES, TURNS = 200, 5
 MESSAGE = bytes(64)
 COLD = "a majority of three ZeroMQ round trips, after a pause"
+PLAIN = "a call of a plain Ray actor"
 PAUSE = 0.005
 """Seconds before each bare majority. Rounds of an experiment do not follow each other at once either."""
 
@@ -90,7 +89,7 @@ def measure() -> list[Figure]:
             time.sleep(0.01)
         bare: dict[str, Callable[[], Any]] = {
             "a round trip of ZeroMQ": trip,
-            "a call of a plain Ray actor": lambda: ray.get(other.echo.remote(MESSAGE)),
+            PLAIN: lambda: ray.get(other.echo.remote(MESSAGE)),
             "a majority of three plain Ray actors": lambda: ray.wait(
                 [e.echo.remote(MESSAGE) for e in echoes], num_returns=2
             ),
@@ -118,9 +117,7 @@ def measure() -> list[Figure]:
     times["Protected Memory Paxos: a decision"] = [
         1e9 * each.first_decision_seconds for each in rounds if each.first_decision_seconds is not None
     ]
-    figures = [figure(name, taken) for name, taken in times.items()]
-    beside, ours = figures[: 1 + len(bare)], figures[1 + len(bare) :]
-    return [*beside, *(against(each, one.name, one) for each in ours for one in beside)]
+    return [figure(name, taken) for name, taken in times.items()]
 
 
 def _this_machine() -> str:
@@ -135,8 +132,10 @@ def _nanoseconds(act: Callable[[], Any]) -> int:
 
 if __name__ == "__main__":
     if sys.argv[1:] == ["here"]:
-        tell(msgspec.to_builtins(measure()))
+        figures = measure()
+        plain = next(each.p50 for each in figures if each.name == PLAIN)
+        tell([(label(each.name), spread(each), each.p99, each.p50 / plain) for each in figures])
     else:
         with machines():
-            (figures,) = run("-m", "benchmarks.speed", "here")
-        show_bench(Console(), Bench(msgspec.convert(figures, list[Figure]), {"ray": ray.__version__}))
+            (rows,) = run("-m", "benchmarks.speed", "here")
+        print(table(("", "Time, µs", "p99, µs", "÷ plain actor's"), rows))

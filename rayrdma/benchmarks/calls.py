@@ -68,7 +68,7 @@ def time_calls(
     for count in callers:
         label = f"{count} caller{'s' * (count > 1)}"
         adds, gets = {each.name: each.add for each in contenders}, {each.name: each.get for each in contenders}
-        figures += measure_alternately(f"a call, {label}", adds, runner, count, seconds)
+        figures += measure_alternately(f"a call, {label}", adds, runner, count, seconds, warms_up=True)
         figures += measure_alternately(f"a read, {label}", gets, runner, count, seconds)
     if many := {each.name: each.add_many for each in contenders if each.add_many is not None}:
         figures += measure_alternately(f"{CONCURRENT_CALLS} calls at once", many, runner, 1, seconds, CONCURRENT_CALLS)
@@ -82,6 +82,7 @@ def measure_alternately(
     callers: int,
     seconds: float,
     calls: int = 1,
+    warms_up: bool = False,
 ) -> list[Figure]:
     """Measure several functions in alternating bursts, and return one figure each. The first is the baseline.
 
@@ -92,11 +93,15 @@ def measure_alternately(
         callers: the number of concurrent callers.
         seconds: the length of one burst.
         calls: the number of calls that one invocation of a function makes.
+        warms_up: whether an uncounted burst precedes each one. Idle followers take a moment to notice new writes, and
+            a burst in which they sleep would flatter a replicated actor.
     """
     times: dict[str, list[int]] = {name: [] for name in functions}
     elapsed_ns = dict.fromkeys(functions, 0)
     for _ in range(BURSTS_PER_CONTENDER):
         for name, function in functions.items():
+            if warms_up:
+                burst(function, callers, seconds, runner)
             measured = burst(function, callers, seconds, runner)
             times[name] += measured.latencies_ns
             elapsed_ns[name] += measured.elapsed_ns

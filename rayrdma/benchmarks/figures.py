@@ -16,6 +16,7 @@ class Figure(msgspec.Struct, frozen=True):
         bare, bare_p50: the name of the baseline and its median in the same run. None if there is no baseline.
         ratio: this median divided by the baseline's median, or the inverse if ``faster`` is set.
         a_second: the throughput in calls per second, for measurements with concurrent callers. None otherwise.
+        p25, p75: the lower and the upper quartile. None for a single value.
     """
 
     name: str
@@ -27,6 +28,8 @@ class Figure(msgspec.Struct, frozen=True):
     ratio: float | None = None
     faster: bool = False
     a_second: float | None = None
+    p25: float | None = None
+    p75: float | None = None
 
 
 class Bench(msgspec.Struct, frozen=True):
@@ -39,7 +42,7 @@ class Bench(msgspec.Struct, frozen=True):
 def figure(
     name: str, samples: Sequence[float], unit: str = "us", scale: float = 1e-3, a_second: float | None = None
 ) -> Figure:
-    """Return a `Figure` with the median and 99th percentile of ``samples``.
+    """Return a `Figure` with the quartiles and the 99th percentile of ``samples``.
 
     ``scale`` converts a sample to ``unit``. The default converts nanoseconds to microseconds.
     """
@@ -50,6 +53,8 @@ def figure(
         ordered[min(len(ordered) - 1, int(len(ordered) * 0.99))] * scale,
         unit,
         a_second=a_second,
+        p25=ordered[(len(ordered) - 1) // 4] * scale,
+        p75=ordered[len(ordered) * 3 // 4] * scale,
     )
 
 

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import contextlib
 import shutil
-import statistics
 import time
 from collections.abc import Mapping
 from importlib.metadata import version
 from importlib.util import find_spec
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from rayrdma.actors.laboratory.step_benchmark import Workflow, call_workflows, task_workflows
 
-from .figures import Figure, against
+from .figures import Figure, against, figure
 
 STEPS = 50
 CALLS_IN_FLIGHT = 1000
@@ -57,8 +58,7 @@ def steps(folder: Path, count: int = STEPS, rounds: int = ROUNDS) -> list[Figure
 
             workflows["Temporal's development server"] = stack.enter_context(temporal_workflow(folder))
         times = time_in_turns(workflows, count, rounds)
-    # A sample is the mean of a whole workflow, so it says nothing about the 99th percentile of a step.
-    baseline, *others = (Figure(f"an awaited step: {name}", step_s * 1e3, None, "ms") for name, step_s in times.items())
+    baseline, *others = (_of_means(f"an awaited step: {name}", steps_s, "ms", 1e3) for name, steps_s in times.items())
     return [baseline, *(against(each, "a plain Ray actor", baseline) for each in others)]
 
 
@@ -67,12 +67,14 @@ def awaited_calls(count: int = CALLS_IN_FLIGHT, rounds: int = ROUNDS) -> list[Fi
     with call_workflows() as (plain, replicated):
         times = time_in_turns({"two plain Ray actors": plain, "two replicated actors": replicated}, count, rounds)
     group = f"awaited calls a second, {count:,} in flight"
-    baseline, measured = (Figure(f"{group}: {name}", 1 / call_s, None, "1/s") for name, call_s in times.items())
+    baseline, measured = (
+        _of_means(f"{group}: {name}", [1 / each for each in calls_s], "1/s", 1) for name, calls_s in times.items()
+    )
     return [baseline, against(measured, "two plain Ray actors", baseline)]
 
 
-def time_in_turns(workflows: Mapping[str, Workflow], count: int, rounds: int) -> dict[str, float]:
-    """Return each workflow's median seconds per step. An additional first round is not counted.
+def time_in_turns(workflows: Mapping[str, Workflow], count: int, rounds: int) -> dict[str, list[float]]:
+    """Return each workflow's seconds per step in each round. An additional first round is not counted.
 
     The caller keeps the time, because a clock inside a durable workflow returns recorded timestamps.
     """
@@ -85,4 +87,9 @@ def time_in_turns(workflows: Mapping[str, Workflow], count: int, rounds: int) ->
             if completed != count:
                 raise RuntimeError(f"{name} completed {completed} of {count} steps")
             time.sleep(SETTLE_S)
-    return {name: statistics.median(times[1:]) for name, times in samples.items()}
+    return {name: times[1:] for name, times in samples.items()}
+
+
+def _of_means(name: str, samples: list[float], unit: str, scale: float) -> Figure:
+    """Return a figure for the means of whole workflows, which say nothing about the 99th percentile of a step."""
+    return replace(figure(name, samples, unit, scale), p99=None)

@@ -1,0 +1,120 @@
+"""Turns the figures of ``rayrdma compare`` into the tables, the chart and the headlines of the documentation."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from matplotlib import rc_context
+from matplotlib.figure import Figure as Plot
+from matplotlib.ticker import FuncFormatter, NullFormatter
+
+from benchmarks.tables import amount, label, spread, table
+from rayrdma.benchmarks.calls import GUARANTEES
+from rayrdma.benchmarks.figures import Figure
+
+WRITE, READ, THROUGHPUT = "a call, 1 caller", "a read, 1 caller", "a call, 100 callers"
+WAIT, LOST = "longest wait at a kill -9", "answered calls lost by kill -9"
+ARRAYS = "a replicated actor and an array of "
+OURS, OTHERS = "#1f6fb2", "#8a8f98"
+
+Figures = Sequence[Figure]
+
+
+def by_contender(figures: Figures, group: str) -> dict[str, Figure]:
+    """Return the figures whose names start with ``group``, by what follows the colon."""
+    return {each.name.partition(": ")[2]: each for each in figures if each.name.startswith(group)}
+
+
+def calls_table(figures: Figures) -> str:
+    reads = by_contender(figures, READ)
+    rates = {name: each.a_second for name, each in by_contender(figures, THROUGHPUT).items()}
+    header = "", "Write, µs", "p99, µs", "Median ÷ plain actor's", "Read, µs", "Writes per second, 100 callers"
+    rows = [
+        (label(name), spread(each), each.p99, each.ratio or 1, spread(reads[name]), rates.get(name, ""))
+        for name, each in by_contender(figures, WRITE).items()
+    ]
+    return table(header, rows)
+
+
+def failover_table(figures: Figures) -> str:
+    lost = by_contender(figures, LOST)
+    rows = [
+        (label(name), amount(wait.p50), f"{lost[name].p50:,.0f} of {lost[name].bare_p50:,.0f}")
+        for name, wait in by_contender(figures, WAIT).items()
+    ]
+    return table(("", "Longest wait, ms", "Acknowledged calls lost"), rows)
+
+
+def group_table(figures: Figures, group: str, column: str) -> str:
+    """Return a row for each contender of a group. The first is the baseline."""
+    rows = [(label(name), spread(each), each.ratio or 1) for name, each in by_contender(figures, group).items()]
+    return table(("", column, "Ratio"), rows)
+
+
+def paired_table(figures: Figures, prefix: str, unit: str) -> str:
+    """Return a row for each figure with this prefix that has a plain actor as its baseline."""
+    rows = []
+    for each in figures:
+        if each.name.startswith(prefix) and each.ratio:
+            name = each.name.removeprefix(prefix).removesuffix(" to who waits: a replicated one")
+            rows.append((label(name), spread(each), each.bare_p50, each.ratio))
+    return table(("", f"Time, {unit}", f"Plain actor's median, {unit}", "Ratio"), rows)
+
+
+def sections(figures: Figures) -> dict[str, str]:
+    """Return the comparison's parts of the benchmarks page, by name."""
+    return {
+        "calls": calls_table(figures),
+        "guarantees": "\n".join(f"* **{label(name)}** {text}." for name, text in GUARANTEES.items()),
+        "waits": paired_table(figures, "from ", "µs"),
+        "steps": group_table(figures, "an awaited step", "Step, ms"),
+        "awaited": group_table(figures, "awaited calls", "Awaited calls per second"),
+        "kills": failover_table(figures),
+        "starts": group_table(figures, "to start", "Start, ms"),
+        "arrays": paired_table(figures, ARRAYS, "ms"),
+    }
+
+
+def headlines(figures: Figures) -> str:
+    """Return the README's table."""
+    writes = by_contender(figures, WRITE)
+    ratios = {
+        "A direct write": writes["a replicated actor, directly"],
+        "A direct write that is synced to disk": writes["a replicated actor on disk, directly"],
+        "A write by `.remote()`": writes["a replicated actor, by .remote()"],
+        "A write of a 10 MB array": by_contender(figures, f"{ARRAYS}10 MB")["a write"],
+        "Awaiting a task, with its result synced to disk": by_contender(figures, "an awaited step")[
+            "a replicated actor on disk"
+        ],
+    }
+    return table(("", "Median time ÷ a plain Ray actor's"), ((name, each.ratio) for name, each in ratios.items()))
+
+
+def draw_chart(figures: Figures, path: Path) -> None:
+    """Draw each contender's quartiles and 99th percentile of a write, fastest first."""
+    writes = sorted(by_contender(figures, WRITE).items(), key=lambda item: -item[1].p50)
+    plot = Plot(figsize=(8.5, 1 + 0.3 * len(writes)), layout="constrained")
+    axes = plot.subplots()
+    for row, (name, each) in enumerate(writes):
+        color = OURS if name.startswith(("a replicated", "a pooled")) else OTHERS
+        axes.plot([each.p50, each.p99], [row, row], color=color, linewidth=1)
+        axes.plot(
+            [each.p25, each.p75],
+            [row, row],
+            color=color,
+            linewidth=7,
+            alpha=0.35,
+            label=None if row else "quartiles",
+            solid_capstyle="butt",
+        )
+        axes.plot(each.p50, row, "o", color=color, markersize=5, label=None if row else "median")
+        axes.plot(each.p99, row, "|", color=color, markersize=8, label=None if row else "p99")
+    axes.set(xscale="log", xlabel="Latency of a write by one caller, µs")
+    axes.set_yticks(range(len(writes)), [label(name) for name, _ in writes])
+    axes.xaxis.set(major_formatter=FuncFormatter(lambda value, _: f"{value:,.0f}"), minor_formatter=NullFormatter())
+    axes.grid(axis="x", which="both", color="#ececec")
+    axes.spines[["top", "right"]].set_visible(False)
+    axes.legend(loc="upper right", frameon=False)
+    with rc_context({"svg.hashsalt": "rayrdma"}):
+        plot.savefig(path, metadata={"Date": None, "Creator": None} if path.suffix == ".svg" else None)
