@@ -34,7 +34,9 @@ from rayrdma.testing.world.world import World
 MIN_POLL_S, MAX_POLL_S = 0.017, 5.0
 """A wait whose timeout is in this range counts as a poll. A shorter one belongs to an operation in flight."""
 SETTLE_S = 0.5
-"""How long the processes and the test's waits must be unchanged before the first jump."""
+"""How long the processes, the leaders and the test's waits must be unchanged before the first jump."""
+RESTART_S = 10.0
+"""How long a log that has lost its last replica may get a new one. In a crash loop, that awaits a health check."""
 MAX_GROWTH = 8
 """The maximum ratio of a jump to the time since the last change, so that a job with many steps can run them all."""
 MIN_JUMP_S = 0.1
@@ -65,7 +67,9 @@ class IdleTimeSkipper:
 
     def _check(self) -> None:
         kernel, waits = self._kernel, self._deadlocks.waits()
-        if (state := (waits, list(kernel.processes))) != self._state:
+        # A new leader counts as a change, because its callers need a poll to find it.
+        state = waits, list(kernel.processes), [replica.is_leader for _, replica in self._replicas]
+        if state != self._state:
             self._state, self._changed_at = state, kernel.now
             kernel.call_later(SETTLE_S, self._check)
             return
@@ -102,12 +106,15 @@ class IdleTimeSkipper:
                 yield 0 if renewer._in_round else renewal.seconds / RENEWALS_PER_LEASE
         leaders = [(process, replica) for process, replica in self._replicas if replica.is_leader]
         logs = {replica.spec.birth for _, replica in self._replicas}
-        if sorted(replica.spec.birth for _, replica in leaders) != sorted(logs):
+        if sorted(replica.spec.birth for _, replica in leaders) != sorted(logs | self._logs_that_may_return()):
             yield 0
         if any(replica.lock.locked() or not replica.incarnation.running for _, replica in self._replicas):
             yield 0
         for process, replica in leaders:
             yield from self._actor_limits(process, replica)
+
+    def _logs_that_may_return(self) -> set[str]:
+        return {log for log, killed_at in self._replicas.killed_at.items() if self._kernel.now < killed_at + RESTART_S}
 
     def _caller_limits(self) -> Iterator[float]:
         """Yield the deadlines of the test's blocking calls. Those of coroutines are timers of their event loop."""

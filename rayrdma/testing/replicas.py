@@ -34,17 +34,21 @@ class Replicas:
 
     Attributes:
         storage_paths: the storage paths of all actors so far, in the order of their first use.
+        killed_at: when each log has last lost the process of a replica, by instance id.
     """
 
     def __init__(self, world: World) -> None:
         self._kernel = world.kernel
         self._all: list[tuple[Process, ReplicaSupervisor]] = []
         self.storage_paths: dict[str, None] = {}
+        self.killed_at: dict[str, float] = {}
         initialize, settle, logged = ReplicaSupervisor.__init__, Outbox._settle, set[tuple[int, str]]()
 
         def record(replica: ReplicaSupervisor, *args: Any, **kwargs: Any) -> None:
             initialize(replica, *args, **kwargs)
             self._all.append((self._kernel.process, replica))
+            log = replica.spec.birth
+            self._kernel.process.on_exit.append(lambda: self.killed_at.update({log: self._kernel.now}))
             if (storage := replica.spec.storage) is not None:
                 self.storage_paths[storage_path_of(storage.place)] = None
 

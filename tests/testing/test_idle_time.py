@@ -180,3 +180,15 @@ def test_skipping_replays_exactly():
             return cluster._world.kernel.digest
 
     assert run() == run()
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_no_time_is_skipped_while_a_caller_looks_for_the_restarted_replica(seed):
+    with SimulatedCluster(seed) as cluster:
+        diary = rayrdma.replicated(replicas=1, machines=1)(Diary._kind).options(name="diary").remote()
+        for _ in range(2):
+            diary.note()
+            cluster.kill_leader(diary)
+            began = time.monotonic()
+            diary.note()
+            assert time.monotonic() - began < 10
