@@ -30,7 +30,7 @@ ResultCallback = Callable[[Any], None]
 
 MAX_QUEUED_REQUESTS = 100_000
 """The maximum length of the queue. It applies backpressure to clients that send faster than the log decides."""
-TYPICAL_OUTCOME_BYTES = 28
+TYPICAL_OUTCOME_BYTES = 33
 """The space that a batch reserves for a request's outcome: enough for a scalar result or the digest of an outbox.
 
 A full batch with larger outcomes no longer fits into its register, and takes a file, which is slower to write and read.
