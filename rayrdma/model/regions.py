@@ -201,11 +201,17 @@ def encode_without_copy(record: Any) -> tuple[Piece, ...] | None:
     return ENCODE(with_tail(record, None))[:-1], *(tail if type(tail) is Pieces else Pieces([bytes(tail)])).encoded
 
 
+@lru_cache(maxsize=256)
+def _last_field(kind: Any) -> str:
+    """Return the name of the last field of a kind of record, and an empty string for any other type."""
+    return kind.__struct_fields__[-1] if issubclass(kind, Record) and kind.__struct_fields__ else ""
+
+
 def large_tail(record: Any) -> Any:
     """Return the `Pieces` or the large byte string with which a record, or the last record in it, ends; else None."""
     value = None
-    while isinstance(record, Record) and (fields := record.__struct_fields__):
-        record = value = getattr(record, fields[-1])
+    while name := _last_field(type(record)):
+        record = value = getattr(record, name)
     return value if (isinstance(value, bytes) and len(value) >= MIN_TAIL_BYTES) or type(value) is Pieces else None
 
 

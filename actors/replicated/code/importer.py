@@ -70,10 +70,10 @@ class BundleImporter(MetaPathFinder):
         Args:
             alone: whether to unload the modules of all other classes. Otherwise they stay unless their names clash.
         """
-        dedicate_process()
         used = self._sets.get(code.packed) or self._sets.setdefault(code.packed, ModuleSet(code.modules))
         if used is self._last and not alone:
             return
+        dedicate_process()
         if self not in sys.meta_path:
             sys.meta_path.insert(0, self)
         for name in {*used.sources, *(self._owners if alone else ())}:

@@ -18,4 +18,4 @@ def pack_checked_arguments(args: Sequence[Any], kwargs: Mapping[str, Any], new_b
         UsageError: an argument cannot be pickled, or the caller is inside a replicated method.
     """
     forbid_call_in_method()
-    return pack(args, dict(kwargs), new_blob) if args or kwargs else NO_ARGUMENTS
+    return pack(args, {**kwargs}, new_blob) if args or kwargs else NO_ARGUMENTS

@@ -257,7 +257,7 @@ class Sessions:
         """Return the reply to a command, executing the command only if it is the next one in its session."""
         session = self._open.get(request.session)
         if session is None:
-            return UnknownSession()
+            return self._apply_without_session(request, moment)
         session.used = slot
         number, answers = request.number, session.answers
         if number == session.last + 1:
@@ -277,6 +277,10 @@ class Sessions:
         while answers and (first := next(iter(answers))) < request.done_below:
             del answers[first]
         return reply
+
+    def _apply_without_session(self, request: Command, moment: Moment) -> Any:
+        """Return the reply to a command whose session is not open."""
+        return UnknownSession()
 
     def _apply_part(self, part: CommandPart, slot: int, moment: Moment) -> Any:
         """Store one part of a command. Return the command's reply once all parts are present, and `AskAgain` before."""

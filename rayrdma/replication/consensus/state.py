@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
+
+import msgspec
 
 from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.model.process import Process
@@ -37,7 +39,7 @@ class ExecutionLost(RayrdmaError):
     """This replica executed a batch as the leader, but the log decided another one. It must rebuild its state."""
 
 
-class Uncommitted(NamedTuple):
+class Uncommitted(msgspec.Struct, frozen=True):
     """A batch that this replica has executed for the slot after `ReplicaState.applied`, and that is not decided yet."""
 
     batch: Batch

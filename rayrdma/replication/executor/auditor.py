@@ -103,8 +103,6 @@ class Host(NamedTuple):
 class Auditor(Follower):
     """Sessions that, while they lead, log digests and states for the followers."""
 
-    may_verify = True
-    """False if `must_verify` is false for all actors."""
     audits_primitives = True
     """Whether a primitive gets an audit after `COMMANDS_PER_LARGE_AUDIT` commands, even outside transactions."""
 
@@ -169,7 +167,7 @@ class Auditor(Follower):
         # Another leader that executes a command has reproduced those slots. One that has diverged only logs refusals.
         if self.unverified and batch.key != self.batch_key(slot) and any(each is not None for each in batch.outcomes):
             self.unverified = {}
-        return super().apply(slot, batch)
+        return Follower.apply(self, slot, batch)
 
     def _digest_after(
         self, info: MethodInfo, actors: Actors, is_transaction: bool, is_sampled: bool, time: int, known: int

@@ -10,7 +10,7 @@ from __future__ import annotations
 from enum import Enum, auto
 
 from rayrdma.replication.consensus.interface import REFUSE, Call, StateTooLarge
-from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES, MethodInfo, Replaced, is_power_of_two, refusal
+from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES, MethodInfo, Replaced, refusal
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, error_in, largest_number, pack, raised_in
 
 MIN_RECHECK_NS = 250_000_000
@@ -48,7 +48,7 @@ def decide(info: MethodInfo, command: Call, size: int, cost: int, limit: int, ma
     # A method that has added much, compared with what was there, may multiply the state with each call.
     if 4 * info.bytes_per_call > (info.total_bytes if is_cheap else size):
         return CHECK
-    if is_cheap and (moment.time_ns >= info.recheck_at_ns or is_power_of_two(info.calls)):
+    if is_cheap and (moment.time_ns >= info.recheck_at_ns or info.calls.bit_count() <= 1):
         return CHECK
     number = largest_number(arguments)
     is_new_number = number > info.number  # it might be a size to allocate
@@ -93,4 +93,4 @@ def needs_dry_run(calls: int, cost: int) -> bool:
 
     A method may change the state only sometimes, so a cheap dry run is repeated whenever that count has doubled.
     """
-    return is_power_of_two(calls) and cost < (COSTLY_CHECK_BYTES if calls == 1 else CHEAP_CHECK_BYTES)
+    return calls.bit_count() <= 1 and cost < (COSTLY_CHECK_BYTES if calls == 1 else CHEAP_CHECK_BYTES)

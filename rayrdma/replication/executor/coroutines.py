@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
-from rayrdma.replication.consensus.interface import CALL_RESULTS, SETTLE, TICK, UPGRADE, Call, Moment
+from rayrdma.replication.consensus.interface import CALL_RESULTS, SETTLE, TICK, Call, Moment
 from rayrdma.replication.consensus.sessions import OWN_SESSION
 from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.coroutines.machine import CoroutineMachine
@@ -104,11 +104,9 @@ class CoroutineExecutor(StandAloneExecutor):
         super().restore_extra_state(data)
         self._on_new_state()
 
-    def replay(self, method: str, arguments: bytes, moment: Moment) -> bytes:
-        result = StandAloneExecutor.replay(self, method, arguments, moment)
-        if method == UPGRADE:
-            self._on_new_state()
-        return result
+    def _on_upgrade_replayed(self) -> None:
+        super()._on_upgrade_replayed()
+        self._on_new_state()
 
     def _has_costly_snapshot(self) -> bool:
         return self.machine.is_slow_to_check() or super()._has_costly_snapshot()
@@ -129,9 +127,9 @@ class CoroutineExecutor(StandAloneExecutor):
         self._ticks += 1
         return Command(OWN_SESSION, self._ticks, 0, TICK, tick.arguments), 0
 
-    def _apply_command(self, request: Command, slot: int, moment: Moment) -> Any:
+    def _apply_without_session(self, request: Command, moment: Moment) -> Any:
         if request.session != OWN_SESSION or self.expired:
-            return StandAloneExecutor._apply_command(self, request, slot, moment)
+            return super()._apply_without_session(request, moment)
         result = self.execute(request.method, request.arguments, moment)
         if self._outcomes is not None and self.planner is not None and (error := error_in(result)):
             self.planner.on_refusal(error.partition(": ")[2], moment.time_ns)
@@ -161,7 +159,7 @@ class CoroutineExecutor(StandAloneExecutor):
             if error := self.divergence_error(ITSELF, "has started but cannot return a result"):
                 return pack_exception(error)
             return self.planner.respond(arguments)
-        return super().read(method, arguments)
+        return StandAloneExecutor.read(self, method, arguments)
 
     def touched(self) -> Callable[[str], bool]:
         before = self._finished

@@ -21,7 +21,6 @@ from rayrdma.replication.executor.deferred_digest import DeferredDigest
 from rayrdma.replication.serde.array_digests import old_array_digests
 from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.replication.state_machine.execution import Execution
-from rayrdma.replication.state_machine.old_rollbacks import is_from_release
 from rayrdma.replication.state_machine.outcomes import first_error, state_digest
 from rayrdma.replication.state_machine.verifier import Difference, MethodNames, Replayed, Verifier
 
@@ -59,6 +58,9 @@ class Follower(Sessions, ABC):
         findings: why each method that is unfit for replay is so, by the method's name.
         unchecked_errors: by call name, the first error of each method that raised in a batch without outcomes.
     """
+
+    may_verify = True
+    """False if `must_verify` is false for all actors."""
 
     def __init__(
         self, machine: Any, max_sessions: int, memories: MemorySet, cache_bytes: int, eviction_slots: int
@@ -133,7 +135,7 @@ class Follower(Sessions, ABC):
         self._execution.clock_ns = 0
         if stored is not None:
             self._adopt(stored)
-            if call is not None and self.must_verify(call[1] + stored.actors):
+            if self.may_verify and call is not None and self.must_verify(call[1] + stored.actors):
                 self._awaited_slot = self._slot
             if stored.lost_results is not None:
                 self._abandon_own_execution(stored)
@@ -143,7 +145,7 @@ class Follower(Sessions, ABC):
                 moment.clock_jumps.extend(stored.clock_jumps)
                 self._execution.logged_clock_ns = stored.clock_ns
         self._execution.other_results = []
-        self._execution.has_old_rules = is_from_release(stored)
+        self._execution.logged_outcome = stored
         result = self.machine.call(method, arguments, moment)
         participants = self.take_participants()
         if self._execution.unreproduced:

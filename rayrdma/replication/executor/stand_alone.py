@@ -73,6 +73,7 @@ from rayrdma.version import DIGEST_FORMAT
 ITSELF: Actors = ("",)
 SLOW_SNAPSHOT_BYTES = RENEWAL_SIZE_FACTOR * MIN_BACKGROUND_BYTES
 """A snapshot that is as much work as this size of built-in values is taken in the background."""
+OUTBOX_BOOKKEEPING = frozenset({OUTBOX_PREFIX, OUTBOX_PREFIX + REPLY})
 MAX_KNOWN_METHODS = 1024
 
 
@@ -271,12 +272,15 @@ class StandAloneExecutor(Executor):
             stored = self._next_outcome()
             assert stored is not None
             return replay_catch_up(self, self.machine, arguments, stored, self._slot)
-        result = super().replay(method, arguments, moment)
+        result = Executor.replay(self, method, arguments, moment)
         if method == UPGRADE:
-            self._methods = {}
-            self.findings = {}
-            self.copied_bytes = {}
+            self._on_upgrade_replayed()
         return result
+
+    def _on_upgrade_replayed(self) -> None:
+        self._methods = {}
+        self.findings = {}
+        self.copied_bytes = {}
 
     def admit(self, call: tuple[MethodInfo, Actors] | None, command: Call) -> bool:
         if call is None:
@@ -295,7 +299,7 @@ class StandAloneExecutor(Executor):
             raise fatal_call_refusal(call_name(type(self.machine.value).__name__, method), reason)
         markers.start_call("", method, 0.0, arguments)
         try:
-            return super().execute_first(command)
+            return Executor.execute_first(self, command)
         finally:
             markers.end_call()
 
@@ -308,7 +312,7 @@ class StandAloneExecutor(Executor):
     ) -> Savepoint | None:
         method = command[0]
         # Outbox bookkeeping runs no user code, and an actor at its size limit needs it to drain its outbox.
-        if method in (OUTBOX_PREFIX, OUTBOX_PREFIX + REPLY):
+        if method in OUTBOX_BOOKKEEPING:
             return None
         info.count_call()
         decision = self._decide(info, command)

@@ -29,7 +29,6 @@ from rayrdma.replication.pools.members import (
     has_pooled_handle,
 )
 from rayrdma.replication.state_machine.actor_machine import lease_seconds_held
-from rayrdma.replication.state_machine.old_rollbacks import is_from_release
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outcomes import ReplayDiffers, call_name, read_outcomes
 from rayrdma.replication.state_machine.unit import MIN_HISTORY_BYTES, call_weight
@@ -416,7 +415,7 @@ def run_deferred(member: Member) -> None:
     record, verifier = member.record, Verifier()
     for (method, arguments, moment), stored in zip_longest(record.deferred, read_outcomes(record.outcomes)):
         with member.execution.replaying():
-            member.execution.has_old_rules = is_from_release(stored)
+            member.execution.logged_outcome = stored
             result = member.call(method, arguments, moment)
             other_results = member.execution.other_results
         if stored is not None:

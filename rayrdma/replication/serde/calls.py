@@ -78,7 +78,7 @@ def largest_number(arguments: bytes) -> int:
 
     Return 0 without decoding if the arguments are pickled, or if a quick scan finds no integer of 256 or more.
     """
-    if arguments[:1] != NO_ARGUMENTS[:1] or search_large_integer(arguments, 0, INTEGER_SCAN_BYTES) is None:
+    if search_large_integer(arguments, 0, INTEGER_SCAN_BYTES) is None or arguments[:1] != NO_ARGUMENTS[:1]:
         return 0
     args, kwargs = load(arguments)
     return max(

@@ -50,6 +50,7 @@ from rayrdma.replication.serde.inputs import FailedInput, dump_result
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES, mentions
 from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, MissingMember
 from rayrdma.replication.serde.values import (
+    MSGPACK_TYPES,
     check_copyable,
     check_loads,
     dump,
@@ -354,6 +355,8 @@ class ActorMachine:
             if result is not None:
                 return result
             returned = (self._methods.get(method) or self._bind_method(method))(*args, **kwargs)
+            if type(returned) in MSGPACK_TYPES:  # such a result has no references to look for
+                return dump(returned, "the result", True, None, self.execution.new_blob)
             return self.pack_result(returned)
         finally:
             decimals.leave(outer_context, value, self.moment is not READ_MOMENT)

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from typing import Any, Protocol
 
 from rayrdma.replication.blobs.blob import NewBlob
+from rayrdma.replication.consensus.entries import Outcome
 from rayrdma.replication.serde.digest import WorkMeter
 from rayrdma.replication.state_machine.outside_calls import CallNews
 
@@ -40,7 +41,7 @@ class Execution:
         is_replay: whether the call has already run once: on the leader, or before a restore, rollback or trial.
             A replay prints nothing and does not really sleep.
         is_first: whether the leader is executing a command whose outcome it will log.
-        has_old_rules: whether the command that is being replayed is subject to `old_rollbacks`.
+        logged_outcome: the outcome of the command that is being replayed, if it has one.
         effect: the first thing that the command did outside the process, as a verb phrase such as ``"opens a file"``;
             empty if there was none.
         blocks_effects: whether such an action raises an error instead, as it must while coroutines are restored.
@@ -65,13 +66,13 @@ class Execution:
         "clock_ns",
         "digest_work",
         "effect",
-        "has_old_rules",
         "has_started_calls",
         "is_first",
         "is_replay",
         "launcher",
         "log_time_ns",
         "logged_clock_ns",
+        "logged_outcome",
         "new_blob",
         "other_results",
         "sources",
@@ -81,7 +82,7 @@ class Execution:
     def __init__(self) -> None:
         self.is_replay = False
         self.is_first = False
-        self.has_old_rules = False
+        self.logged_outcome: Outcome | None = None
         self.digest_work = WorkMeter()
         self.effect = ""
         self.blocks_effects = False

@@ -9,14 +9,16 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any
+
+import msgspec
 
 from rayrdma.replication.consensus.interface import BackgroundCall, CodeUnavailable, Moment
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES, Fork, begin_copy, copy_cost
 from rayrdma.replication.state_machine.history import History
 from rayrdma.replication.state_machine.interruption import find_interruption
-from rayrdma.replication.state_machine.old_rollbacks import was_reproduced
+from rayrdma.replication.state_machine.old_rollbacks import is_from_release, was_reproduced
 from rayrdma.replication.state_machine.outbox import removed_positions
 from rayrdma.replication.state_machine.outcomes import is_reproduced
 
@@ -33,7 +35,7 @@ COMMANDS_PER_CHECKPOINT = 64
 """How many commands share the price of a routine fork, unless they reach the upper bound."""
 
 
-class PastCall(NamedTuple):
+class PastCall(msgspec.Struct, frozen=True, gc=False):
     """A call that a rollback replays.
 
     Attributes:
@@ -145,7 +147,7 @@ class ExecutionUnit(ActorMachine, ABC):
         self.collect_checkpoint(waits=True)  # the calls that it covers may not be repeatable
         # A subclass drops the history together with the state, but this state is the history's own start.
         ActorMachine._set_state(self, self._load_checkpoint(), self.version)
-        is_old = self.execution.is_replay and self.execution.has_old_rules
+        is_old = self.execution.is_replay and is_from_release(self.execution.logged_outcome)
         matches = was_reproduced if is_old else is_reproduced
         self.is_rolling_back = True
         try:
@@ -178,4 +180,5 @@ class ExecutionUnit(ActorMachine, ABC):
 
 def call_weight(arguments: bytes, duration_ns: int) -> int:
     """Return what a command adds to `History.weight`, in bytes."""
-    return CALL_WEIGHT_BYTES + len(arguments) + max(0, duration_ns - QUICK_CALL_NS) // PICKLE_NS_PER_BYTE
+    extra_ns = duration_ns - QUICK_CALL_NS if duration_ns > QUICK_CALL_NS else 0
+    return CALL_WEIGHT_BYTES + len(arguments) + extra_ns // PICKLE_NS_PER_BYTE
