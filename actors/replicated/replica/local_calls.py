@@ -106,7 +106,7 @@ class LocalCalls:
             if (incarnation := supervisor.running_incarnation()) is None or not incarnation.replica.state.is_readable:
                 return None
             try:
-                if incarnation.is_caught_up:
+                if incarnation.is_caught_up or incarnation.replica.read_now():
                     return incarnation.current_response(request)
                 task = Task(incarnation.process, incarnation.catch_up_and_respond(request), 0)
                 if not supervisor.log_dir.segments.single_node:

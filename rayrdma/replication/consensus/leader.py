@@ -142,7 +142,7 @@ class Leader:
         self._space_check_slot = 0  # before this slot, the ring has ample free space and need not be checked
         self._acked: set[int] = set()  # the memories that have acknowledged slot commit + 1
         self._empty_slots_due = 0  # see `begin_slot`
-        self._commits_inline = False  # whether every memory acknowledged the last write within the call that sent it
+        self.commits_inline = False  # whether every memory acknowledged the last write within the call that sent it
         self._was_rejected = False  # whether `may_execute` has found the majority lost, and no memory was joined since
         self._ring_nearly_full = full
         self._on_moved = moved
@@ -342,7 +342,7 @@ class Leader:
         that this process still has the write permission. Memories that are behind are written by their own tasks.
         """
         writes = self.process.write_all(self._current_memories, LOG, register, value)
-        self._commits_inline = not writes and self.process.has_local_memories
+        self.commits_inline = not writes and self.process.has_local_memories
         if writes:
             self.hand_off_writes(writes, slot)
         by_majority = len(self._current_memories) >= self.majority
@@ -456,12 +456,12 @@ class Leader:
         if self.state.applied != self.last:  # this replica has applied a slot from a newer leader
             self.step_down()
             return False
-        if self._commits_inline and len(self._current_memories) >= self.majority:
+        if self.commits_inline and len(self._current_memories) >= self.majority:
             writes = self.process.write_all(self._current_memories, LOG, self.process.id, self.number)
             if writes:
                 self.hand_off_writes(writes, 0)
                 rejections = sum(write.done and write.value is NAK for write in writes)
-                self._commits_inline, self._was_rejected = False, rejections > len(self.progresses) - self.majority
+                self.commits_inline, self._was_rejected = False, rejections > len(self.progresses) - self.majority
         return not self._was_rejected
 
     def try_propose_now(self, request: Request, answer: ResultCallback) -> bool:
@@ -551,6 +551,12 @@ class Leader:
             return []
         up_to_date = (one for one in self.progresses if one.state is MemoryState.CURRENT or one.match_slot == slot)
         return [progress.memory for progress in up_to_date]
+
+    def confirm_now(self) -> bool:
+        """Return True if a majority confirms this term at once, and no slot or earlier read is in flight."""
+        if self.commit != self.last or self.reads.waiting:
+            return False
+        return self.prepared.done and self.write_to_current(self.process.id, self.number)
 
     async def read(self) -> bool:
         """Wait until the local state is safe for a linearizable read. Return False if the term ended first.

@@ -252,6 +252,17 @@ class Replica:
         if self.leader is not None:
             self.leader.propose()
 
+    def read_now(self) -> bool:
+        """Return True if this replica leads, and has been able to do what `read` does without waiting."""
+        if self.leader is None or not self.leader.commits_inline:
+            return False
+        clock = self.state.clock
+        asked_at = clock.elapsed()
+        is_confirmed = self.leader.confirm_now()
+        if is_confirmed:
+            clock.confirmed(asked_at)
+        return is_confirmed
+
     async def read(self) -> bool:
         """Wait until the local state reflects every result that any client received before this call.
 

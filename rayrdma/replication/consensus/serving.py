@@ -132,19 +132,25 @@ class Server:
         Pass ``more=True`` only if another request follows immediately. A command is then held back, so that both are
         decided in one batch.
         """
-        if isinstance(message.request, (ReadCall, WaitCall)):
-            if self._is_batching:  # commands were held back for this request, and no other may follow
-                self._replica.propose()
-            self._nursery.start(self._serve_read(client, message.number, message.request))
-            self._reads += 1
-            if self._reads % READS_PER_TASK_CLEANUP == 0:
-                self._nursery.tidy()
-            return
+        request = message.request
+        if type(request) is ReadCall or type(request) is WaitCall:
+            return self._start_read(client, message.number, request)
         self._is_batching = more
-        if isinstance(message.request, CommandGroup):
-            self._submit_group(client, message.number, message.request, more)
+        if type(request) is CommandGroup:
+            self._submit_group(client, message.number, request, more)
         else:
-            self._replica.submit(message.request, partial(self._respond, client, message.number), more)
+            self._replica.submit(request, partial(self._respond, client, message.number), more)  # type: ignore[arg-type]
+
+    def _start_read(self, client: int, number: int, call: ReadCall | WaitCall) -> None:
+        replica = self._replica
+        if self._is_batching:  # commands were held back for this request, and no other may follow
+            replica.propose()
+        if type(call) is ReadCall and call.method not in LEADER_READS and replica.read_now():
+            return self._reveal(client, number, replica.state.sessions.read(call.method, call.arguments))
+        self._nursery.start(self._serve_read(client, number, call))
+        self._reads += 1
+        if self._reads % READS_PER_TASK_CLEANUP == 0:
+            self._nursery.tidy()
 
     def _submit_group(self, client: int, number: int, group: CommandGroup, more: bool) -> None:
         answers: dict[int, Any] = {}
@@ -162,7 +168,7 @@ class Server:
             self._replica.propose()
 
     def _respond(self, client: int, number: int, answer: Any) -> None:
-        if isinstance(answer, AskAgain):
+        if type(answer) is AskAgain:
             self._process.send(client, Redirect(number, self._process.leader(), answer.early))
         else:
             self._process.send(client, Response(number, answer))
