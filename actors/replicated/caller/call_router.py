@@ -54,7 +54,6 @@ from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallSuspended, 
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import unpack
 from rayrdma.replication.serde.inputs import pack_settled
-from rayrdma.replication.serde.references import noting_pending
 from rayrdma.replication.state_machine.context import (
     call_within_pool,
     current_context,
@@ -163,7 +162,7 @@ class CallRouter:
         deadline = None if timeout is None else monotonic() + timeout
         try:
             reads = (stale or spec.skips_log(method)) and not logged
-            arguments, nested = noting_pending(spec.pack, args, kwargs, callers.new_blob)
+            arguments, nested = spec.pack_call(args, kwargs, callers.new_blob)
             if nested:
                 arguments = with_nested_values(arguments, nested, deadline)
                 timeout = seconds_until(deadline)
@@ -183,7 +182,7 @@ class CallRouter:
             ref = router.ref
             reads = (stale or ref.spec.skips_log(method)) and not logged
             session = ref.callers.async_session()
-            arguments, nested = noting_pending(ref.spec.pack, args, kwargs, ref.callers.new_blob)
+            arguments, nested = ref.spec.pack_call(args, kwargs, ref.callers.new_blob)
             if nested:
                 return await router._call_through_queue(method, args, kwargs)
             response = session.call(method + ref.method_suffix, arguments, reads, stale)

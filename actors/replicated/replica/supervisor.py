@@ -394,7 +394,8 @@ class ReplicaSupervisor:
         The burst ends after `MAX_SERVE_BURST_S`, or when the log's ring buffer is nearly full and the leader must poll
         for snapshots.
         """
-        replica, deadline = incarnation.replica, time.perf_counter() + MAX_SERVE_BURST_S
+        replica, deadline = incarnation.replica, monotonic() + MAX_SERVE_BURST_S
+        has_spun = False
         while (leader := replica.leader) is not None and not leader.needs_snapshot:
             with self.lock:
                 try:
@@ -403,11 +404,12 @@ class ReplicaSupervisor:
                 except Exception as error:
                     incarnation.fail(error)
                     return
-            if time.perf_counter() > deadline:
+            if monotonic() > deadline:
                 return
-            if self._spin.until(incarnation.socket.is_ready):
+            if has_spun:  # only now, so that the check does not delay the response
                 self._core.on_served()
-            elif not self._linger(incarnation):
+            has_spun = self._spin.until(incarnation.socket.is_ready)
+            if not (has_spun or self._linger(incarnation)):
                 return
 
     def _linger(self, incarnation: Incarnation) -> bool:

@@ -22,6 +22,10 @@ from rayrdma.replication.blobs.blob import NewBlob, blob_in_heap
 from rayrdma.replication.consensus.entries import LogShape
 from rayrdma.replication.consensus.interface import ACCEPT_STATE, CLASS_VERSION, TICK, UPGRADE
 from rayrdma.replication.pools.pool_machine import POOL_READS, MemberFacts
+from rayrdma.replication.serde.calls import NO_ARGUMENTS
+from rayrdma.replication.serde.references import noting_pending
+from rayrdma.replication.serde.values import MSGPACK_TYPES, dump
+from rayrdma.replication.state_machine.context import forbid_call_in_method
 from rayrdma.replication.state_machine.methods import RAY_METHODS
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Receiver
 from rayrdma.storage.paths import display_path, sibling_actor_path, storage_path_of
@@ -216,13 +220,27 @@ class ActorSpec:
             UsageError: the arguments cannot be serialized, or exceed the actor's size limit.
         """
         arguments = pack_checked_arguments(args, kwargs, new_blob)
-        limit = self.shape.limit
-        if len(arguments) > limit:
-            raise UsageError(
-                f"arguments of {len(arguments)} bytes are too large for this actor, whose limit is {limit} bytes; "
-                "create it with a larger state_bytes"
-            )
+        if len(arguments) > self.shape.limit:
+            raise self._too_large(arguments)
         return arguments
+
+    def pack_call(
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], new_blob: NewBlob
+    ) -> tuple[bytes, dict[str, Any]]:
+        """Return what `pack` does, and the ObjectRefs inside the arguments whose values that still lacks, by name."""
+        if kwargs or not MSGPACK_TYPES.issuperset(map(type, args)):
+            return noting_pending(self.pack, args, kwargs, new_blob)
+        forbid_call_in_method()
+        arguments = dump((tuple(args), {}), "the arguments", True, None, new_blob) if args else NO_ARGUMENTS
+        if len(arguments) > self.shape.limit:
+            raise self._too_large(arguments)
+        return arguments, {}
+
+    def _too_large(self, arguments: bytes) -> UsageError:
+        return UsageError(
+            f"arguments of {len(arguments)} bytes are too large for this actor, whose limit is {self.shape.limit} "
+            "bytes; create it with a larger state_bytes"
+        )
 
     def address(self, name: str) -> Receiver:
         """Return what identifies the actor of this spec and full name in a message, even in another cluster."""

@@ -38,7 +38,6 @@ from rayrdma.replication.coroutines.protocol import CallCancelled, CallSuspended
 from rayrdma.replication.coroutines.scheduler import TOO_MANY_CALLS
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import may_have_raised, raised_in
-from rayrdma.replication.serde.references import noting_pending
 from rayrdma.replication.serde.values import dump, load
 
 MAX_BACKLOG_BYTES, MIN_PARKED_BYTES = 1 << 28, 1 << 17
@@ -98,7 +97,7 @@ class HandleQueue:
         if has_object_refs(args, kwargs):
             dependencies = object_refs_in(args, kwargs)
             args, kwargs = with_values(args, kwargs, dict.fromkeys(dependencies))
-        arguments, nested = noting_pending(ref.spec.pack, args, kwargs, ref.callers.new_blob)
+        arguments, nested = ref.spec.pack_call(args, kwargs, ref.callers.new_blob)
         # A pooled actor's call is not parked, because a call through one of its neighbours could then overtake it.
         if len(arguments) > MIN_PARKED_BYTES and sender.backlog_bytes > MAX_BACKLOG_BYTES and not ref.method_suffix:
             dependencies[None], arguments = ray.put(bytes(arguments)), b""
@@ -303,9 +302,7 @@ async def _complete_arguments(call: DirectCall) -> bytes:
     if not resolved:
         return arguments
     args, kwargs = load(arguments)
-    arguments, nested = noting_pending(
-        call.ref.spec.pack, *with_values(args, kwargs, resolved), call.ref.callers.new_blob
-    )
+    arguments, nested = call.ref.spec.pack_call(*with_values(args, kwargs, resolved), call.ref.callers.new_blob)
     return await with_nested_values_async(arguments, nested)
 
 

@@ -243,16 +243,11 @@ class LogClient:
             if failover.replica in failover.slow and (reply := self._wait(numbered, connection, pid, 0.0)) is not None:
                 return reply  # the late reply to an earlier attempt
             connection.send(numbered)
-            sent_at = monotonic()
-            failover.on_attempt(sent_at)
+            failover.on_attempt(monotonic())
             _waiting_clients.add(self)
             if (reply := self._wait(numbered, connection, pid, give_up_at)) is None:
                 timed_out = monotonic() >= min(give_up_at, failover.deadline(numbered.request))
                 connections.on_no_reply(numbered.request, timed_out)
-            elif type(numbered.request) is not WaitCall:
-                wait_s = monotonic() - sent_at
-                self._expected_wait_s = min(self._last_wait_s, wait_s)
-                self._last_wait_s = wait_s
             return reply
         except BaseException:  # Ctrl-C may have interrupted a partly read reply, which would corrupt the next one
             connections.disconnect()
@@ -265,15 +260,18 @@ class LogClient:
     ) -> Response | Redirect | None:
         """Wait for the reply to a request. Return None after a timeout, or if the replica dies or is replaced."""
         request = numbered.request
-        data = None
+        started_at = monotonic()
         # Spinning or checking before a reply can be expected only takes CPU time from the leader. With many calling
         # processes, that would make every reply later still.
         is_quick = self._expected_wait_s < RESPONSE_SPIN_S and len(_waiting_clients) == 1
         if is_quick and pid is not None and type(request) is not WaitCall:
             data = self._spin.until(connection.receive)
+            if data and (reply := decode_reply(data)).number == numbered.number:
+                self._last_wait_s = 0.0
+                return reply
         else:
             first_check_s = max(MIN_LIVENESS_CHECK_S * len(_waiting_clients), 2 * self._expected_wait_s)
-            data = connection.receive(max(0.0, min(first_check_s, MAX_FIRST_CHECK_S, give_up_at - monotonic())))
+            data = connection.receive(max(0.0, min(first_check_s, MAX_FIRST_CHECK_S, give_up_at - started_at)))
             if data is None and self._is_replaced(pid, connection):
                 return None
         while True:
@@ -286,10 +284,16 @@ class LogClient:
                     return None
             if data:
                 if (reply := decode_reply(data)).number == numbered.number:
+                    self._record_wait(request, monotonic() - started_at)
                     return reply
                 data = None  # a late reply to an earlier request; ignore it
             elif data is not None:
                 return None
+
+    def _record_wait(self, request: Request, seconds: float) -> None:
+        if type(request) is not WaitCall:  # a long poll says nothing about the leader's speed
+            self._expected_wait_s = min(self._last_wait_s, seconds)
+            self._last_wait_s = seconds
 
     def _is_replaced(self, pid: int | None, connection: Connection) -> bool:
         """Return whether the replica has died, or this process has learned of another leader."""
