@@ -69,6 +69,8 @@ from rayrdma.replication.consensus.succession import wait_for_other_snapshot
 
 AUDIT_INTERVAL_MS = 100.0
 """How often an active leader checks whether a state needs a digest, or a result has waited too long for a follower."""
+SLOTS_PER_PAUSE = 4
+"""A check after each slot would itself slow a follower down."""
 MAX_ENTRIES_PER_READ = 32
 """How many slots a follower reads in one operation. Each may hold ``entry_bytes``, so this also bounds the response."""
 
@@ -98,7 +100,7 @@ class Replica:
     must_wait: Callable[[Submission], bool] | None = None
     """Returns whether the storage is not ready for a request, which must then be sent again."""
     between_slots: Callable[[], None] | None = None
-    """Called while a follower catches up, whenever it has applied a slot and another one follows."""
+    """Called while a follower catches up, after every `SLOTS_PER_PAUSE` slots."""
 
     def __init__(
         self,
@@ -326,7 +328,7 @@ class Replica:
                     break
                 if slot == self.state.applied + 1:  # otherwise another memory's task has already applied it
                     self.apply(slot, batch)
-                    if slot < commit and self.between_slots is not None:
+                    if slot % SLOTS_PER_PAUSE == 0 and slot < commit and self.between_slots is not None:
                         self.between_slots()
                 slot += 1
 

@@ -134,7 +134,8 @@ class Follower(Sessions, ABC):
         call = self.describe(method, arguments)
         self._execution.clock_ns = 0
         if stored is not None:
-            self._adopt(stored)
+            if stored.clock_ns or stored.findings or stored.new_state:
+                self._adopt(stored)
             if self.may_verify and call is not None and self.must_verify(call[1] + stored.actors):
                 self._awaited_slot = self._slot
             if stored.lost_results is not None:

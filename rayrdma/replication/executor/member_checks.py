@@ -241,12 +241,15 @@ class MemberChecks:
 
 def _decide(info: MethodInfo, member: Member, command: Call) -> check_policy.Decision:
     record = member.record
-    size = record.size + member.unsaved_bytes
-    cost = member.cost + len(record.mail) + member.unsaved_bytes
+    other_bytes = len(record.mail) + member.unsaved_bytes
     # The estimate of a method's growth may come from other members, so leave a wide margin. The check that measures a
     # member also corrects that estimate.
-    limit = min(record.state_bytes // 2, size_to_measure_at(record))
-    return check_policy.decide(info, command, size, cost, limit, MAX_MEMBER_BYTES)
+    limit = size_to_measure_at(record)
+    if record.state_bytes < 2 * limit:
+        limit = record.state_bytes // 2
+    return check_policy.decide(
+        info, command, len(record.state) + other_bytes, member.cost + other_bytes, limit, MAX_MEMBER_BYTES
+    )
 
 
 def _must_move(size: int, limit: int) -> bool:

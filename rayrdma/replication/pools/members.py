@@ -51,6 +51,8 @@ If its second argument is True, the modules of other classes are hidden, as an u
 
 def has_pooled_handle(pickled: bytes) -> bool:
     """Return whether a pickle may contain the handle of a pooled actor."""
+    if len(pickled) <= _MIN_HANDLE_BYTES:
+        return False
     pickled = without_buffers(pickled)  # the handles of a message or a transaction are inside a byte string
     return pickled.find(b"rayrdma.actors.") >= 0 and any(module in pickled for module in _POOLED_REF_MODULES)
 
