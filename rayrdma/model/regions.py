@@ -210,7 +210,7 @@ def _last_field(kind: Any) -> str:
 def large_tail(record: Any) -> Any:
     """Return the `Pieces` or the large byte string with which a record, or the last record in it, ends; else None."""
     value = None
-    while name := _last_field(type(record)):
+    while name := _last_field(type(record)):  # type: ignore[arg-type]
         record = value = getattr(record, name)
     return value if (isinstance(value, bytes) and len(value) >= MIN_TAIL_BYTES) or type(value) is Pieces else None
 

@@ -8,6 +8,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import count
 from types import SimpleNamespace
 from typing import Any
@@ -21,6 +22,7 @@ from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
 from rayrdma.replication.consensus.waits import WaitCall, digest_of
 from rayrdma.replication.serde.calls import pack, unpack
+from rayrdma.replication.serde.references import noting_pending
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 
 
@@ -41,7 +43,15 @@ class Nearby:
         self._sessions, self._answers = count(1), dict[int, bytes]()
         self.ask = self._execute_once
         birth = uuid.uuid4().hex
-        spec = SimpleNamespace(reads=reads, ttl=0, birth=birth, origin=birth, storage=None, pack=pack_checked_arguments)
+        spec = SimpleNamespace(
+            reads=reads,
+            ttl=0,
+            birth=birth,
+            origin=birth,
+            storage=None,
+            pack=pack_checked_arguments,
+            pack_call=partial(noting_pending, pack_checked_arguments),
+        )
         callers = SimpleNamespace(
             borrow=lambda: contextlib.nullcontext(self), take=lambda: self, release=lambda _: None
         )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -13,6 +14,7 @@ from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import pack_exception
+from rayrdma.replication.serde.references import noting_pending
 
 
 class Unloadable(PooledRef):
@@ -24,7 +26,12 @@ class Unloadable(PooledRef):
         reads = {"count": True}
         self.name, self.method_suffix, self.waits = "tally", "@0", 0
         self.spec = SimpleNamespace(
-            reads=reads, is_read_only=reads.get, skips_log=reads.get, pack=pack_checked_arguments, origin="0"
+            reads=reads,
+            is_read_only=reads.get,
+            skips_log=reads.get,
+            pack=pack_checked_arguments,
+            pack_call=partial(noting_pending, pack_checked_arguments),
+            origin="0",
         )
         self.spec.is_property = lambda name: False
         self.callers = SimpleNamespace(call=self.call, new_blob=None)

@@ -9,6 +9,7 @@ import threading
 import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -22,6 +23,7 @@ from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.client.session import AbandonedCommands
 from rayrdma.replication.consensus.waits import WaitCall
+from rayrdma.replication.serde.references import noting_pending
 from tests.actors.leftovers import PATIENCE, wait_for
 from tests.actors.log_double import LogDouble, log  # noqa: F401
 
@@ -32,7 +34,12 @@ EVENT = WaitCall("get", b"", b"")
 def handle_of(double: LogDouble, birth: str) -> Any:
     """Return a handle with connections of its own, as one on another node has."""
     spec = SimpleNamespace(
-        reads=READS, is_read_only=READS.get, skips_log=READS.get, pack=pack_checked_arguments, storage=None
+        reads=READS,
+        is_read_only=READS.get,
+        skips_log=READS.get,
+        pack=pack_checked_arguments,
+        pack_call=partial(noting_pending, pack_checked_arguments),
+        storage=None,
     )
     spec.origin, spec.returns, spec.is_property = birth, (), lambda name: False
     callers = SessionPool("journal", double, instance_id=birth)
