@@ -56,11 +56,12 @@ _callbacks = per_process(CallbackThread, reset_on_fork=True)
 class DirectObjectRef(ray.ObjectRef):  # type: ignore[misc]
     """A reference to item ``index`` of the ``count`` results of a call."""
 
-    __slots__ = "__weakref__", "_real", "call", "count", "index"
+    __slots__ = "__weakref__", "_real", "call", "count", "index", "was_inlined"
 
     def __init__(self, call: DirectCall, index: int = 0, count: int = 1) -> None:
         # The base class's constructor would register an id with Ray.
         self.call, self.index, self.count = call, index, count
+        self.was_inlined = False
         self._real: list[ray.ObjectRef] = []  # if threads forward the reference at once, the first one counts
 
     def value(self) -> Any:
@@ -181,7 +182,9 @@ def task_argument(value: Any) -> Any:
         return value
     call = value.call
     forwarder.wait_briefly(call)
-    if type(call.outcome) is bytes and len(call.outcome) <= MAX_INLINE_BYTES:
+    # Further tasks share one stored copy, because each would otherwise cost loading and pickling the result again.
+    if type(call.outcome) is bytes and len(call.outcome) <= MAX_INLINE_BYTES and not value.was_inlined:
+        value.was_inlined = True
         with suppress(RayError):  # the task has to fail with this error, and not its submission
             result = value.value()
             if not isinstance(result, ray.ObjectRef):  # Ray would resolve that one too

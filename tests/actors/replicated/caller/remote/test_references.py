@@ -121,11 +121,13 @@ def test_a_reference_reaches_a_task(store, run, is_finished):
 
 
 @pytest.mark.parametrize(("size", "is_stored"), [(1000, False), (200_000, True), (2_000_000, True)])
-def test_only_a_large_result_reaches_a_task_through_the_object_store(store, run, size, is_stored):
+def test_only_a_large_or_reused_result_reaches_a_task_through_the_object_store(store, run, size, is_stored):
     ref = store.echo.remote([bytes(size)])
     get(ref).clear()  # the task gets the result, and not this copy of it
     assert get(run(lambda value: len(value[0]), ref)) == size
     assert bool(ref._real) == is_stored
+    assert get(run(lambda value: len(value[0]), ref)) == size
+    assert ref._real
 
 
 def test_an_exception_reaches_a_task(store, run):
