@@ -18,8 +18,9 @@ from ray.exceptions import GetTimeoutError
 
 import rayrdma
 from rayrdma.mutants.diff import read_patches
+from rayrdma.replication.consensus import leader as consensus_leader
 from rayrdma.replication.consensus.entries import Command, Open
-from rayrdma.replication.consensus.serving import ClientRequest
+from rayrdma.replication.consensus.serving import ClientRequest, ReadCall
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.executor.follower import LOST_RESULT
 from rayrdma.replication.serde.calls import NO_ARGUMENTS
@@ -142,6 +143,27 @@ def deposed_leader(_):
             seen += [[*each.machine.value.items] for each in running if each.replica.state.is_readable]
         assert not any("uncommitted" in str(each) for each in seen)
         assert notes.get() == ["first", "second", "third"]
+
+
+def deposed_reader(_):
+    """A read waits in the socket of a paused leader, while its successor acknowledges a write."""
+    with SimulatedCluster() as cluster:
+        # Otherwise the leader's routine check would find its successor before the read does.
+        cluster._world.linker.patch(consensus_leader, "TERM_POLL_DELAY_MS", 60_000.0)
+        notes = create()
+        cluster.advance(1)
+        notes.add("first")
+        process, leader = leader_of(cluster)
+        client = LocalSocketClient(leader.log_dir.membership.socket_path(leader.incarnation.process.id))
+        cluster.advance(2)
+        cluster._world.kernel.pause(process)
+        notes._info.callers.close()  # or the write would wait in that socket too, and its rejection would come first
+        notes.add("second")
+        client.send(ClientRequest(1, ReadCall("get", NO_ARGUMENTS)))
+        cluster._world.kernel.resume(process)
+        reply = client.receive(5)
+        client.close()
+        assert b"second" in reply or b"first" not in reply
 
 
 def values_from_the_log(_):
@@ -289,6 +311,7 @@ SCENARIOS = {
     for each in (
         fatal_call,
         deposed_leader,
+        deposed_reader,
         values_from_the_log,
         retry_of_an_unverified_call,
         cached_result,
@@ -352,7 +375,7 @@ def test_a_mutant_is_caught(patch, tmp_path, monkeypatch):
 
 
 def test_every_rule_and_scenario_has_a_mutant():
-    assert {patch.name[:2] for patch in PATCHES} == {f"E{number}" for number in range(1, 7)}
+    assert {patch.name.partition(":")[0] for patch in PATCHES} == {"L11", *(f"E{number}" for number in range(1, 7))}
     assert {patch.told_by for patch in PATCHES} == {*SCENARIOS}
 
 
