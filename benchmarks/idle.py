@@ -17,7 +17,7 @@ from tests.actors.leftovers import wait_for
 from tests.machines.callers import Texts, on
 from tests.machines.hosts import machines, run, tell
 
-SETTLES, SECONDS = 13, 8
+SETTLES, SECONDS = 20, 8
 PLAIN = b"ray::Texts"
 OURS = b"ray::ActorManager", b"ray::LogMemoryHost", b"ray::ReplicaHost"
 KINDS = {

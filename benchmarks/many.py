@@ -138,7 +138,7 @@ def neighbours(accounts, folder):
         pids(accounts[0])
 
         def misbehave(method=getattr(bad, method), argument=argument):  # noqa: B008
-            with contextlib.suppress(GetTimeoutError):
+            with contextlib.suppress(GetTimeoutError, rayrdma.UsageError):  # the pool aborts the call
                 method.options(timeout=5)(argument)
 
         (thread := threading.Thread(target=misbehave)).start()
