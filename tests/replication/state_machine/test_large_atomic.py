@@ -78,7 +78,7 @@ def test_rollbacks_are_exact_before_during_and_after_a_checkpoint(failure, calls
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("call_ns", "checkpoints"), [(0, 0), (350_000, 3)])
+@pytest.mark.parametrize(("call_ns", "checkpoints"), [(0, 0), (400_000, 3)])
 def test_only_slow_calls_get_frequent_checkpoints(call_ns, checkpoints):
     Replica(forks := Forks(), count(0, call_ns).__next__).call("add", times=200)
     assert forks.count == checkpoints
