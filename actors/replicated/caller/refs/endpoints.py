@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from rayrdma.actors.replicated.caller.sessions.placement_dialers import RelocatingDialer
 from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
+from rayrdma.actors.replicated.common.fork_hooks import forks
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.process_state import per_process
 
@@ -42,6 +43,8 @@ def local_session_pool(name: str, instance_id: str, directory_name: str) -> Sess
 
 def close_sessions_of_stopped_actors() -> None:
     """Close this process's connections to the actors that are known to be stopped or lost."""
+    if forks.parent_had_ray:  # checking an actor on another node needs Ray, which would hang in this process
+        return
     for instance_id, callers in _session_pools.copy().items():
         if callers.close_if_gone():
             _session_pools.pop(instance_id, None)

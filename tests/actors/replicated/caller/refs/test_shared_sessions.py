@@ -1,12 +1,15 @@
 """A copy of a handle, as a task gets one, calls through the sessions that its process already has."""
 
 import pickle
+from types import SimpleNamespace
 
 import pytest
 import ray
 
 import rayrdma
+from rayrdma.actors.replicated.caller.refs import endpoints
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
+from rayrdma.actors.replicated.caller.sessions.placement_dialers import RemoteDialer
 from rayrdma.model.errors import EnvironmentProblem
 from tests.simulation.actors import ledger_class
 
@@ -41,3 +44,11 @@ def test_a_copy_never_reaches_a_later_actor_of_the_same_name(create):
     assert create().append(2)[0] == 1
     with pytest.raises(ray.exceptions.ActorDiedError, match="stopped"):
         pickle.loads(pickled).append.options(timeout=10)(3)
+
+
+def test_a_forked_child_does_not_ask_ray_about_other_actors(world, create):
+    create().append(1)
+    with pytest.MonkeyPatch.context() as child:
+        child.setattr(endpoints, "forks", SimpleNamespace(parent_had_ray=True))
+        child.setattr(RemoteDialer, "check_available", lambda _: pytest.fail("Ray would hang in a forked child"))
+        endpoints.close_sessions_of_stopped_actors()
