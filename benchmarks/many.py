@@ -167,7 +167,7 @@ def stored(count, folder):
 
 def main():
     parser = argparse.ArgumentParser(description="Measure many objects in a pool.")
-    parser.add_argument("--objects", type=int, default=5_000)
+    parser.add_argument("--objects", type=int, default=10_000)
     count = parser.parse_args().objects
     with ray_session(), tempfile.TemporaryDirectory() as folder:
         rows = [*primitives(count)]

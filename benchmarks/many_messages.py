@@ -68,7 +68,7 @@ def measure(count: int, pools: tuple[str, str], storage: Path | str) -> list[flo
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="Measure messages between many pooled actors.")
-    parser.add_argument("--senders", type=int, default=500)
+    parser.add_argument("--senders", type=int, default=2_000)
     parser.add_argument("--cases", nargs="+", choices=("same", "other", "stored"), default=("same", "other", "stored"))
     options = parser.parse_args()
     with ray_session(), tempfile.TemporaryDirectory() as folder:

@@ -26,6 +26,7 @@ SCRIPTS = (
     *("many", "many_messages", "moves", "pauses", "sizes", "keys"),
 )
 """The modules of this package whose tables fill the page's sections of the same names."""
+ARGUMENTS = {"many": ("--objects", "5000"), "many_messages": ("--senders", "500")}
 MEASURED_CODE = "actors", "rayrdma"
 SECTION = re.compile(r"(<!-- generated: (\w+) -->).*?\1", re.DOTALL)
 
@@ -48,7 +49,8 @@ def run_comparison() -> str:
 
 def run_script(name: str) -> str:
     """Return the tables that a script prints, without the lines that Ray adds."""
-    done = subprocess.run([sys.executable, "-m", f"benchmarks.{name}"], cwd=ROOT, stdout=subprocess.PIPE, text=True)
+    command = [sys.executable, "-m", f"benchmarks.{name}", *ARGUMENTS.get(name, ())]
+    done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True)
     tables = re.findall(r"(?:^\|.*\n)+", done.stdout, re.MULTILINE)
     if done.returncode or not tables:
         sys.exit(f"python -m benchmarks.{name} has failed; fix that, and run this command again to continue")
