@@ -1,7 +1,7 @@
 """Messages of any length on a Unix socket that preserves the boundaries of packets.
 
-A record that ends with a large byte string, such as a call's arguments, travels as a `SplitMessage`. Neither end then
-copies that string to encode or decode the record.
+A record that ends with a large byte string, such as a call's arguments, travels as a `SplitMessage`. The receiver
+then need not copy that string to decode the record, and a bundle can name its blobs instead of containing them.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from rayrdma.model.regions import ENCODE, Pieces, Record, large_tail, with_tail
+from rayrdma.model.regions import ENCODE, MIN_TAIL_BYTES, Pieces, Record, large_tail, with_tail
 
 from .packets import receive_packet, send_packet
 
@@ -42,10 +42,17 @@ class SplitMessage(NamedTuple):
 
 
 Message = bytes | SplitMessage
+_encode_plain = msgspec.msgpack.Encoder().encode
 
 
 def encode_message(record: Record | msgspec.Raw, encode_tail: Callable[[bytes], bytes] = bytes) -> Message:
     """Encode a record for `MessageStream.send`. By default, a tail that is a bundle includes its blobs."""
+    try:
+        data = _encode_plain(record)  # for most records, this costs less than the search for a tail
+        if len(data) < MIN_TAIL_BYTES:
+            return data
+    except TypeError:  # msgspec rejects a bundle before it copies it
+        pass
     tail = large_tail(record)
     return ENCODE(record) if tail is None else SplitMessage(ENCODE(with_tail(record, b"")), encode_tail(tail))
 
