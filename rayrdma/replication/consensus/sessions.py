@@ -13,7 +13,7 @@ import math
 import zlib
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from hashlib import blake2b
+from hashlib import blake2s
 from typing import Any
 
 import msgspec
@@ -191,7 +191,8 @@ class Sessions:
 
     def batch_key(self, slot: int) -> bytes:
         """Return the `Batch.key` of this replica's batch in a slot. It reveals nothing about that of another slot."""
-        return self.key and blake2b(b"%d" % slot, digest_size=32, key=self.key, person=b"batches").digest()
+        # BLAKE2 allows no length extension, so a secret prefix is as safe as its keyed mode, which hashes twice.
+        return self.key and blake2s(b"%b batch %d" % (self.key, slot)).digest()
 
     def apply(self, slot: int, batch: Batch) -> list[Any]:
         """Apply the batch of a decided slot, and return the results of its requests in order."""
