@@ -31,6 +31,8 @@ MAX_METHOD_BYTES = 100
 OUTER_CALL_LAYOUT = struct.Struct(f"=??QdI16s{MAX_METHOD_BYTES}s")
 NESTED_CALL_LAYOUT = struct.Struct(f"=Q16s{MAX_METHOD_BYTES}s")
 MARKER_LAYOUT = struct.Struct(f"{OUTER_CALL_LAYOUT.format}{NESTED_CALL_LAYOUT.format[1:]}??")
+STARTED_CALL_LAYOUT = struct.Struct(f"=2xQdI16s{MAX_METHOD_BYTES}s{NESTED_CALL_LAYOUT.size}x??")
+"""`MARKER_LAYOUT` without the fields that are zero when a call starts."""
 
 
 class CallMarker(NamedTuple):

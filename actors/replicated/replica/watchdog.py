@@ -32,6 +32,7 @@ from rayrdma.actors.replicated.replica.markers import (
     MARKER_LAYOUT,
     NESTED_CALL_LAYOUT,
     OUTER_CALL_LAYOUT,
+    STARTED_CALL_LAYOUT,
     CallKey,
     CallMarker,
     Strike,
@@ -66,7 +67,7 @@ COMMITTED_CALL_WEIGHT = 0.3
 
 Three replicas can be killed twice before the member is blamed, and the call's result is lost.
 """
-_pack_marker = MARKER_LAYOUT.pack_into
+_pack_marker = STARTED_CALL_LAYOUT.pack_into
 
 
 class SharedMarkers(ExecutionMarkers):
@@ -113,10 +114,7 @@ class SharedMarkers(ExecutionMarkers):
             call = (actor_id, marker_text(name), seconds, checksum), is_committed
             self._running_call = call if call in self._calls_with_one_strike else None
             is_retry = self._running_call is not None and not is_committed
-        _pack_marker(
-            self._marker, 0, False, False, number, seconds, checksum, actor_id.encode(), name, 0, b"", b"",
-            is_committed, is_retry,
-        )  # fmt: skip
+        _pack_marker(self._marker, 0, number, seconds, checksum, actor_id.encode(), name, is_committed, is_retry)
         self._marker[0] = True  # set the flag last, so that no other process trusts a half-written marker
 
     def set_nested_call(self, actor_id: str = "", method: str = "") -> None:
