@@ -135,8 +135,3 @@ def watch_for_trial(cls: type, info: MethodInfo) -> Callable[[bytes], None]:
             warn_safely(str(error))
 
     return check
-
-
-def is_power_of_two(count: int) -> bool:
-    """Return whether a count is 1, 2, 4, 8 and so on. Costly checks are made only on such calls of a method."""
-    return count & (count - 1) == 0

@@ -50,7 +50,6 @@ from rayrdma.replication.executor.commands import (
     MethodInfo,
     Replaced,
     describe_copying,
-    is_power_of_two,
     refusal,
 )
 from rayrdma.replication.executor.trial import TRIAL_DIFFERS, sets_in
@@ -265,7 +264,7 @@ class Executor(Auditor):
             if needs_trial and not (effect or info.changes_globals):
                 with suppress(Exception):  # a huge state may not load, which its next stored snapshot reports
                     is_sampled, digest, effect = self._try(addressed, savepoint)
-            elif info.is_user_code and not effect and is_power_of_two(info.checks):
+            elif info.is_user_code and not effect and info.checks.bit_count() == 1:  # check 1, 2, 4 and so on
                 is_sampled, digest, effect = self._sample(info, addressed, savepoint)
         participants = self.take_participants()
         actors = participants or addressed

@@ -372,11 +372,12 @@ class PoolExecutor(Executor):
         return self._checks.savepoint(info, actors[0], command, by_state, needs_trial, full, self._limit)
 
     def run(self, command: Call) -> bytes:
-        result = self._pool.call(*command)
-        if command[0].startswith(UPGRADE):
+        method, arguments, moment = command
+        result = self._pool.call(method, arguments, moment)
+        if method.startswith(UPGRADE):
             if error_in(result):  # nothing has changed, and the same upgrade might succeed on another replica
                 raise Replaced(REFUSE, pack((result,)))
-            self._on_upgraded(actor_id := command[0].rpartition("@")[2])
+            self._on_upgraded(actor_id := method.rpartition("@")[2])
             self._unaudited[actor_id] = 1
         return result
 

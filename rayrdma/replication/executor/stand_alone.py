@@ -305,7 +305,8 @@ class StandAloneExecutor(Executor):
 
     def run(self, command: Call) -> bytes:
         self._saved = None
-        return self.machine.call(*command)
+        method, arguments, moment = command
+        return self.machine.call(method, arguments, moment)
 
     def savepoint(
         self, info: MethodInfo, actors: Actors, command: Call, by_state: bool, needs_trial: bool
