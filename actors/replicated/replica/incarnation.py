@@ -13,7 +13,7 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, cast
 
 from rayrdma.actors.process.live_process import MAX_MESSAGES_PER_STEP, CrashCountdown, kill_this_process
@@ -245,7 +245,7 @@ class Incarnation:
         self.socket.ring()
         self._on_leader_change(self.omega.leader, had_leader)
 
-    @property
+    @cached_property
     def replica(self) -> Replica:
         """The consensus replica, which holds the applied state and the table of client sessions."""
         return self._protocol.replica
@@ -255,7 +255,7 @@ class Incarnation:
         """The state machine: the actor itself, or the pool with its members."""
         return self._protocol.machine
 
-    @property
+    @cached_property
     def executor(self) -> Executor:
         """The client sessions, which execute and verify the commands."""
         return cast(Executor, self._protocol.replica.state.sessions)
@@ -330,7 +330,7 @@ class Incarnation:
 
     def execute_read(self, read: ReadCall) -> bytes:
         """Execute a read on this replica's current state, and return the serialized result."""
-        return self.replica.state.sessions.read(read.method, read.arguments)
+        return self.executor.read(read.method, read.arguments)
 
     def forked(self) -> None:
         """Close the socket and the process-id lock in a forked child.

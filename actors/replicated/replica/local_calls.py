@@ -80,11 +80,12 @@ class LocalCalls:
                 raise
         if incarnation.process.ready:  # run the tasks that this request has woken, such as another caller's wait
             supervisor.step()
-        if incarnation.executor.planner is not None:  # the supervisor's thread may be sleeping past a new timer
+        executor = incarnation.executor
+        if executor.planner is not None:  # the supervisor's thread may be sleeping past a new timer
             incarnation.socket.ring()
-        is_inline = supervisor.log_dir.segments.single_node and not incarnation.executor.unverified
+        must_wait = responses.empty() and (bool(executor.unverified) or not supervisor.log_dir.segments.single_node)
         try:  # local memories respond at once; responses of remote ones arrive on the supervisor's thread
-            response = responses.get(timeout=0 if is_inline else REMOTE_COMMIT_TIMEOUT_S)
+            response = responses.get(must_wait, REMOTE_COMMIT_TIMEOUT_S)
         except Empty:
             return AskAgain()
         if incarnation.wal_writer is None:
@@ -106,8 +107,8 @@ class LocalCalls:
             if (incarnation := supervisor.running_incarnation()) is None or not incarnation.replica.state.is_readable:
                 return None
             try:
-                if incarnation.is_caught_up or incarnation.replica.read_now():
-                    return incarnation.current_response(request)
+                if incarnation.is_caught_up or incarnation.replica.read_now():  # neither applies a slot
+                    return incarnation.execute_read(request)
                 task = Task(incarnation.process, incarnation.catch_up_and_respond(request), 0)
                 if not supervisor.log_dir.segments.single_node:
                     task.waiter = completed = CompletionEvent()

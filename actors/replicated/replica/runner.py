@@ -121,15 +121,12 @@ class LocalReplica:
 
     def _wake_dispatcher(self, incarnation: Incarnation) -> None:
         """Start or wake the dispatcher if this replica leads and an outbox has changed. The caller holds the lock."""
-        machine, term = incarnation.machine, incarnation.replica.leader
-        if machine.outbox_changes:
-            self._launcher.on_progress()
-        if (
-            machine.outbox_changes
-            and term is not None
-            and self._woken_for != (term, machine.outbox_changes)
-            and self._directory
-        ):
+        machine = incarnation.machine
+        if not machine.outbox_changes:
+            return
+        term = incarnation.replica.leader
+        self._launcher.on_progress()
+        if term is not None and self._woken_for != (term, machine.outbox_changes) and self._directory:
             self._woken_for = term, machine.outbox_changes
             if machine.outboxes:
                 supervisor = self._supervisor

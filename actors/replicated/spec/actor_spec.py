@@ -220,7 +220,7 @@ class ActorSpec:
             UsageError: the arguments cannot be serialized, or exceed the actor's size limit.
         """
         arguments = pack_checked_arguments(args, kwargs, new_blob)
-        if len(arguments) > self.shape.limit:
+        if arguments is not NO_ARGUMENTS and len(arguments) > self.shape.limit:
             raise self._too_large(arguments)
         return arguments
 
@@ -232,7 +232,7 @@ class ActorSpec:
             return noting_pending(self.pack, args, kwargs, new_blob)
         forbid_call_in_method()
         arguments = dump((tuple(args), {}), "the arguments", True, None, new_blob) if args else NO_ARGUMENTS
-        if len(arguments) > self.shape.limit:
+        if arguments is not NO_ARGUMENTS and len(arguments) > self.shape.limit:
             raise self._too_large(arguments)
         return arguments, {}
 
