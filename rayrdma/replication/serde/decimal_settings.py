@@ -6,6 +6,7 @@ import decimal
 from contextlib import suppress
 from copy import copy
 from decimal import Context, getcontext, setcontext
+from functools import lru_cache
 from operator import attrgetter
 from typing import Any, TypeAlias
 
@@ -42,6 +43,13 @@ def _apply(settings: Settings, context: Context) -> Context:
     for name in settings[len(_FIELDS) :]:
         context.traps[getattr(decimal, name)] = True
     return context
+
+
+@lru_cache(maxsize=64)
+def _baseline(settings: Settings) -> tuple[Settings, Context]:
+    """Return the fields and a context with which to detect a change of these settings. Actors share both."""
+    context = _apply(settings, Context())
+    return _fields_of(context), context
 
 
 def kept_settings(value: Any) -> Settings | None:
@@ -88,8 +96,9 @@ class ActorDecimals:
         settings = kept_settings(value)
         self.is_default = settings is None
         # The class's module may have changed decimal.DefaultContext, from which a new context takes its settings.
-        self._fields = _fields_of(_apply(settings or settings_of(Context()), self.context))
-        self._unchanged = self.context.copy()
+        settings = settings or settings_of(Context())
+        _apply(settings, self.context)
+        self._fields, self._unchanged = _baseline(settings)
 
     def enter(self) -> Context:
         """Make `context` this thread's, and return the one that it replaces."""

@@ -120,6 +120,12 @@ class ActorMachine:
         UsageError: part of ``value`` cannot be copied to other replicas. The message names the attribute.
     """
 
+    # From 30 attributes on, CPython gives each instance a dictionary of 1.5 KB, and a pool has thousands of instances.
+    __slots__ = (
+        "__dict__", "__weakref__", "_methods", "decimals", "execution", "generator", "moment", "outbox", "outgoing",
+        "pending_at_start", "references", "seeded_at", "value", "version",
+    )  # fmt: skip
+
     actor_id = ""
     can_roll_back = False
     waits: Any = None
