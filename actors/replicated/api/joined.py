@@ -66,12 +66,10 @@ class Joined:
 
     def __getattr__(self, method: str) -> Any:
         reads, repeatable = self._spec.skips_log(method), self._spec.is_read_only(method)
-        # Only a stored actor can be rejoined, which replaces these two.
-        callers = self._callers
-        pack = self._spec.pack
 
         def call(*args: Any, **kwargs: Any) -> Any:
-            return _final_result(callers, callers.call(method, pack(args, kwargs, callers.new_blob), reads))
+            callers = self._callers
+            return _final_result(callers, callers.call(method, self._spec.pack(args, kwargs, callers.new_blob), reads))
 
         def call_stored(*args: Any, **kwargs: Any) -> Any:
             if monotonic() > self._checked_at + AVAILABILITY_CHECK_INTERVAL_S:
