@@ -22,6 +22,10 @@ class Tally:
         self.total += amount
         return self.total
 
+    @rayrdma.read
+    def megabyte(self) -> bytes:
+        return bytes(1_000_000)
+
     @rayrdma.by_state
     def add_by_state(self, amount: int) -> int:
         return self.add(amount)
@@ -47,6 +51,15 @@ def passed_on(actor: Any) -> Timed:
 
 
 @ray.remote
+def length(value: bytes) -> int:
+    return len(value)
+
+
+def large_passed_on(actor: Any) -> Timed:
+    return timed(lambda: ray.get(length.remote(actor.megabyte.remote())))
+
+
+@ray.remote
 def time_first_call(actor: Any) -> float:
     return remote_call(actor)()
 
@@ -65,7 +78,8 @@ def main() -> None:
         "An ordinary method": (remote_call(ours), remote_call(plain)),
         "An `async` method that does not wait": (remote_call(our_async), remote_call(plain_async)),
         "A small `ObjectRef` as the argument": (remote_call(ours, one), remote_call(plain, one)),
-        "The result is passed on to a task": (passed_on(ours), passed_on(plain)),
+        "A small result is passed on to a task": (passed_on(ours), passed_on(plain)),
+        "A result of 1 MB is passed on to a task": (large_passed_on(ours), large_passed_on(plain)),
         "A task's first call through a given handle": (first_call_of_a_task(ours), first_call_of_a_task(plain)),
     }
     print(pairs_table("Plain actor", by_remote), end="\n\n")
