@@ -152,6 +152,12 @@ def test_a_method_that_is_alone_keeps_what_it_did_before_it_raised_unless_it_is_
     assert [*led.pool.outboxes] == [plain]
 
 
+def test_a_member_needs_no_full_dictionary_of_attributes(led):
+    account = led.make(Account())
+    led.call(account, "put", 1)
+    assert len(vars(led.pool.loaded[account])) < 30
+
+
 def test_what_a_step_can_not_do_is_refused(led):
     a, b = led.make(Account(1)), led.make(Account(2))
     with pytest.raises(UsageError, match=r"^'other' is not in the pool of this transaction: .*rayrdma\.send"):
