@@ -43,7 +43,7 @@ def local_session_pool(name: str, instance_id: str, directory_name: str) -> Sess
 
 def close_sessions_of_stopped_actors() -> None:
     """Close this process's connections to the actors that are known to be stopped or lost."""
-    if forks.parent_had_ray:  # checking an actor on another node needs Ray, which would hang in this process
+    if forks.parent_had_ray:  # only Ray knows for certain whether an actor on another node is gone
         return
     for instance_id, callers in _session_pools.copy().items():
         if callers.close_if_gone():

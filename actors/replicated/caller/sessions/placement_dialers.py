@@ -31,6 +31,8 @@ GATEWAY_SUFFIX = r"(/replica-\d+)?"
 """The pattern of what follows an actor's name in the Ray actor names of its gateways."""
 PLACEMENT_TIMEOUT_S = 1.0
 """How long a gateway has to report the placement before the next one is asked."""
+REFUSAL_TIMEOUT_S = 0.05
+"""How long a forked process waits for a node to refuse a connection."""
 
 
 class RemoteDialer:
@@ -87,6 +89,9 @@ class RemoteDialer:
         """
         if not ray.is_initialized():  # a lookup would start a new Ray, which must not happen here
             raise ActorStopped("the actor is on another node, and this process has disconnected from Ray")
+        if forks.parent_had_ray:  # a call to Ray would hang this process, and can hang its parent too
+            self._check_ports()
+            return
         if is_worker_exiting():  # it can call no gateway, so it keeps trying the nodes that it knows
             if not self._gateways or actor_entry(self._gateways[0]).get("State") == "DEAD":
                 raise ActorStopped
@@ -117,6 +122,14 @@ class RemoteDialer:
         elif monotonic() < deadline:
             return
         self._ask((position + 1) % len(self._gateways))
+
+    def _check_ports(self) -> None:
+        """Raise ActorStopped if every known node refuses connections. A node that is only silent may return."""
+        errors = (probe_address(share.address, REFUSAL_TIMEOUT_S) for share in self._shares)
+        if all(isinstance(error, ConnectionRefusedError) for error in errors):
+            raise ActorStopped(
+                "the actor was stopped, or has moved, which a forked process cannot follow (use 'spawn')"
+            )
 
     def _ask(self, position: int) -> tuple[ray.ObjectRef, int, float]:
         call = self._gateways[position].shares.remote(self._instance_id)
