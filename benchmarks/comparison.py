@@ -84,9 +84,9 @@ def headlines(figures: Figures) -> str:
         "A direct write that is synced to disk": writes["a replicated actor on disk, directly"],
         "A write by `.remote()`": writes["a replicated actor, by .remote()"],
         "A write of a 10 MB array": by_contender(figures, f"{ARRAYS}10 MB")["a write"],
-        "Awaiting a task, and syncing its result to disk, which a plain actor does not": by_contender(figures, "an awaited step")[
-            "a replicated actor on disk"
-        ],
+        "Awaiting a task, with its result synced to disk (a plain actor stores nothing)": by_contender(
+            figures, "an awaited step"
+        )["a replicated actor on disk"],
     }
     return table(("", "Median time ÷ a plain Ray actor's"), ((name, each.ratio) for name, each in ratios.items()))
 

@@ -128,7 +128,7 @@ class RemoteDialer:
         errors = (probe_address(share.address, REFUSAL_TIMEOUT_S) for share in self._shares)
         if all(isinstance(error, ConnectionRefusedError) for error in errors):
             raise ActorStopped(
-                "the actor was stopped, or has moved, which a forked process cannot follow (use 'spawn')"
+                "the actor was stopped, or has a new address, which a forked process cannot look up (use 'spawn')"
             )
 
     def _ask(self, position: int) -> tuple[ray.ObjectRef, int, float]:
