@@ -70,8 +70,13 @@ def replay(shape: LogShape, stored: StoredState, name: str, accept: bool = False
             raise SystemExit(f"{difference}; {replay_remedy(name)}")
         logger.warning("accepted for %r: %s", name, difference)
     warn_unverified(name, replayed)
+    new_base_reason = ""
+    if other_python:  # the base may hold code that was pickled by the other version
+        new_base_reason = "the actor was restored with another version of Python"
+    elif replayed.differences():  # the tail may hold the call that has differed, and the next restore would replay it
+        new_base_reason = "a replay of the actor that differed was accepted"
     try:
-        first = _first_snapshot(machine, name, replayed.time, other_python)
+        first = _first_snapshot(machine, name, replayed.time, new_base_reason)
     except UsageError as error:
         problem = found.cause if (found := find_copy_problem(machine.value)) else str(error)
         raise SystemExit(_explain_unpicklable_state(problem, modules, shape, stored, name)) from error
@@ -84,8 +89,12 @@ def replay(shape: LogShape, stored: StoredState, name: str, accept: bool = False
     )
 
 
-def _first_snapshot(machine: ActorMachine, name: str, time_ns: int, other_python: bool) -> bytes:
-    """Return the snapshot of a replayed actor, without its class version. Cancel the calls that were suspended."""
+def _first_snapshot(machine: ActorMachine, name: str, time_ns: int, new_base_reason: str) -> bytes:
+    """Return the snapshot of a replayed actor, without its class version. Cancel the calls that were suspended.
+
+    Args:
+        new_base_reason: why the snapshot must have no tail of commands to replay; empty if it may have one.
+    """
     if not isinstance(machine, CoroutineMachine) or (scheduler := machine.scheduler) is None:
         return join_snapshot(b"", _pickle_state(machine), machine.outbox.snapshot())
     begin_step("cancelling its suspended calls", STEP_TIMEOUT_S)
@@ -95,8 +104,8 @@ def _first_snapshot(machine: ActorMachine, name: str, time_ns: int, other_python
         logger.warning("restoring %r cancels the suspended calls of %s; call again if needed", name, ", ".join(methods))
     tick = Tick(cancel=tickets, forget=[*scheduler.table.results], reason="the actor was restored without its caller")
     machine.call(TICK, tick.arguments, moment)
-    if other_python:  # the base may hold code that was pickled by the other version
-        machine.force_base(moment, "the actor was restored with another version of Python")
+    if new_base_reason:
+        machine.force_base(moment, new_base_reason)
     return machine.snapshot_as(b"", partial(_pickle_state, machine))
 
 

@@ -1,0 +1,50 @@
+"""An accepted replay stays accepted, even if a snapshot would normally keep the differing call in its tail."""
+
+import asyncio
+import os
+
+import pytest
+
+import rayrdma
+from rayrdma.actors.replicated.persistence.backups import accept_replay
+from tests.actors.volatile import LIBRARY
+
+pytestmark = pytest.mark.world
+
+
+class Desk:
+    def __init__(self):
+        self.tickets = 0
+        self.notes = []
+        self.opened = asyncio.Event()
+
+    async def start(self):
+        self.task = asyncio.create_task(self._wait())
+
+    async def _wait(self):
+        self.tickets += 1
+        ticket = self.tickets  # the task cannot simply run again, so snapshots get a tail
+        await self.opened.wait()
+        self.notes.append(ticket)
+
+    def note(self):
+        self.notes.append(os.environ[LIBRARY])
+        return self.notes
+
+    async def open(self):
+        self.opened.set()
+        await self.task
+        return self.notes
+
+
+def test_the_next_restore_does_not_replay_the_accepted_call(world, monkeypatch):
+    monkeypatch.setenv(LIBRARY, "original")
+    desk = rayrdma.replicated(Desk).options(name="desk", storage_path=world.disk.path).remote()
+    desk.start()
+    desk.note()
+    world.lose_power()
+    monkeypatch.setenv(LIBRARY, "accepted")
+    accept_replay(world.disk.path, "desk")
+    monkeypatch.setenv(LIBRARY, "later")
+    world.start_cluster()
+    assert rayrdma.get_actor("desk", storage_path=world.disk.path).open() == ["accepted", 1]
