@@ -11,8 +11,8 @@ from contextlib import contextmanager
 
 from rayrdma.replication.serde.digest import WorkMeter
 
-OVERHEAD_NS = 150_000
-"""The assumed cost of deciding on a digest and logging it. That code runs rarely, and so with cold caches."""
+OVERHEAD_NS = 50_000
+"""The assumed cost of deciding on a digest and logging it."""
 
 
 class WorkBudget:
