@@ -85,7 +85,7 @@ class LocalCalls:
             incarnation.socket.ring()
         must_wait = responses.empty() and (bool(executor.unverified) or not supervisor.log_dir.segments.single_node)
         try:  # local memories respond at once; responses of remote ones arrive on the supervisor's thread
-            response = responses.get(must_wait, REMOTE_COMMIT_TIMEOUT_S)
+            response = responses.get(timeout=REMOTE_COMMIT_TIMEOUT_S if must_wait else 0)
         except Empty:
             return AskAgain()
         if incarnation.wal_writer is None:
