@@ -25,7 +25,7 @@ ROUNDS = 5
 ROUND_S = 0.8
 WARM_UP_S = 1.5
 """The time in which all callers get their instructions, and start to call."""
-IDLE_AFTER_S = 2 * ACTIVE_PERIOD_S
+IDLE_AFTER_S = ACTIVE_PERIOD_S + 3
 IDLE_S = 4.0
 HEADER = "Writes per second", "Replicas' CPU per write, µs", "Idle replicas, % of a core", "An idle caller, % of a core"
 
