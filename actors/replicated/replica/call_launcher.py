@@ -64,6 +64,7 @@ class CallLauncher:
         self._supervisor = supervisor
         self._holders = HolderWatch(supervisor, self.settler, directory)
         self._queue: deque[Due] = deque()
+        self._withheld: dict[Due, None] = {}  # the calls of actors that have diverged, in order and with slot 0
         self._term: object = None
         self._orphans: dict[CallKey, float] = {}  # when to give up each call that an earlier leader may have started
         self._sweep_at = 0.0
@@ -75,6 +76,8 @@ class CallLauncher:
         term = replica.leader
         if term is not None and term is not self._term and term.prepared.done and replica.state.applied >= term.tail:
             self._take_news(replica.state.applied + (replica.state.uncommitted is not None))
+        if self._withheld:
+            self._requeue_withheld(replica.state.applied + (replica.state.uncommitted is not None))
         if self._queue:
             self._start_due()
 
@@ -114,8 +117,10 @@ class CallLauncher:
             # Another replica may have led meanwhile, and have reported what is still queued as lost.
             self._term = incarnation.replica.leader
             self._queue.clear()
+            self._withheld.clear()
             self._orphans.clear()
             self._enqueue(slot, (key for key, _ in self.settler.pending_calls() if key not in released), released)
+        self._requeue_withheld(slot)
         self._enqueue(slot, ((sender, each.name) for sender, each in news), released)
         if self._queue:
             self._job.run_in(SWEEP_INTERVAL_S)
@@ -124,6 +129,16 @@ class CallLauncher:
         for key in keys:
             if (call := self.settler.find(key)) is not None:  # otherwise its command was rolled back
                 self._queue.append(Due(slot, *key, call.is_held, call.is_cancelled, key in released))
+
+    def _has_diverged(self, sender: str) -> bool:
+        return sender in self._supervisor.incarnation.executor.verifier.differences
+
+    def _requeue_withheld(self, slot: int) -> None:
+        """Put the calls of the actors whose state has been accepted by ``slot`` ahead of their later calls."""
+        for due in reversed([*self._withheld]):
+            if not self._has_diverged(due.sender):
+                del self._withheld[due]
+                self._queue.appendleft(due._replace(slot=slot))
 
     def _start_due(self) -> None:
         replica = self._supervisor.incarnation.replica
@@ -146,7 +161,9 @@ class CallLauncher:
         call = self.settler.find(key)
         if call is None:
             return
-        if key in self.settler.flights:
+        if self._has_diverged(due.sender):  # the call's arguments may come from a state that nobody will keep
+            self._withheld[due._replace(slot=0)] = None
+        elif key in self.settler.flights:
             if due.is_cancelled:
                 _cancel(self.settler.flights[key], call)
         elif call.answer:

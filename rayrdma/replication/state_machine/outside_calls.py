@@ -2,7 +2,7 @@
 
 Rules:
     O1  A call starts only when the command that *releases* it is committed and stored. A call to a replicated actor
-        travels as a message. One to Ray is started by the leader's *launcher*.
+        travels as a message. One to Ray is started by the leader's *launcher*, unless the actor has diverged.
     O2  A result reaches the references, and the coroutines that await them, through one `SETTLE` command. The first
         answer counts.
     O3  The calls to one actor are released in order. Only the replica that has first executed the releasing command
