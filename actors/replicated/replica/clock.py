@@ -39,12 +39,11 @@ def log_clock(directory: Path, actor_id: str) -> LogClock:
         actor_id: the id under which background failures are reported.
     """
     path = directory / f"clock-{_time_namespace()}"
-    try:
-        offset_ns = int(path.read_bytes())
-    except FileNotFoundError:
-        offset_ns = None
-    clock = LogClock(time.time_ns, elapsed_ns, offset_ns, _OffsetFile(path, actor_id).save)
-    if not (log_dir := LogDirectory(directory.name)).segments.single_node:
+    clock = LogClock(time.time_ns, elapsed_ns, _read_offset(path), _OffsetFile(path, actor_id).save)
+    log_dir = LogDirectory(directory.name)
+    if log_dir.segments.single_node:
+        clock.shared_offset = partial(_read_offset, path)
+    else:
         Job(actor_id, SYNC_JOB, partial(synchronize, weakref.ref(clock), log_dir), SYNC_RETRY_DELAY_S).run_in(0)
     return clock
 
@@ -84,6 +83,13 @@ class _OffsetFile:
             _write_offset(self._path, offset_ns)
             return
         self._retry.run_in(SYNC_RETRY_DELAY_S)
+
+
+def _read_offset(path: Path) -> int | None:
+    try:
+        return int(path.read_bytes())
+    except FileNotFoundError:
+        return None
 
 
 def _write_offset(path: Path, offset_ns: int) -> float:

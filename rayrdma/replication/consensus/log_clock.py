@@ -46,6 +46,7 @@ class LogClock:
         save_offset: is called with that offset at first, and whenever it has changed noticeably.
     Attributes:
         is_reachable: returns whether all callers can reach this replica. Other time counts as an outage.
+        shared_offset: returns the offset that any replica has saved last, if all of them share ``elapsed``.
     """
 
     def __init__(
@@ -60,6 +61,7 @@ class LogClock:
         self._offset = wall() - now if offset_ns is None else offset_ns
         self._saved_offset = offset_ns
         self.is_reachable: Callable[[], bool] = lambda: True
+        self.shared_offset: Callable[[], int | None] = lambda: None
         self._was_reachable = True  # at the last sample
         self._sampled_at = self._alive_at = self._next_sample = now
         self._is_leader = False  # this replica has been able to propose since the last batch of another leader
@@ -138,6 +140,10 @@ class LogClock:
         """Record that this replica is starting a takeover. The time until `end_wait` counts as an outage."""
         self._discount_recent_service(0)
         self._offset = max(self._offset, last_time - self._sampled_at)
+        # The previous leader may have gained time without logging a batch. Replicas that have started since then know
+        # of that gain, so log time would jump at the next failover. No gain leads beyond the wall clock.
+        if (shared := self.shared_offset()) is not None and shared > self._offset:
+            self._offset = max(self._offset, min(shared, self._wall() - self.elapsed()))
         self._window_start, self._window_offset = (0, self._sampled_at), None
         self._waiting_since = self._sampled_at - MAX_DELAY_NS
 

@@ -485,3 +485,11 @@ def test_a_mutant_is_caught(mutant, monkeypatch):
     monkeypatch.setitem(globals(), "LogClock", mutate(log_clock, mutant.name, mutant.edits, {})["LogClock"])
     with pytest.raises(AssertionError):
         CAUGHT_BY[mutant.told_by]()
+
+
+@pytest.mark.parametrize(("wall", "shared", "expected"), [(HOUR, 5, 5), (2, 5, 2), (-HOUR, 5, 0), (HOUR, -5, 0)])
+def test_a_new_leader_adopts_the_time_that_an_idle_one_has_gained(wall, shared, expected):
+    clock = LogClock(lambda: (EPOCH + wall) * SECOND, lambda: 0, EPOCH * SECOND)
+    clock.shared_offset = lambda: (EPOCH + shared) * SECOND
+    clock.begin_term(EPOCH * SECOND)
+    assert clock.peek() == (EPOCH + expected) * SECOND
