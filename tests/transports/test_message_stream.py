@@ -36,7 +36,7 @@ def test_only_a_complete_message_is_received(ends, unfinished):
 
 
 @pytest.mark.parametrize("method", ["add", "a" * 200_000], ids=["short", "long"])
-def test_large_arguments_are_not_copied_to_encode_or_decode_a_request(ends, method):
+def test_large_arguments_travel_as_a_tail_that_decoding_does_not_copy(ends, method):
     sender, receiver = map(MessageStream, ends)
     for size in 0, MIN_TAIL_BYTES - 1, MIN_TAIL_BYTES, 1_000_000, 10:
         request = ClientRequest(7, Command(1, 2, 2, method, random.Random(size).randbytes(size)))
