@@ -546,10 +546,6 @@ def _is_explained_by_faults(history, operation):
         return operation.kind in CREATIONS or history.configuration.stored  # any call may start a restore
     if operation.kind == "upgrade" and type(error) is rayrdma.EnvironmentProblem and after("kill", *LOSSES):
         return "nothing was upgraded" in str(error) or after(*STORAGE_FAILURES)  # the dry run could not finish
-    if operation.kind == "upgrade" and after("add_nodes") and "a process of the dry run failed" in str(error):
-        return True  # an actor that spreads to new nodes ends some of its processes, as a kill would
-    if operation.kind == "upgrade" and after(*LEADER_LOSSES) and "no replica is running at the moment" in str(error):
-        return True  # each replica that is asked for a snapshot may just be restarting as a deposed leader
     if isinstance(error, NotRestored) and any("subprocess" in kill.target for kill in after("kill")):
         return True  # the process that replays the stored calls was killed
     return isinstance(error, rayrdma.EnvironmentProblem) and after(*STORAGE_FAILURES)

@@ -162,7 +162,8 @@ class Handle(Generic[T_co]):
             kind: the new version of the class, with or without the decorator. None upgrades rayrdma itself instead: the
                 actor's processes restart one at a time with the version that this process uses, which must be installed
                 on their nodes.
-            timeout: the maximum seconds for the dry run, or for each restart if ``kind`` is None.
+            timeout: the maximum seconds for the dry run, or for each restart if ``kind`` is None. A dry run that loses
+                one of the actor's processes is started again within that time.
         Raises:
             EnvironmentProblem: a node cannot run the new version, or does not finish within ``timeout``.
             UsageError: ``kind`` is not a class with public methods; a pending message, timer or callback does not fit

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import time
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
@@ -37,6 +38,12 @@ from rayrdma.version import VERSION
 
 LIVENESS_INTERVAL_S = 1.0
 """How often a dry run checks that the gateway for which it waits still responds."""
+RETRY_INTERVAL_S = 1.0
+"""The pause before an interrupted dry run is repeated."""
+
+
+class _Interrupted(Exception):
+    """A dry run has lost a process, which says nothing about the new code. The message is the reason."""
 
 
 def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
@@ -57,7 +64,7 @@ def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
     if all(name.startswith("_") and name != "__call__" for name in methods):
         raise UsageError(f"{cls.__name__} has no public method, so {ref.name!r} could no longer be called. Add one.")
     check_supports_event_loop(cls, ref.spec.is_pool or isinstance(ref, PooledRef), ref.spec.atomic)
-    attempt = partial(_upgrade_class, cls, methods, timeout)
+    attempt = partial(_upgrade_with_retries, cls, methods, timeout)
     if not ref.spec.is_pool:
         current.with_recovery(attempt, repeatable=True)
         router.refresh_version()
@@ -69,6 +76,18 @@ def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
     for member in members:
         with contextlib.suppress(ActorStopped):
             router_for(member).locate().with_recovery(attempt, repeatable=True)
+
+
+def _upgrade_with_retries(cls: type, methods: dict[str, bool], timeout: float, router: CallRouter) -> None:
+    """Upgrade an actor, and start again for up to ``timeout`` seconds while its processes restart or move."""
+    deadline = monotonic() + timeout
+    while True:
+        try:
+            return _upgrade_class(cls, methods, timeout, router)
+        except _Interrupted as reason:
+            if monotonic() >= deadline:
+                raise EnvironmentProblem(f"nothing was upgraded, because {reason}; try again") from reason.__cause__
+        time.sleep(RETRY_INTERVAL_S)
 
 
 def _upgrade_class(cls: type, methods: dict[str, bool], timeout: float, router: CallRouter) -> None:
@@ -89,13 +108,13 @@ def _upgrade_class(cls: type, methods: dict[str, bool], timeout: float, router: 
         snapshots = (_dry_run_step(name, each, each.snapshot.remote(), timeout) for name, each in gateways.items())
         state = next(filter(None, snapshots), None)
         if state is None:
-            raise EnvironmentProblem("nothing was upgraded, because no replica is running at the moment; try again")
+            raise _Interrupted("no replica is running at the moment")
         dry_run_on_gateways(gateways, state, version, timeout)
     router.call_once(UPGRADE, (version,), {}, None, False)
 
 
 def _dry_run_step(name: str, gateway: Any, call: ray.ObjectRef, timeout: float) -> Any:
-    """Return a gateway's response. Raise EnvironmentProblem if it has failed, or is unresponsive for ``timeout``."""
+    """Return a gateway's response. Raise `_Interrupted` if it has failed, or EnvironmentProblem if it hangs."""
     try:
         # The call may rightly take longer, for a large state, so only a second request shows that the process hangs.
         while not ray.wait([call], timeout=LIVENESS_INTERVAL_S)[0]:
@@ -107,9 +126,7 @@ def _dry_run_step(name: str, gateway: Any, call: ray.ObjectRef, timeout: float) 
             "process, and try again"
         ) from None
     except (RayError, EnvironmentProblem, OSError) as error:
-        raise EnvironmentProblem(
-            f"nothing was upgraded, because a process of the dry run failed ({describe(error)}); try again"
-        ) from error
+        raise _Interrupted(f"a process of the dry run failed ({describe(error)})") from error
 
 
 def dry_run_on_gateways(gateways: Mapping[str, Any], state: bytes, version: bytes, timeout: float) -> None:

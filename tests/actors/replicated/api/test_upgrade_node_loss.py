@@ -1,4 +1,4 @@
-"""An upgrade survives a move of its actor. If its dry run loses a process, it says that nothing was upgraded."""
+"""An upgrade survives a move of its actor, and the loss of a process during its dry run."""
 
 import time
 from functools import partial
@@ -16,12 +16,10 @@ from tests.simulation.actors import ledger_class
 
 @pytest.mark.slow
 @pytest.mark.world(nodes=3)
-def test_an_upgrade_can_be_repeated_after_a_node_was_lost(world):
+def test_an_upgrade_waits_for_the_recovery_from_a_lost_node(world):
     ledger = rayrdma.replicated(ledger_class(0)).remote()
     time.sleep(1)
     world.lose_node(world.kernel.nodes[2])
-    with pytest.raises(rayrdma.EnvironmentProblem, match="nothing was upgraded"):
-        ledger.upgrade(ledger_class(1))
     ledger.upgrade(ledger_class(1))
     assert ledger.class_version() == 1
 
@@ -30,24 +28,34 @@ def test_an_upgrade_is_refused_while_no_replica_has_a_snapshot(world, monkeypatc
     ledger = rayrdma.replicated(ledger_class(0)).remote()
     monkeypatch.setattr(LocalReplica, "snapshot", lambda replica: None)
     with pytest.raises(rayrdma.EnvironmentProblem, match="nothing was upgraded, because no replica is running"):
+        ledger.upgrade(ledger_class(1), timeout=3)
+
+
+@pytest.mark.parametrize("fault", [{"return_value": None}, {"side_effect": ActorStopped}], ids=["restart", "stop"])
+def test_an_interrupted_dry_run_is_repeated_until_the_timeout(world, fault):
+    ledger = rayrdma.replicated(ledger_class(0)).remote()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(LocalReplica, "snapshot", Mock(**fault))
+        world.kernel.call_later(8, patch.undo)
+        with pytest.raises(rayrdma.EnvironmentProblem, match=r"^nothing was upgraded, .*; try again\Z"):
+            ledger.upgrade(ledger_class(1), timeout=3)
+        assert ledger.class_version() == 0
         ledger.upgrade(ledger_class(1))
+    assert ledger.class_version() == 1
 
 
 @pytest.mark.world(nodes=3)
-@pytest.mark.parametrize("fault", ["stopped gateway", "stopped replica"])
-def test_an_upgrade_whose_dry_run_loses_a_gateway_fails_in_one_line(world, monkeypatch, fault):
-    def list_and_fail(name):
+def test_an_upgrade_survives_a_gateway_that_is_stopped_in_its_dry_run(world, monkeypatch):
+    def list_and_stop(name):
+        monkeypatch.setattr(upgrade, "gateways_of", gateways_of)
         gateways = gateways_of(name)
-        if fault == "stopped replica":
-            monkeypatch.setattr(LocalReplica, "snapshot", Mock(side_effect=ActorStopped))
-        else:
-            ray.kill([*gateways.values()][-1])  # as the manager does when the log leaves a node
+        ray.kill([*gateways.values()][-1])  # as the manager does when the log leaves a node
         return gateways
 
     ledger, gateways_of = rayrdma.replicated(ledger_class(0)).remote(), upgrade.gateways_of
-    monkeypatch.setattr(upgrade, "gateways_of", list_and_fail)
-    with pytest.raises(rayrdma.EnvironmentProblem, match=r"^nothing was upgraded, .*; try again\Z"):
-        ledger.upgrade(ledger_class(1))
+    monkeypatch.setattr(upgrade, "gateways_of", list_and_stop)
+    ledger.upgrade(ledger_class(1))
+    assert ledger.class_version() == 1
 
 
 def test_an_upgrade_follows_a_move_that_another_thread_has_followed_first(world, monkeypatch):
