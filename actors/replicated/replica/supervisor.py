@@ -61,8 +61,6 @@ MAX_SERVE_BURST_S = 0.02
 """How long a leader may serve back-to-back requests before it runs its timers again."""
 REQUEST_SPIN_S = 0.0001
 """How long a leader spins for the next request before it sleeps. A caller that calls in a loop is back by then."""
-REQUEST_LINGER_S = 0.001
-"""How long it then sleeps before it ends a burst. A loop of ``.remote()`` calls is back by then."""
 HEALTH_CHECK_INTERVAL_S = 1.0
 """The interval between checks for a stopped actor, a log that has moved to other memories, and dead threads."""
 RESTART_DELAY_S = 1.0
@@ -409,13 +407,14 @@ class ReplicaSupervisor:
             if has_spun:  # only now, so that the check does not delay the response
                 self._core.on_served()
             has_spun = self._spin.until(incarnation.socket.is_ready)
-            if not (has_spun or self._linger(incarnation)):
+            if not (has_spun or self._linger(incarnation, deadline)):
                 return
 
-    def _linger(self, incarnation: Incarnation) -> bool:
-        """Sleep briefly unless a timer is about to be due, and return whether a request may have arrived."""
+    def _linger(self, incarnation: Incarnation, deadline: float) -> bool:
+        """Sleep until the next timer or the burst's deadline, and return whether a request may have arrived."""
         with self.lock:
-            if not incarnation.running or incarnation.process.idle_seconds < REQUEST_LINGER_S:
+            if not incarnation.running:
                 return False
             self.on_progress(incarnation)
-        return bool(incarnation.socket.is_ready(REQUEST_LINGER_S))
+            sleep_s = min(incarnation.process.idle_seconds, deadline - monotonic())
+        return sleep_s > 0 and bool(incarnation.socket.is_ready(sleep_s))
