@@ -61,6 +61,24 @@ def test_an_audit_names_every_method_since_the_last_digest():
     assert difference(leader.follower()).text == f"replaying Account.put or Account.clock {DIFFERS}"
 
 
+class Tally:
+    total = 0
+
+    def add(self, amount):
+        self.total += amount
+
+
+@pytest.mark.parametrize("per_second", [5, 100, 1000])
+def test_a_steady_caller_causes_few_digests_per_second(per_second):
+    leader = LedActor(Tally)
+    for _ in range(2000):
+        leader.time += 10**9 // per_second
+        leader.ask("add", 1)
+    digested = [bool(batch.outcomes[0].state) for batch in leader.log[1:]]
+    assert all(digested[:200])
+    assert 5 <= sum(digested[-per_second:]) <= 22
+
+
 LEAD = """
 leader = LedActor(Account)
 for call in ("put", 1), ("spread", "abcdefghijklmnop"), ("put", 2):
