@@ -16,6 +16,7 @@ from benchmarks.tables import quartiles, table
 from rayrdma.actors.laboratory.call_benchmark import TimedCounter, cpu_time_ns
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.actors.replicated.replica.idle_heartbeats import ACTIVE_PERIOD_S
+from rayrdma.actors.replicated.replica.watchdog import POOL_IDLE_AFTER_S
 from tests.actors.leftovers import wait_for
 from tests.actors.object_kills import settled
 
@@ -25,7 +26,7 @@ ROUNDS = 5
 ROUND_S = 0.8
 WARM_UP_S = 1.5
 """The time in which all callers get their instructions, and start to call."""
-IDLE_AFTER_S = ACTIVE_PERIOD_S + 3
+IDLE_AFTER_S = max(ACTIVE_PERIOD_S, POOL_IDLE_AFTER_S) + 10
 IDLE_S = 4.0
 HEADER = "Writes per second", "Replicas' CPU per write, µs", "Idle replicas, % of a core", "An idle caller, % of a core"
 
@@ -73,6 +74,7 @@ def measure(callers: Sequence[Any], counters: Sequence[Any]) -> tuple[str | floa
     """Return the cells of `HEADER`."""
     replicas = [each.pid for counter in counters for each in wait_for(partial(settled, counter), "replicas")]
     caller_pids = connect(callers, counters)
+    rates(callers)  # each log digests its first few hundred calls, which is not its steady cost
     writes = -sum(counter.get() for counter in counters)
     cpu_ns = -cpu_time_ns(replicas)
     measured = rates(callers)
@@ -85,6 +87,7 @@ def measure(callers: Sequence[Any], counters: Sequence[Any]) -> tuple[str | floa
 def plain_rates(callers: Sequence[Any], actors: int) -> str:
     """Return the throughput of the same callers with this many plain actors."""
     connect(callers, [ray.remote(num_cpus=0)(TimedCounter).remote() for _ in range(actors)])
+    rates(callers)
     return quartiles(rates(callers))
 
 
