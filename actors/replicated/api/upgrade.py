@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import math
 import time
 from collections.abc import Mapping
 from functools import partial
@@ -80,7 +81,7 @@ def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
 
 def _upgrade_with_retries(cls: type, methods: dict[str, bool], timeout: float, router: CallRouter) -> None:
     """Upgrade an actor, and start again for up to ``timeout`` seconds while its processes restart or move."""
-    deadline = monotonic() + timeout
+    deadline = math.inf if timeout is None else monotonic() + timeout  # releases have accepted None
     while True:
         try:
             return _upgrade_class(cls, methods, timeout, router)
@@ -108,6 +109,8 @@ def _upgrade_class(cls: type, methods: dict[str, bool], timeout: float, router: 
         snapshots = (_dry_run_step(name, each, each.snapshot.remote(), timeout) for name, each in gateways.items())
         state = next(filter(None, snapshots), None)
         if state is None:
+            # A replica that has diverged has no snapshot either. If that is permanent, any call raises the remedy.
+            router.call_once("__ray_ready__", (), {}, None, False)
             raise _Interrupted("no replica is running at the moment")
         dry_run_on_gateways(gateways, state, version, timeout)
     router.call_once(UPGRADE, (version,), {}, None, False)
