@@ -44,9 +44,11 @@ MAX_CALL_DIGEST_BYTES = 1 << 16
 EARLY_DIGESTS = 4
 """How many of a method's first calls get digests of a larger state too. They show whether its results only vary."""
 DIGEST_TIME_DIVISOR = 200
-"""The digests in audits and in the background each take at most one part in this many of the time."""
-CALL_DIGEST_TIME_DIVISOR = 1000
-"""The same for those in outcomes. Every replica of every busy log spends this share, and an audit follows anyway."""
+"""The digests in outcomes, in audits and in the background each take at most one part in this many of the time."""
+CALL_DIGEST_INTERVAL_NS = 50_000_000
+"""The least average interval between digests in outcomes, however cheap. Every replica of every busy log repeats them.
+"""
+CALL_DIGESTS_PER_BURST = 400
 CALL_DIGEST_BURST_NS, AUDIT_BURST_NS = 20_000_000, 200_000_000
 """How much unused time can accumulate for each. It lets every call of a short burst get a digest."""
 FORK_NS = 25_000_000
@@ -119,7 +121,8 @@ class Auditor(Follower):
         self.copies_in_background = host.fork is not None
         self._outcomes: list[Outcome | None] | None = None  # those of the batch that is being executed first
         meter = self._execution.digest_work
-        self._call_digests = WorkBudget(meter, CALL_DIGEST_TIME_DIVISOR, CALL_DIGEST_BURST_NS)
+        self._call_digests = WorkBudget(meter, DIGEST_TIME_DIVISOR, CALL_DIGEST_BURST_NS)
+        self._call_digest_rate = WorkBudget(meter, 1, CALL_DIGESTS_PER_BURST * CALL_DIGEST_INTERVAL_NS)
         self._audit_digests = WorkBudget(meter, DIGEST_TIME_DIVISOR, AUDIT_BURST_NS)
         self._background_digests = WorkBudget(meter, DIGEST_TIME_DIVISOR, AUDIT_BURST_NS)
         self._repairs = WorkBudget(meter, REPAIR_TIME_DIVISOR, REPAIR_BURST_NS)
@@ -192,7 +195,12 @@ class Auditor(Follower):
             digest = known or state_digest(lambda: self.state_digest(actors, is_transaction))
         elif must_verify or (is_sampled and self.is_below(actors, COSTLY_CHECK_BYTES)):
             digest = known or state_digest(lambda: self.state_digest(actors, is_transaction))
-        elif time >= self._call_digests.available_ns and info.is_user_code:
+        elif (
+            time >= self._call_digest_rate.available_ns
+            and time >= self._call_digests.available_ns
+            and info.is_user_code
+        ):
+            self._call_digest_rate.charge(time, CALL_DIGEST_INTERVAL_NS)
             with self._call_digests.spending(time):
                 if self._may_digest_call(info, actors):
                     digest = state_digest(lambda: self.state_digest(actors, is_transaction))

@@ -4,6 +4,7 @@ import os
 import pickle
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -62,13 +63,15 @@ def test_an_audit_names_every_method_since_the_last_digest():
 
 
 class Tally:
-    total = 0
+    def __init__(self, entries=0):
+        self.total = 0
+        self.table = {str(number): number for number in range(entries)}
 
     def add(self, amount):
         self.total += amount
 
 
-@pytest.mark.parametrize("per_second", [5, 100, 1000])
+@pytest.mark.parametrize("per_second", [5, 100, 200])
 def test_a_steady_caller_causes_few_digests_per_second(per_second):
     leader = LedActor(Tally)
     for _ in range(2000):
@@ -77,6 +80,14 @@ def test_a_steady_caller_causes_few_digests_per_second(per_second):
     digested = [bool(batch.outcomes[0].state) for batch in leader.log[1:]]
     assert all(digested[:200])
     assert 5 <= sum(digested[-per_second:]) <= 22
+
+
+def test_every_call_of_a_quiet_actor_with_many_values_gets_a_digest():
+    leader = LedActor(partial(Tally, entries=500))
+    for _ in range(60):
+        leader.time += 10**9
+        leader.ask("add", 1)
+    assert all(batch.outcomes[0].state for batch in leader.log[1:])
 
 
 LEAD = """

@@ -134,8 +134,8 @@ class Cluster:
 @pytest.fixture(params=["stand-alone", "pooled"])
 def cluster(request, tmp_path, monkeypatch):
     monkeypatch.setattr(checkpoints, "IDLE_AFTER_S", 3_600)
-    for divisor in "DIGEST_TIME_DIVISOR", "CALL_DIGEST_TIME_DIVISOR":
-        monkeypatch.setattr(auditor, divisor, 0)  # a busy machine must not skip digests
+    for limit in "DIGEST_TIME_DIVISOR", "CALL_DIGEST_INTERVAL_NS":
+        monkeypatch.setattr(auditor, limit, 0)  # a busy machine must not skip digests
     monkeypatch.setattr("rayrdma.actors.replicated.persistence.records.OWNER_HEARTBEAT_TIMEOUT_S", 0)
     monkeypatch.setenv(LIBRARY, "1")
     return Cluster(tmp_path / "storage", request.param == "pooled")
