@@ -4,6 +4,7 @@ import ast
 import asyncio
 import contextlib
 import importlib
+import inspect
 import operator
 import os
 import secrets
@@ -358,7 +359,7 @@ def install(mutant, monkeypatch):
             codes += (each for each in code.co_consts if isinstance(each, CodeType))
         for name, _ in functions_in(text).items() - functions_in((ROOT / path).read_text("utf-8")).items():
             code = next(each for each in codes if each.co_qualname == name)
-            monkeypatch.setattr(operator.attrgetter(name)(module), "__code__", code)
+            monkeypatch.setattr(inspect.unwrap(operator.attrgetter(name)(module)), "__code__", code)
 
 
 @pytest.mark.parametrize("name", SCENARIOS)

@@ -477,6 +477,7 @@ CAUGHT_BY = {
     "T2": lambda: test_a_leader_with_another_clock_continues_the_time_of_a_busy_log(DAY),
     "T3": lambda: [test_an_outage_does_not_count_against_a_lease(outage, 0) for outage in OUTAGES],
     "T4": test_an_idle_actor_has_no_outage_and_writes_nothing,
+    "saved offset": lambda: test_a_new_leader_adopts_the_time_that_an_idle_one_has_gained(HOUR, 5, 5),
 }
 
 

@@ -10,6 +10,8 @@ import rayrdma
 from rayrdma.testing import SimulatedCluster
 from tests.actors.replicated.outside.callees import Office, create
 from tests.actors.volatile import LIBRARY
+from tests.simulation.mutants.mutant import Mutant
+from tests.simulation.test_execution_rules import install
 
 
 @ray.remote(num_cpus=0)
@@ -45,3 +47,9 @@ def test_a_call_waits_until_the_state_is_accepted(monkeypatch):
         rayrdma.accept_state(actor)
         assert ray.get(actor.get(), timeout=30) == "replayed"
         assert ray.get(office.noted.remote()) == ["original", "replayed"]
+
+
+def test_a_leader_that_starts_the_call_anyway_is_caught(monkeypatch):
+    install(Mutant("eager", "", (("if self._has_diverged(due.sender):", "if False:"),)), monkeypatch)
+    with pytest.raises(AssertionError, match="replayed"):
+        test_a_call_waits_until_the_state_is_accepted(monkeypatch)

@@ -8,6 +8,8 @@ import pytest
 import rayrdma
 from rayrdma.actors.replicated.persistence.backups import accept_replay
 from tests.actors.volatile import LIBRARY
+from tests.simulation.mutants.mutant import Mutant
+from tests.simulation.test_execution_rules import install
 
 pytestmark = pytest.mark.world
 
@@ -48,3 +50,9 @@ def test_the_next_restore_does_not_replay_the_accepted_call(world, monkeypatch):
     monkeypatch.setenv(LIBRARY, "later")
     world.start_cluster()
     assert rayrdma.get_actor("desk", storage_path=world.disk.path).open() == ["accepted", 1]
+
+
+def test_a_snapshot_that_keeps_its_tail_is_caught(world, monkeypatch):
+    install(Mutant("tail", "", (("elif replayed.differences():", "elif False:"),)), monkeypatch)
+    with pytest.raises(rayrdma.EnvironmentProblem, match="replay"):
+        test_the_next_restore_does_not_replay_the_accepted_call(world, monkeypatch)
