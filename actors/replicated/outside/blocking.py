@@ -149,7 +149,9 @@ def start_calls(machine: ActorMachine) -> Launcher:
     waits.posted = len(machine.outgoing)
     machine.report_calls()
     machine.execution.has_started_calls = True
-    outside_method(launcher.start_now)
+    for (sender, name), error in outside_method(launcher.start_now).items():
+        if sender == machine.actor_id:  # in a later command, the earlier leader's result could come first
+            _settle(machine, name, error)
     return launcher
 
 

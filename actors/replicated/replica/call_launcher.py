@@ -9,7 +9,7 @@ import math
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeAlias
 
 import ray
 from ray.exceptions import TaskCancelledError
@@ -26,16 +26,21 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.coroutines.protocol import CallCancelled
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.serde.calls import raised_in
-from rayrdma.replication.state_machine.outbox_records import OutsideCall
+from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver
 from rayrdma.steady_clock import monotonic
 
 HANDOVER_S = 5.0
 """How long an earlier leader has to deliver the results of the calls that must not be repeated."""
+ORDERED_HANDOVER_S = 0.25
+"""The same once a later call to the same Ray actor is due. It is short, because all later calls wait meanwhile."""
 SWEEP_INTERVAL_S = 1.0
 START_SLICE_S = 0.02
 """How long a leader starts calls at a time. Its heartbeats and its callers need the same lock."""
 STORAGE_WAIT_S = 30.0
 """How long a method that blocks waits for earlier commands to be stored. The storage may need the replica's lock."""
+
+Route: TypeAlias = tuple[str, Receiver]
+"""A sender, as in `CallKey`, and the Ray actor that it calls."""
 
 
 class Due(NamedTuple):
@@ -67,6 +72,8 @@ class CallLauncher:
         self._withheld: dict[Due, None] = {}  # the calls of actors that have diverged, in order and with slot 0
         self._term: object = None
         self._orphans: dict[CallKey, float] = {}  # when to give up each call that an earlier leader may have started
+        self._orphans_by_route: dict[Route, set[CallKey]] = {}  # until a later call has seen that they are settled
+        self._term_began_at = 0.0
         self._sweep_at = 0.0
         self._job = Job(supervisor.spec.origin, "starting calls", self._run, SWEEP_INTERVAL_S)
 
@@ -75,9 +82,9 @@ class CallLauncher:
         replica = self._supervisor.incarnation.replica
         term = replica.leader
         if term is not None and term is not self._term and term.prepared.done and replica.state.applied >= term.tail:
-            self._take_news(replica.state.applied + (replica.state.uncommitted is not None))
+            self._take_news(self._executed_slot)
         if self._withheld:
-            self._requeue_withheld(replica.state.applied + (replica.state.uncommitted is not None))
+            self._requeue_withheld(self._executed_slot)
         if self._queue:
             self._start_due()
 
@@ -86,14 +93,18 @@ class CallLauncher:
         self._take_news(state.applied + 1)
         state.after_next_commit(self._start_due)
 
-    def start_now(self) -> None:
+    def start_now(self) -> dict[CallKey, bytes]:
         incarnation = self._supervisor.incarnation
         applied = incarnation.replica.state.applied
         self._take_news(applied + 1)
         if self._queue and not self._is_stored(applied, STORAGE_WAIT_S):
             raise EnvironmentProblem("the method cannot wait for its calls while the storage fails; see status()")
+        overtaken: dict[CallKey, bytes] = {}
         while self._queue:
+            if (route := self._route_with_orphans(self._queue[0])) is not None:
+                overtaken |= self._give_up_all(self._orphans_by_route.pop(route))
             self._act_on(self._queue.popleft())
+        return overtaken
 
     def outcome(self, name: str) -> bytes | list[Any] | None:
         return self._outcome(("", name))
@@ -119,6 +130,8 @@ class CallLauncher:
             self._queue.clear()
             self._withheld.clear()
             self._orphans.clear()
+            self._orphans_by_route.clear()
+            self._term_began_at = monotonic()
             self._enqueue(slot, (key for key, _ in self.settler.pending_calls() if key not in released), released)
         self._requeue_withheld(slot)
         self._enqueue(slot, ((sender, each.name) for sender, each in news), released)
@@ -149,8 +162,37 @@ class CallLauncher:
                 return self._job.run_in(START_SLICE_S)
             if not self._is_stored(self._queue[0].slot, 0):
                 return self._job.run_in(0)
+            if (route := self._route_with_orphans(self._queue[0])) is not None:
+                self._settle_orphans(route)
+                return self._job.run_in(START_SLICE_S)
             self._act_on(self._queue.popleft())
         return None
+
+    def _route_with_orphans(self, due: Due) -> Route | None:
+        """Return the route of a call that is about to start, if it could overtake the calls of an earlier leader.
+
+        Ray orders only the calls of one process, so the earlier leader's could still run, and succeed, afterwards.
+        """
+        call = self.settler.find((due.sender, due.name)) if self._orphans_by_route else None
+        if call is None or due.is_held or not (due.is_own_release or call.is_retried) or self._has_diverged(due.sender):
+            return None
+        route = due.sender, call.receiver
+        return route if route in self._orphans_by_route else None
+
+    def _settle_orphans(self, route: Route) -> None:
+        """Take the next step towards logged outcomes for the calls that precede the first one in the queue."""
+        keys = self._orphans_by_route[route]
+        if not any(map(self.settler.find, keys)):
+            del self._orphans_by_route[route]
+            # The command that has settled them may not be committed yet.
+            self._queue[0] = self._queue[0]._replace(slot=self._executed_slot)
+        elif monotonic() >= self._term_began_at + ORDERED_HANDOVER_S:
+            self._give_up_all(keys)
+
+    @property
+    def _executed_slot(self) -> int:
+        state = self._supervisor.incarnation.replica.state
+        return state.applied + (state.uncommitted is not None)
 
     def _is_stored(self, slot: int, timeout: float) -> bool:
         wal_writer = self._supervisor.incarnation.wal_writer
@@ -177,6 +219,8 @@ class CallLauncher:
             self._start(key, call)
         else:
             self._orphans.setdefault(key, monotonic() + HANDOVER_S)
+            if call.method:  # tasks have no order
+                self._orphans_by_route.setdefault((due.sender, call.receiver), set()).add(key)
 
     def _start(self, key: CallKey, call: OutsideCall) -> None:
         machine = self._supervisor.incarnation.machine
@@ -191,6 +235,11 @@ class CallLauncher:
         if call is not None and key not in self.settler.flights:
             self.settler.add(key, unknown_outcome(call))
 
+    def _give_up_all(self, keys: set[CallKey]) -> dict[CallKey, bytes]:
+        """Give up some orphans, and return the errors of those that are still pending."""
+        outcomes = {key: self._outcome(key) for key in sorted(keys) if self.settler.find(key)}
+        return {key: outcome for key, outcome in outcomes.items() if isinstance(outcome, bytes)}
+
     def _run(self) -> float:
         """Start the calls that have waited for the storage, and sweep. Return the seconds until the next run."""
         supervisor = self._supervisor
@@ -204,7 +253,7 @@ class CallLauncher:
             has_calls = any(self.settler.pending_calls())
             if monotonic() >= self._sweep_at or not has_calls:
                 self._sweep_at = monotonic() + SWEEP_INTERVAL_S
-                self._sweep(replica.state.applied + (replica.state.uncommitted is not None))
+                self._sweep(self._executed_slot)
             self._start_due()
             return SWEEP_INTERVAL_S if has_calls else NEVER
 

@@ -6,7 +6,8 @@ Rules:
     O2  A result reaches the references, and the coroutines that await them, through one `SETTLE` command. The first
         answer counts.
     O3  The calls to one actor are released in order. Only the replica that has first executed the releasing command
-        starts a call that must not be repeated. For any later leader, its outcome is unknown.
+        starts a call that must not be repeated. For any later leader, its outcome is unknown, and that leader settles
+        it before it starts another call to the same actor.
     O4  A blocking wait is an effect. It starts all released calls, so a command that releases one for Ray ends its
         batch: the calls of earlier commands are then always committed.
     O5  Creating or looking up a Ray actor is an effect too.
