@@ -162,8 +162,7 @@ class CallLauncher:
                 return self._job.run_in(START_SLICE_S)
             if not self._is_stored(self._queue[0].slot, 0):
                 return self._job.run_in(0)
-            if (route := self._route_with_orphans(self._queue[0])) is not None:
-                self._settle_orphans(route)
+            if self._route_with_orphans(self._queue[0]) is not None:
                 return self._job.run_in(START_SLICE_S)
             self._act_on(self._queue.popleft())
         return None
@@ -179,15 +178,16 @@ class CallLauncher:
         route = due.sender, call.receiver
         return route if route in self._orphans_by_route else None
 
-    def _settle_orphans(self, route: Route) -> None:
-        """Take the next step towards logged outcomes for the calls that precede the first one in the queue."""
-        keys = self._orphans_by_route[route]
-        if not any(map(self.settler.find, keys)):
-            del self._orphans_by_route[route]
-            # The command that has settled them may not be committed yet.
-            self._queue[0] = self._queue[0]._replace(slot=self._executed_slot)
-        elif monotonic() >= self._term_began_at + ORDERED_HANDOVER_S:
-            self._give_up_all(keys)
+    def _settle_orphans(self) -> None:
+        """Take the next step towards logged outcomes for all orphans that a queued call could overtake."""
+        for route in dict.fromkeys(filter(None, map(self._route_with_orphans, self._queue))):
+            keys = self._orphans_by_route[route]
+            if not any(map(self.settler.find, keys)):
+                del self._orphans_by_route[route]
+                # The command that has settled them may not be committed yet.
+                self._queue[0] = self._queue[0]._replace(slot=self._executed_slot)
+            elif monotonic() >= self._term_began_at + ORDERED_HANDOVER_S:
+                self._give_up_all(keys)
 
     @property
     def _executed_slot(self) -> int:
@@ -254,6 +254,7 @@ class CallLauncher:
             if monotonic() >= self._sweep_at or not has_calls:
                 self._sweep_at = monotonic() + SWEEP_INTERVAL_S
                 self._sweep(self._executed_slot)
+            self._settle_orphans()
             self._start_due()
             return SWEEP_INTERVAL_S if has_calls else NEVER
 

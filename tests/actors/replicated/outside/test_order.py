@@ -67,8 +67,11 @@ def test_an_overtaken_call_does_not_report_success(method, pool):
 def test_a_later_call_waits_briefly_for_a_leader_that_has_stepped_down(simulated_cluster, seconds, outcome):
     clerk = create(Clerk, Office.remote())
     simulated_cluster.advance(2)
+    old_leader, _ = leader_of(simulated_cluster)
     clerk.send("first", seconds)
     with clerk.join(leads=True) as joined:
+        while leader_of(simulated_cluster)[0] is old_leader:
+            simulated_cluster.advance(0.005)
         joined.send("second")
         simulated_cluster.advance(3)
     assert (clerk.outcome("first"), clerk.outcome("second")) == (outcome, 2)
