@@ -15,6 +15,7 @@ import ray
 import rayrdma
 from rayrdma.actors.replicated.api.decorator import Handle
 from rayrdma.model.errors import UsageError
+from tests.actors.leftovers import wait_for
 
 pytestmark = pytest.mark.live
 
@@ -119,7 +120,7 @@ def test_the_handle_of_a_plain_actor_survives_a_failover(on_ray, pool):
     assert ray.get(shelf.get()["server"].answer.remote()) == 42
     ray.kill(actor)  # Ray keeps an actor whose handle was pickled
     with pytest.raises(ray.exceptions.ActorDiedError):
-        ray.get(shelf.get()["server"].answer.remote())
+        wait_for(lambda: not ray.get(shelf.get()["server"].answer.remote()), "ray.kill, which is asynchronous")
     shelf.stop()
 
 
