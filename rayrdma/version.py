@@ -1,7 +1,7 @@
 """The version of this package. It is defined here because a copy shipped with a Ray job has no installed metadata."""
 
-VERSION = "0.2.0"
-FORMAT = 5
+VERSION = "0.3.0"
+FORMAT = 6
 """The compatibility number of the wire and shared-memory formats.
 
 Releases with the same `FORMAT` can host and call one actor together, so its processes can be upgraded one at a time
