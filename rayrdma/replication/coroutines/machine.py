@@ -35,6 +35,7 @@ from rayrdma.replication.blobs.records import encode_record
 from rayrdma.replication.consensus.interface import CLASS_VERSION, READ_MOMENT, REFUSE, TICK, UPGRADE, Call, Moment
 from rayrdma.replication.coroutines.call_table import CallOrigin, CallTable
 from rayrdma.replication.coroutines.comparison import fingerprint, is_quick_to_compare, tasks_holding
+from rayrdma.replication.coroutines.eviction import plan_eviction
 from rayrdma.replication.coroutines.image import (
     Image,
     LoopRecord,
@@ -404,26 +405,17 @@ class CoroutineMachine(ActorMachine):
         """Return the tick that cancels the blocking calls, and restarts the blocking background tasks.
 
         Args:
-            rounds: how many evictions have just failed to allow a base. The next waiter for a lock may have become a
-                blocker, so a further one includes all calls of the blockers' methods.
+            rounds: as for `plan_eviction`.
             force: as in `Tick`.
             aborts_latest: whether to cancel, instead of restarting, a task that has run in the latest command.
         """
         assert self.scheduler is not None
-        evicted, labels = self.blockers(), {task.label for task in self.blockers()}
-        if rounds:
-            evicted = [family[0] for family in self.scheduler.roots().values() if family[0].label in labels]
-
-        def is_restarted(task: Task) -> bool:
-            if not isinstance(task.origin, Origin) or (aborts_latest and self.has_just_run(task)):
-                return False
-            return can_restart(self.value, task) and not (task.gate is not None and task in self.blockers())
-
-        restarted = [task.number for task in evicted if is_restarted(task) and task.gate is None]
-        aborted = [task.number for task in evicted if not is_restarted(task)]
+        tick = plan_eviction(
+            self.value, self.scheduler, self.blockers(), rounds, lambda task: aborts_latest and self.has_just_run(task)
+        )
         if remedy := "".join(map(self.remedy_for, self.blockers()[:1])):
             reason = f"{reason}; {remedy}"
-        return Tick(abort=aborted, restart=restarted, force=force, reason=reason)
+        return replace(tick, force=force, reason=reason)
 
     def remedy_for(self, blocker: Task) -> str:
         """Return what keeps one of the `blockers` from being copied, and how to avoid that."""
