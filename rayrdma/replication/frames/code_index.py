@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import marshal
 from functools import lru_cache
 from importlib.util import MAGIC_NUMBER
 from types import CodeType, FunctionType, ModuleType
@@ -72,3 +73,18 @@ def find_definition(home: ModuleType | FunctionType, name: str, expected_hash: i
         f"a coroutine was stored while it waited in {name}, whose code differs here; run the actor with the Python "
         "and the libraries that stored it, until its waiting calls and tasks have finished"
     )
+
+
+def load_definition(module: ModuleType, marshalled: bytes, magic: bytes, python: str) -> Definition:
+    """Return stored code with the globals of a loaded module. Stored pickles refer to this function by name.
+
+    Args:
+        magic, python: the bytecode's version, and that of the Python that has stored it.
+    Raises:
+        UsageError: this Python has other bytecode.
+    """
+    if magic != MAGIC_NUMBER:
+        raise UsageError(f"a coroutine was stored while it waited in {module.__name__}; run it with Python {python}")
+    code: CodeType = marshal.loads(marshalled)
+    # Prefer the module's own object, because code such as that of asyncio.sleep is recognized by its identity.
+    return code_in_module(module, code.co_qualname, code_hash(code)) or code, vars(module)

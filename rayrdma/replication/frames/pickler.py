@@ -9,18 +9,17 @@ import sys
 from contextlib import suppress
 from contextvars import Context, ContextVar
 from operator import methodcaller
-from types import BuiltinMethodType, CellType, CodeType, FunctionType, MethodType, NoneType, TracebackType
+from types import BuiltinMethodType, CellType, FunctionType, MethodType, NoneType, TracebackType
 from typing import Any
 
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.frames import layout, loading
-from rayrdma.replication.frames.code_index import code_hash, code_in_module, definitions_in, find_definition
+from rayrdma.replication.frames.definitions import Definitions
 from rayrdma.replication.frames.iterators import DETACHED_ITERATOR_TYPES, reduce_iterator
 from rayrdma.replication.frames.liveness import is_live
 from rayrdma.replication.frames.set_order import refuse_paired_sets
 from rayrdma.replication.serde.awaitables import PRIMITIVE_TYPES, attributes_of, user_variables
-from rayrdma.replication.serde.definitions import is_by_value, is_importable
 from rayrdma.replication.serde.local_values import is_local_value
 from rayrdma.replication.serde.pickling import CloudPickler, Reduced
 from rayrdma.replication.serde.references import Reference
@@ -41,9 +40,7 @@ class FramePickler(CloudPickler):
     def __init__(self, cls: type, loop: ReplicatedLoop, file: Any, protocol: int) -> None:
         super().__init__(file, protocol)
         self._loop = loop
-        self._class_globals = definitions_in(cls)
-        self._definitions: dict[tuple[CodeType, int], Reduced] = {}
-        self._homes: set[FunctionType] = set()
+        self._definitions = Definitions(cls)
         self._is_strict = False
         self._owners: dict[int, Any] = {}  # instances by the id of their __dict__; empty until a frame may hold one
 
@@ -61,9 +58,9 @@ class FramePickler(CloudPickler):
             return _filled(function, arguments, {"waiters": part.waiters})
         if kind in layout.PREFIXES:
             return self._reduce_frame(part)
-        if kind is FunctionType and part.__closure__ and part not in self._homes and not is_importable(part):
+        if kind is FunctionType and self._definitions.is_needed_for(part):
             attributes = {name: getattr(part, name) for name in _FUNCTION_ATTRIBUTES}
-            return _filled(loading.new_function, (self._definition(part), part.__closure__), attributes)
+            return _filled(loading.new_function, (self._definitions.of(part), part.__closure__), attributes)
         if kind is CellType:
             contents = [("cell_contents", self._attached(each)) for each in gc.get_referents(part)]
             return _filled(loading.new_cell, (), dict(contents))
@@ -78,7 +75,7 @@ class FramePickler(CloudPickler):
 
     def _reduce_frame(self, owner: Any) -> Any:
         if layout.is_finished(owner):
-            return loading.new_frame, (self._definition(FunctionType(_EMPTY_CODE[type(owner)], {})),)
+            return loading.new_frame, (self._definitions.of(FunctionType(_EMPTY_CODE[type(owner)], {})),)
         frame = live_frame(owner)
         for value in frame.slots:
             if type(value) in _MUTABLE_BUILTINS:  # pickle does not pass these to `reducer_override`
@@ -90,7 +87,7 @@ class FramePickler(CloudPickler):
         if self._owners:
             frame.slots[:] = map(self._attached, frame.slots)
         state = owner.__name__, owner.__qualname__, *frame
-        return _filled(loading.new_frame, (self._definition(layout.function_of(owner)),), state, loading.fill_frame)
+        return _filled(loading.new_frame, (self._definitions.of(layout.function_of(owner)),), state, loading.fill_frame)
 
     def _note_owners(self, variables: list[Any]) -> None:
         """Record the instances among a frame's variables, and the first time also those in the state."""
@@ -106,28 +103,6 @@ class FramePickler(CloudPickler):
         if type(value) is BuiltinMethodType and id(value.__self__) in self._owners:
             return Reduced(getattr, self._attached(value.__self__), value.__name__)
         return Reduced(vars, self._owners[id(value)]) if id(value) in self._owners else value
-
-    def _definition(self, function: FunctionType) -> Reduced:
-        """Return what loads as a function's code and globals."""
-        code = function.__code__
-        # Each load of a script's class gives it new globals, so an old frame would store another copy of them.
-        namespace = self._class_globals.get(code, function.__globals__)
-        key = code, id(namespace)
-        if key not in self._definitions:
-            home = self._home(code, namespace)
-            self._definitions[key] = Reduced(find_definition, home, code.co_qualname, code_hash(code))
-        return self._definitions[key]
-
-    def _home(self, code: CodeType, namespace: dict[str, Any]) -> Any:
-        name = str(namespace.get("__name__"))
-        # The few coroutines of rayrdma are stored with their code, so that a later version is free to change them.
-        module = None if name == "__main__" or name.startswith("rayrdma.") else sys.modules.get(name)
-        is_importable_code = module is not None and vars(module) is namespace and not is_by_value(module)
-        if is_importable_code and code_in_module(module, code.co_qualname, code_hash(code)):
-            return module
-        home = FunctionType(code, namespace, closure=tuple(CellType() for _ in code.co_freevars))
-        self._homes.add(home)
-        return home
 
     def _variables(self, context: Context) -> list[tuple[Any, Any]]:
         names = user_variables(context, self._loop.context)

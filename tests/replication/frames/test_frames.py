@@ -17,7 +17,7 @@ import pytest
 import rayrdma
 from rayrdma.replication.coroutines import tail
 from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.frames import code_index, layout, pickler
+from rayrdma.replication.frames import code_index, definitions, layout, pickler
 from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.serde.values import load_snapshot
 from rayrdma.replication.state_machine.context import in_replicated_method
@@ -241,7 +241,8 @@ def test_a_long_chain_of_tasks_is_copied():
     assert actor.result(ticket) == 1001
 
 
-def test_other_code_is_refused(monkeypatch):
+def test_other_code_of_a_library_is_refused(monkeypatch):
+    monkeypatch.setattr(definitions, "is_library", lambda *_: True)
     actor = Driven(Waiter)
     actor.start("wait")
     restore_from_frames(actor)
