@@ -11,6 +11,7 @@ import msgspec
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY
+from rayrdma.replication.coroutines.restart_table import RestartTable
 from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.replication.serde.values import load_received
 from rayrdma.replication.state_machine.methods import async_method
@@ -64,6 +65,7 @@ class CallTable(msgspec.Struct, array_like=True):
         failures: descriptions of the most recent of those.
         deferred: by ticket, each result that has pending references, with their answers so far, by name.
         replies: by ticket, the actor that waits for an unfinished call's result, and its name for that call.
+        restarts: which background tasks an eviction may restart.
     """
 
     limits: dict[str, int] = {}
@@ -74,12 +76,17 @@ class CallTable(msgspec.Struct, array_like=True):
     failures: list[str] = []
     deferred: dict[int, tuple[bytes, dict[str, bytes]]] = {}
     replies: dict[int, tuple[Receiver, str]] = {}
+    restarts: RestartTable = msgspec.field(default_factory=RestartTable)
 
     def copy(self) -> CallTable:
         """Return a copy that later commands do not change."""
         deferred = {ticket: (result, inputs.copy()) for ticket, (result, inputs) in self.deferred.items()}
         return msgspec.structs.replace(
-            self, results=self.results.copy(), deferred=deferred, replies=self.replies.copy()
+            self,
+            results=self.results.copy(),
+            deferred=deferred,
+            replies=self.replies.copy(),
+            restarts=self.restarts.copy(),
         )
 
     def add_result(self, ticket: int, result: bytes) -> None:

@@ -27,6 +27,8 @@ NO_RESULTS = ENCODE([])
 class CallCancelled(RayrdmaError, RuntimeError):
     """A call of an async method was cancelled while it waited. Its earlier changes remain. Exit code 69.
 
+    Awaiting a background task that was evicted raises it too.
+
     Attributes:
         is_over_limit: whether the cause is that the actor already has its maximum number of suspended calls.
     """
@@ -59,6 +61,8 @@ class Tick(Record, frozen=True):
         force: whether to close the coroutines of those tasks, because they have ignored an earlier cancellation.
         reason: why, as a clause that follows "because".
         skip: the numbers of the tasks whose timers must not fire yet.
+        guarded: the background tasks in ``abort`` and ``restart`` to which rule D6 in `eviction` applies. The ticks
+            that releases up to 0.3.0 have stored have none.
     """
 
     due_ns: int = 0
@@ -69,6 +73,7 @@ class Tick(Record, frozen=True):
     force: bool = False
     reason: str = ""
     skip: Sequence[int] = ()
+    guarded: Sequence[int] = ()
 
     @property
     def args(self) -> tuple[bytes]:

@@ -32,7 +32,7 @@ from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import enter_context, next_message_name
 from rayrdma.replication.state_machine.interruption import find_interruption
-from rayrdma.replication.state_machine.outbox_records import REPLY, Message, Receiver, Timer
+from rayrdma.replication.state_machine.outbox_records import REPLY, Message, OutsideCall, Receiver, Timer
 
 READING_NS = 250
 """How far ``loop.time()`` advances the command's clock: enough to change a float."""
@@ -59,6 +59,7 @@ class Scheduler:
         self.loop, self.table, self.finished = loop, table, 0
         self.calls: dict[int, Task] = {}
         self.with_effect: list[Task] = []
+        self._outgoing_before_step = 0
         self._deferred_by_input: dict[str, list[int]] = {}  # the tickets of the results that lack each answer
         for ticket, (_, inputs) in table.deferred.items():
             self._index_deferred(ticket, [name for name, answer in inputs.items() if not answer])
@@ -192,6 +193,10 @@ class Scheduler:
                         f"{self.name(task)} was restarted from its first line, because {tick.reason}"
                     )
                 task.restart()
+            for task in _found(loop.tasks, tick.guarded):
+                self.table.restarts.evicted[task.number] = tick.reason
+                if task.restarts:  # the leader's decision counts, even if this replica once saw an effect as a leader
+                    self.table.restarts.add(task.number)
             for number, family in self.roots().items() if tick.force else ():
                 for task in family if number in tick.abort or number in tick.restart else ():
                     state_of(task).is_doomed = True
@@ -257,15 +262,49 @@ class Scheduler:
             execution.clock_ns = now_ns + READING_NS
         return now_ns
 
-    def mark_beginning(self) -> Moment:
-        """Return the moment with which a task that starts now would be run again."""
+    def mark_beginning(self, task: Task) -> Moment:
+        """Record that a task starts now, and return the moment with which it would be run again."""
+        if not isinstance(task.origin, CallOrigin):
+            self.table.restarts.add(task.number)
         moment = self._machine.moment
         return replace(moment, clock_ns=max(moment.clock_ns, self._machine.execution.clock_ns))
+
+    def before_step(self) -> None:
+        """Record how many messages the command has sent before a task's step."""
+        self._outgoing_before_step = len(self._machine.outgoing)
+
+    def after_step(self, task: Task) -> None:
+        """Record the tasks that a step has created, and whether it has acted (rule D6)."""
+        restarts = self.table.restarts
+        if not restarts.repeatable:
+            return
+        execution = self._machine.execution
+        # Only a command's first effect is recorded, so each later step may have had one too. Replays need not know of
+        # effects, because the leader logs the state after such a command.
+        may_have_effect = execution.effect and not execution.is_replay
+        sent = self._machine.outgoing[self._outgoing_before_step :]
+        if may_have_effect or (sent and any(isinstance(each, Timer | OutsideCall) for each in sent)):
+            restarts.mark_acted(task.number)
+        elif task.children:
+            restarts.add_children(task.number, task.children)
+
+    def eviction_error(self, task: Task) -> CallCancelled | None:
+        """Return the error of a task whose coroutine has ended, if it was evicted and must not be restarted."""
+        reason = self.table.restarts.evicted.pop(task.number, None)
+        if reason is None or (task.restarts and self.table.restarts.leaves_nothing(task.number)):
+            return None
+        if task.restarts:
+            self.table.add_failure(
+                f"{self.name(task)} was cancelled instead of restarted, because its cleanup has reached outside the "
+                "actor, or a task that it created is still running"
+            )
+        return CallCancelled(f"{self.name(task)} was cancelled, because {reason}")
 
     def on_task_end(self, task: Task, outcome: BaseException) -> None:
         """Record a call's result, or the failure of a task that nobody waits for."""
         is_error = not isinstance(outcome, StopIteration | asyncio.CancelledError)
         if not isinstance(task.origin, CallOrigin):
+            self.table.restarts.remove(task.number)
             if is_error and not any(is_waiter(callback) for callback, _ in task._callbacks or ()):
                 self.table.add_failure(f"{self.name(task)} raised {error_in(pack_exception(outcome))}")
             return

@@ -32,8 +32,17 @@ class Host(Protocol):
     def now_ns(self, is_reading: bool) -> int:
         """Return the command's time. With ``is_reading``, also advance it slightly, so that two readings differ."""
 
-    def mark_beginning(self) -> Any:
-        """Return the value for `Task.began` of a task that starts now."""
+    def mark_beginning(self, task: Task) -> Any:
+        """Record that a task starts now, and return the value for its `Task.began`."""
+
+    def before_step(self) -> None:
+        """Record that a task's coroutine is about to run."""
+
+    def after_step(self, task: Task) -> None:
+        """Record what that coroutine has done until it waited or ended."""
+
+    def eviction_error(self, task: Task) -> Exception | None:
+        """Return the error of a task whose coroutine has ended, if it was evicted and must not be restarted."""
 
     def on_task_end(self, task: Task, outcome: BaseException) -> None:
         """Handle the end of a task. ``outcome`` is a StopIteration if the task has returned."""

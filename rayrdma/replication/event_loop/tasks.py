@@ -212,9 +212,10 @@ class _Driver(Coroutine[Any, Any, Any]):
         state.last_step = loop.steps
         state.children = []
         loop.current = self._task
+        loop.host.before_step()
         try:
             if state.began is None:
-                state.began = loop.host.mark_beginning()
+                state.began = loop.host.mark_beginning(self._task)
             if state.is_doomed and state.coroutine is not None:
                 close_coroutine(state.coroutine)
                 raise asyncio.CancelledError
@@ -222,16 +223,21 @@ class _Driver(Coroutine[Any, Any, Any]):
                 if error is not None or state.origin is None:
                     raise error or asyncio.CancelledError
                 state.coroutine = state.origin.start()
-            return state.coroutine.send(None) if error is None else state.coroutine.throw(error)
+            awaited = state.coroutine.send(None) if error is None else state.coroutine.throw(error)
         except BaseException as outcome:
+            loop.host.after_step(self._task)
             return self._end(outcome)
+        else:
+            loop.host.after_step(self._task)
+            return awaited
         finally:
             loop.current = None
 
     def _end(self, outcome: BaseException) -> Any:
         task, loop = self._task, self._loop
         loop.check_interruption(outcome)
-        if task.restarts:
+        eviction_error = loop.host.eviction_error(task)
+        if task.restarts and eviction_error is None:
             while task.uncancel():
                 pass
             task._park(loop)
@@ -241,6 +247,8 @@ class _Driver(Coroutine[Any, Any, Any]):
         task._rayrdma.coroutine = task._rayrdma.origin = None
         if loop.generators:
             _drop_tracebacks(outcome)
+        if eviction_error is not None and isinstance(outcome, asyncio.CancelledError):
+            raise eviction_error from None  # a cancellation would silently end the tasks that await this one
         if isinstance(outcome, Exception | asyncio.CancelledError):
             raise outcome
         raise RuntimeError(f"the task raised {outcome!r}")  # asyncio would stop the loop for a SystemExit

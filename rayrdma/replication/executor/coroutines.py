@@ -239,6 +239,9 @@ class CoroutineExecutor(StandAloneExecutor):
     def logs_state(self, info: MethodInfo, moment: Moment, by_state: bool) -> bool:
         if self.machine.scheduler is None:
             return by_state
+        if by_state:  # a write to an open file is noticed only after the command, so any of its steps may have made it
+            for task in filter(self.machine.has_just_run, self.machine.scheduler.loop.tasks.values()):
+                self.machine.scheduler.table.restarts.mark_acted(task.number)
         if info.method == TICK and by_state:
             self._prepare_tick_for_logging(self.machine.scheduler, moment)
             return True
