@@ -1,4 +1,4 @@
-"""Unpacks the archives in `files/b1d32aa9`, and decodes their records as docs/reference/storage-format.md describes.
+"""Unpacks the archives in `files`, and decodes their records as docs/reference/storage-format.md describes.
 
 This module does not import rayrdma, so it keeps reading records that later versions no longer write.
 """
@@ -10,8 +10,9 @@ from pathlib import Path
 
 from msgspec.msgpack import decode
 
-ARCHIVES = Path(__file__).parent / "files" / "b1d32aa9"
+ARCHIVES = Path(__file__).parent / "files"
 MAGIC = b"rayrdma1"
+BUNDLE_PREFIX = b"\xc1blobs1"
 LENGTH_OFFSET = 24
 HEADER_BYTES = 32
 NEW_STATE_FIELD = 8
@@ -20,17 +21,25 @@ NEW_STATE_FIELD = 8
 
 @lru_cache(maxsize=1)
 def files_of(scenario):
-    """Return the content of each file in a scenario's archive, by its path."""
-    with tarfile.open(ARCHIVES / f"{scenario}.tar.xz", "r|xz") as archive:
+    """Return the content of each file in a scenario's archive, by its path.
+
+    A scenario is named ``RELEASE/NAME``. Without a release, it is one of b1d32aa9.
+    """
+    release, _, name = scenario.rpartition("/")
+    with tarfile.open(ARCHIVES / (release or "b1d32aa9") / f"{name}.tar.xz", "r|xz") as archive:
         return {entry.name: archive.extractfile(entry).read() for entry in archive}
 
 
-def records_in(content):
+def pieces_in(content):
     offset = 0
     while content.startswith(MAGIC, offset):
         start = offset + HEADER_BYTES
         offset = start + int.from_bytes(content[offset + LENGTH_OFFSET : start])
-        yield decode(content[start:offset])
+        yield content[start:offset]
+
+
+def records_in(content):
+    return map(decode, pieces_in(content))
 
 
 @dataclass

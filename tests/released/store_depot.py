@@ -9,93 +9,24 @@ same moment. The scenario `tensors` needs PyTorch and SymPy.
 """
 
 import inspect
-import io
-import sys
-import tarfile
-import tempfile
 import time
-from contextlib import chdir, contextmanager, suppress
-from pathlib import Path
+from contextlib import contextmanager, suppress
 from unittest.mock import patch
 
 import depot
 import numpy as np
 import ray
+from storing import capture, create, hide_path, pattern, store_all, store_snapshots, wait_until
 
 import rayrdma
 from rayrdma.actors.objects.hosting import manager_actor
 from rayrdma.actors.objects.replica.checkpoints import Checkpoints
 from rayrdma.actors.objects.services.handover import PoolHandover
-from rayrdma.cli import main
 from rayrdma.replication.pools.pool_machine import START_MOVE
-from rayrdma.testing import SimulatedCluster
-from rayrdma.testing.world.volatile_disk import Directory
 
-START_NS = 1_767_225_600 * 10**9
-"""2026-01-01. A simulation normally starts in 2030, and its timers would then not be due on a real cluster."""
 THIRTY_YEARS_S = 1e9
 OVERDUE_S = 3600
-POLL_S = 0.001
 MB = 1 << 20
-
-archives: dict[str, dict[str, bytes]] = {}
-requested_snapshots: set[str] = set()
-
-
-def pattern(size, period):
-    """Return bytes that compress well, but change if a piece is lost, repeated or out of order."""
-    return (bytes(range(period)) * (size // period + 1))[:size]
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(POLL_S)
-
-
-def is_snapshot_due(checkpoints, journal, state_bytes, now):
-    name = checkpoints._storage.name
-    if name not in requested_snapshots or journal is None:
-        return False
-    requested_snapshots.remove(name)
-    return True
-
-
-def store_snapshots(*names):
-    requested_snapshots.update(names)
-    wait_until(lambda: not requested_snapshots)
-    time.sleep(0.5)
-
-
-def files_in(directory, prefix):
-    for name, node in sorted(directory.cached.items()):
-        if isinstance(node, Directory):
-            yield from files_in(node, f"{prefix}/{name}")
-        else:
-            yield f"{prefix}/{name}", bytes(node.cached)
-
-
-def capture(cluster, scenario, *backups):
-    """Add backups of these actors to a new archive, and whatever the storage has synced."""
-    disk = cluster._world.disk
-    archive = archives[scenario] = {}
-    disk._files.mkdir(Path("/", scenario), 0o777)
-    with patch.object(Path, "is_dir", return_value=True):  # the backups' directory is only on the simulated disk
-        for name in backups:
-            assert main(["backup", name, f"/{scenario}/{name}.backup", "--storage-path", disk.path]) == 0
-    archive.update(files_in(disk._files._find(Path("/", scenario)), "backups"))
-    synced = disk._files.after_power_loss(lambda change: False)
-    archive.update(files_in(synced._find(Path(disk.path)), "storage"))
-
-
-def hide_path(module):
-    """Keep the directory of a module out of the storage, which records its file."""
-    module.__file__ = module.__spec__.origin = f"{module.__name__}.py"
-
-
-def create(cls, name, *args, **options):
-    return rayrdma.replicated(**options)(cls).options(name=name).remote(*args)
 
 
 def measure(method, reading):
@@ -292,14 +223,6 @@ def store_move(cluster):
     capture(cluster, "move-finished", "mover")
 
 
-def write_archive(path, files):
-    with tarfile.open(path, "w:xz") as archive:
-        for name, content in files.items():
-            entry = tarfile.TarInfo(name)
-            entry.size = len(content)
-            archive.addfile(entry, io.BytesIO(content))
-
-
 SCENARIOS = {
     "pools": store_pools,
     "coroutines": store_coroutines,
@@ -311,19 +234,8 @@ SCENARIOS = {
 }
 
 if __name__ == "__main__":
-    folder = Path(sys.argv[1]).absolute()
-    Checkpoints._is_due = is_snapshot_due
     hide_path(depot)
     for method in filter(inspect.isfunction, vars(depot.Account.__wrapped__).values()):  # these are pickled by value
         method.__code__ = method.__code__.replace(co_filename=depot.__file__)
-    for name, module in list(sys.modules.items()):
-        if name.startswith("rayrdma.testing") and hasattr(module, "START_OF_TIME_NS"):
-            module.START_OF_TIME_NS = START_NS
-    with tempfile.TemporaryDirectory() as scratch, chdir(scratch):
-        for seed, (name, store) in enumerate(SCENARIOS.items()):
-            if name in (sys.argv[2:] or SCENARIOS):
-                # Only a leader that waits for other nodes lets a snapshot begin between two pieces of a command.
-                with SimulatedCluster(seed, nodes=3 if name == "arguments" else 1) as simulated:
-                    store(simulated)
-    for name, files in archives.items():
-        write_archive(folder / f"{name}.tar.xz", files)
+    # Only a leader that waits for other nodes lets a snapshot begin between two pieces of a command.
+    store_all(SCENARIOS, first_seed=0, on_three_nodes=["arguments"])

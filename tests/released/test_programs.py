@@ -1,11 +1,11 @@
-"""Programs that were written for b1d32aa9 print what they printed there. Each runs in its own simulated cluster."""
+"""Programs that were written for a release print what they printed there. Each runs in its own simulated cluster."""
 
 import runpy
 from pathlib import Path
 
 import pytest
 
-PROGRAMS = sorted((Path(__file__).parent / "programs" / "b1d32aa9").glob("*.py"))
+PROGRAMS = sorted((Path(__file__).parent / "programs").glob("*/*.py"))
 
 
 @pytest.mark.world
