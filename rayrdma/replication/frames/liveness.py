@@ -33,6 +33,8 @@ def is_read_later(code: CodeType, offset: int, name: str) -> bool:
     """Return whether any path from the instruction at ``offset`` uses a local variable before it assigns to it."""
     if not _INTROSPECTION.isdisjoint(code.co_names):
         return True
+    if "super" in code.co_names and name == code.co_varnames[0]:  # super() reads it without an instruction
+        return True
     bytecode = dis.Bytecode(code)
     instructions = [*bytecode]
     offsets = [each.offset for each in instructions]
