@@ -160,6 +160,11 @@ def _status_rows(status: Status) -> Iterator[tuple[str, str]]:
         yield "state", f"{status.size:,} bytes (limit {min(limits):,})"
     if status.storage:
         yield "storage", f"{status.storage}, {status.unstored:,} calls not yet stored"
+    if status.version:
+        yield "code", f"version {status.version}"
+    for version, counts in status.tasks.older_code.items():
+        running = ", ".join(f"{name} ({count:,})" for name, count in counts.items())
+        yield "older", f"version {version} still runs {running}"
     if (tasks := status.tasks).calls or tasks.background or tasks.failed:
         calls, background = sum(tasks.calls.values()), sum(tasks.background.values())
         yield "tasks", f"{calls:,} suspended calls, {background:,} background tasks, {tasks.failed:,} failed"

@@ -12,7 +12,7 @@ import contextlib
 import copy
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, cast
 from zlib import crc32
@@ -148,7 +148,9 @@ class Handle(Generic[T_co]):
         return join_actor(self._router, leads)
 
     @unless_the_actor_has_it
-    def upgrade(self, kind: Any = None, timeout: float = 60.0) -> None:
+    def upgrade(
+        self, kind: Any = None, timeout: float = 60.0, *, let_finish: bool = False, restart: Iterable[str] = ()
+    ) -> None:
         """Switch all replicas to a new version of the actor's class, and keep the state.
 
         If the new class has a class method ``migrate``, it receives the old attributes as a dict and returns the new
@@ -164,12 +166,16 @@ class Handle(Generic[T_co]):
                 on their nodes.
             timeout: the maximum seconds for the dry run, or for each restart if ``kind`` is None. A dry run that loses
                 one of the actor's processes is started again within that time.
+            let_finish: whether each function in which a call or a task waits finishes with its old code, even if it
+                was edited. Whatever it calls afterwards is new.
+            restart: the names of tasks or suspended calls, as in ``status().tasks``, that must not keep older code.
+                Each that would is cancelled, and starts again from its first line. An edited endless loop needs this.
         Raises:
             EnvironmentProblem: a node cannot run the new version, or does not finish within ``timeout``.
-            UsageError: ``kind`` is not a class with public methods; a pending message, timer or callback does not fit
-                the new version; or the replicas convert the state differently.
+            UsageError: ``kind`` is not a class with public methods; a pending message, timer, callback or waiting
+                coroutine does not fit the new version; or the replicas convert the state differently.
         """
-        upgrade_actor(self._router, kind, timeout)
+        upgrade_actor(self._router, kind, timeout, let_finish, restart)
 
     @unless_the_actor_has_it
     def status(self) -> Status:

@@ -11,7 +11,7 @@ import contextlib
 import copy
 import math
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any
 
@@ -30,9 +30,10 @@ from rayrdma.actors.replicated.node.errors import ActorStopped
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import UPGRADE
+from rayrdma.replication.coroutines.upgrade import CannotRunAgain, CarryOver
 from rayrdma.replication.pools.member_record import PooledClass
 from rayrdma.replication.pools.pool_machine import MAX_POOL_MEMBERS
-from rayrdma.replication.serde.calls import unpack
+from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.serde.values import load
 from rayrdma.steady_clock import monotonic
 from rayrdma.version import VERSION
@@ -47,12 +48,13 @@ class _Interrupted(Exception):
     """A dry run has lost a process, which says nothing about the new code. The message is the reason."""
 
 
-def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
+def upgrade_actor(router: CallRouter, cls: Any, timeout: float, let_finish: bool, restart: Iterable[str]) -> None:
     """Upgrade an actor, or the matching actors of a pool, to a new version of their class. Implements `Handle.upgrade`.
 
     Args:
         cls: the new version, decorated or not. None restarts the actor's processes with this version of rayrdma.
         timeout: the maximum seconds for the dry run, or for each restart.
+        let_finish, restart: as in `CarryOver`.
     """
     ref = (current := router.locate()).ref
     ref.require_gateways()
@@ -65,7 +67,8 @@ def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
     if all(name.startswith("_") and name != "__call__" for name in methods):
         raise UsageError(f"{cls.__name__} has no public method, so {ref.name!r} could no longer be called. Add one.")
     check_supports_event_loop(cls, ref.spec.is_pool or isinstance(ref, PooledRef), ref.spec.atomic)
-    attempt = partial(_upgrade_with_retries, cls, methods, timeout)
+    options = CarryOver("", bool(let_finish), _task_labels(restart))
+    attempt = partial(_upgrade_with_retries, cls, methods, options, timeout)
     if not ref.spec.is_pool:
         current.with_recovery(attempt, repeatable=True)
         router.refresh_version()
@@ -79,19 +82,28 @@ def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
             router_for(member).locate().with_recovery(attempt, repeatable=True)
 
 
-def _upgrade_with_retries(cls: type, methods: dict[str, bool], timeout: float, router: CallRouter) -> None:
+def _task_labels(restart: Any) -> list[str]:
+    labels = [*restart] if isinstance(restart, Iterable) and not isinstance(restart, str) else [restart]
+    if not all(isinstance(label, str) for label in labels):
+        raise UsageError(f"restart takes the names of tasks as status().tasks lists them, not {restart!r}")
+    return labels
+
+
+def _upgrade_with_retries(
+    cls: type, methods: dict[str, bool], options: CarryOver, timeout: float, router: CallRouter
+) -> None:
     """Upgrade an actor, and start again for up to ``timeout`` seconds while its processes restart or move."""
     deadline = math.inf if timeout is None else monotonic() + timeout  # releases have accepted None
     while True:
         try:
-            return _upgrade_class(cls, methods, timeout, router)
+            return _upgrade_class(cls, methods, options, timeout, router)
         except _Interrupted as reason:
             if monotonic() >= deadline:
                 raise EnvironmentProblem(f"nothing was upgraded, because {reason}; try again") from reason.__cause__
         time.sleep(RETRY_INTERVAL_S)
 
 
-def _upgrade_class(cls: type, methods: dict[str, bool], timeout: float, router: CallRouter) -> None:
+def _upgrade_class(cls: type, methods: dict[str, bool], options: CarryOver, timeout: float, router: CallRouter) -> None:
     """Make one attempt to upgrade an actor. It is safe to repeat, because it first compares the versions."""
     running = router.read_version()
     # Fix the location, now that the read has followed any move. The command's argument differs in a pool, and another
@@ -104,16 +116,27 @@ def _upgrade_class(cls: type, methods: dict[str, bool], timeout: float, router: 
     # For a pooled actor, the pool's leader does the dry run itself, on a separate copy of the actor's state.
     if isinstance(ref, PooledRef):
         version = ENCODE(PooledClass(version, code.version, methods, returns=code.returns))
-    else:
-        gateways = gateways_of(ref.name)
-        snapshots = (_dry_run_step(name, each, each.snapshot.remote(), timeout) for name, each in gateways.items())
-        state = next(filter(None, snapshots), None)
-        if state is None:
-            # A replica that has diverged has no snapshot either. If that is permanent, any call raises the remedy.
-            router.call_once("__ray_ready__", (), {}, None, False)
-            raise _Interrupted("no replica is running at the moment")
-        dry_run_on_gateways(gateways, state, version, timeout)
-    router.call_once(UPGRADE, (version,), {}, None, False)
+        router.call_once(UPGRADE, (version,), {}, None, False)
+        return
+    # The command names its form, so that a replay need not choose one. An atomic actor has no coroutines.
+    if ref.spec.atomic or not options.let_finish:
+        with contextlib.suppress(CannotRunAgain):
+            _try_and_commit(router, version, {}, timeout)
+            return
+    _try_and_commit(router, version, options._replace(replaces=old_code.version)._asdict(), timeout)
+
+
+def _try_and_commit(router: CallRouter, version: bytes, options: dict[str, Any], timeout: float) -> None:
+    """Dry-run a stand-alone actor's `UPGRADE` command with these keyword arguments, and then send it."""
+    gateways = gateways_of(router.ref.name)
+    snapshots = (_dry_run_step(name, each, each.snapshot.remote(), timeout) for name, each in gateways.items())
+    state = next(filter(None, snapshots), None)
+    if state is None:
+        # A replica that has diverged has no snapshot either. If that is permanent, any call raises the remedy.
+        router.call_once("__ray_ready__", (), {}, None, False)
+        raise _Interrupted("no replica is running at the moment")
+    dry_run_on_gateways(gateways, state, pack((version,), options), timeout)
+    router.call_once(UPGRADE, (version,), options, None, False)
 
 
 def _dry_run_step(name: str, gateway: Any, call: ray.ObjectRef, timeout: float) -> Any:
@@ -132,7 +155,7 @@ def _dry_run_step(name: str, gateway: Any, call: ray.ObjectRef, timeout: float) 
         raise _Interrupted(f"a process of the dry run failed ({describe(error)})") from error
 
 
-def dry_run_on_gateways(gateways: Mapping[str, Any], state: bytes, version: bytes, timeout: float) -> None:
+def dry_run_on_gateways(gateways: Mapping[str, Any], state: bytes, arguments: bytes, timeout: float) -> None:
     """Dry-run an upgrade on every gateway, and raise an exception unless all of them produce the same state.
 
     If the new code raises an exception on every gateway, that exception is raised here.
@@ -140,13 +163,13 @@ def dry_run_on_gateways(gateways: Mapping[str, Any], state: bytes, version: byte
     Args:
         gateways: the Ray actors that host the replicas, by name.
         state: a snapshot of the actor.
-        version: the encoded code of the new version, as the `UPGRADE` command takes it.
+        arguments: the packed arguments of the `UPGRADE` command.
         timeout: the maximum seconds for the dry run.
     Raises:
         EnvironmentProblem: the dry run crashed or timed out on a gateway, or raised an exception on only some.
         UsageError: the gateways produced different states.
     """
-    pending = {name: gateway.try_upgrade.remote(version, state, timeout) for name, gateway in gateways.items()}
+    pending = {name: gateway.try_upgrade.remote(arguments, state, timeout) for name, gateway in gateways.items()}
     outcomes = {name: _dry_run_step(name, gateways[name], call, timeout) for name, call in pending.items()}
     # An outcome is the new state's digest (int), an encoded exception (bytes), or why there is neither (str).
     if all(isinstance(outcome, bytes) for outcome in outcomes.values()):

@@ -9,7 +9,6 @@ from rayrdma.actors.replicated.code.importer import BundleImporter, make_class_l
 from rayrdma.actors.replicated.common.subprocess_call import call_in_subprocess
 from rayrdma.replication.consensus.interface import NO_STATE, UPGRADE, Moment
 from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.serde.conversion import missing_field_error
 from rayrdma.replication.serde.values import load
 
@@ -19,12 +18,12 @@ comparable.
 """
 
 
-def dry_run_upgrade(first: ClassCode, version: bytes, state: bytes, timeout: float) -> int | bytes | str:
+def dry_run_upgrade(first: ClassCode, arguments: bytes, state: bytes, timeout: float) -> int | bytes | str:
     """Dry-run an upgrade in a subprocess.
 
     Args:
         first: the version of the class that the actor was created with.
-        version: the encoded `ClassCode` of the new version.
+        arguments: the packed arguments of the `UPGRADE` command.
         state: a snapshot of the actor.
         timeout: the maximum duration in seconds.
     Returns:
@@ -32,18 +31,18 @@ def dry_run_upgrade(first: ClassCode, version: bytes, state: bytes, timeout: flo
         (bytes), or the reason why the dry run failed (str).
     """
     try:
-        return call_in_subprocess(partial(_run_upgrade, first, version, state), timeout)
+        return call_in_subprocess(partial(_run_upgrade, first, arguments, state), timeout)
     except TimeoutError:
         return f"it did not finish within {timeout:g} seconds"
 
 
-def _run_upgrade(first: ClassCode, version: bytes, state: bytes) -> int | bytes | str:
+def _run_upgrade(first: ClassCode, arguments: bytes, state: bytes) -> int | bytes | str:
     load_version = make_class_loader(BundleImporter(), first)
     machine = CoroutineMachine(None, load=load_version, version=NO_STATE)
     machine.restore(state)
-    outcome = machine.try_upgrade(pack((version,)), DRY_RUN_MOMENT)
+    outcome = machine.try_upgrade(arguments, DRY_RUN_MOMENT)
     if not isinstance(outcome, int):
         response: bytes = load(outcome)[0][0]
         return response
-    machine.call(UPGRADE, pack((version,)), DRY_RUN_MOMENT)
+    machine.call(UPGRADE, arguments, DRY_RUN_MOMENT)
     return missing_field_error(machine.value) or outcome

@@ -17,11 +17,15 @@ from threading import Thread
 from traceback import walk_stack
 from types import FrameType
 
+from rayrdma.actors.replicated.code.bundle import ClassCode, read_code
 from rayrdma.actors.replicated.spec.status import ALL_MEMBERS, MailStatus, MemberStatus, PoolStatus, TaskStatus
+from rayrdma.replication.carry_over.older_code import frames_in, older_version
+from rayrdma.replication.consensus.interface import NO_STATE
 from rayrdma.replication.consensus.state import ReplicaState
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.event_loop.tasks import STEP_CODE
+from rayrdma.replication.event_loop.tasks import STEP_CODE, Task
+from rayrdma.replication.frames.layout import code_of
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.outbox import MAX_RECENT_FAILURES, Outbox
@@ -49,9 +53,28 @@ def task_status(machine: object) -> TaskStatus:
         if (ref := getattr(task._fut_waiter, "object_ref", None)) is not None  # type: ignore[attr-defined]
     )
     table = scheduler.table
-    return TaskStatus(
-        next(counts), next(counts), table.failed, table.failures, dict(awaiting.most_common(MAX_LISTED_RECEIVERS))
-    )
+    most_awaited = dict(awaiting.most_common(MAX_LISTED_RECEIVERS))
+    older = _older_code([*scheduler.loop.tasks.values()]) if machine.version else {}
+    return TaskStatus(next(counts), next(counts), table.failed, table.failures, most_awaited, older)
+
+
+def _older_code(tasks: list[Task]) -> dict[str, dict[str, int]]:
+    """Return the value of `TaskStatus.older_code`."""
+    counts: collections.Counter[tuple[str, str]] = collections.Counter()
+    for task in tasks:
+        running = (code_of(owner) for owner in frames_in(task.coroutine))
+        counts.update({(older_version(code), code.co_qualname) for code in running if older_version(code)})
+    older: dict[str, dict[str, int]] = {}
+    for (version, name), count in sorted(counts.items()):
+        older.setdefault(version, {})[name] = count
+    return older
+
+
+def code_version(machine: ActorMachine | Pool, first: ClassCode) -> str:
+    """Return the value of `Status.version` for an actor that was created with the code ``first``."""
+    if isinstance(machine, Pool) or machine.version == NO_STATE:
+        return ""
+    return (read_code(machine.version) if machine.version else first).version
 
 
 def outbox_status(outboxes: dict[str, Outbox], delivery_error: DeliveryErrorLookup) -> MailStatus:
@@ -93,6 +116,7 @@ def pool_status(pool: Pool, members: str, delivery_error: DeliveryErrorLookup) -
             outbox_status({member.origin: outboxes[member.origin]}, delivery_error)
             if member.origin in outboxes
             else no_messages,
+            pooled.version if (pooled := pool.classes.get(member.key)) else "",  # it may just have been upgraded
         )
         for member in selected
     ]

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from rayrdma.actors.replicated.common import background_failures
 from rayrdma.actors.replicated.replica.status_parts import (
     DeliveryErrorLookup,
+    code_version,
     describe_running_method,
     outbox_status,
     pool_status,
@@ -115,6 +116,7 @@ class StatusReporter:
             has_diverged=bool(divergence),
             tasks=task_status(machine),
             copied_bytes=incarnation.executor.copied_bytes.copy(),
+            version=code_version(machine, supervisor.spec.code),
         )
 
     def member_failures(self) -> list[Failure]:

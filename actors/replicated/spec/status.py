@@ -71,6 +71,8 @@ class TaskStatus(msgspec.Struct, frozen=True):
             rayrdma.
         failures: descriptions of the most recent of those.
         awaiting: how many tasks await each kind of ``.remote()`` call, by a text such as ``order awaits ship``.
+        older_code: how many calls and tasks still run code that an upgrade has replaced, by the last version that had
+            it, and then by the name of its function. The pending Ray tasks of that version count as ``.remote()``.
     """
 
     calls: dict[str, int] = {}
@@ -78,6 +80,7 @@ class TaskStatus(msgspec.Struct, frozen=True):
     failed: int = 0
     failures: list[str] = []
     awaiting: dict[str, int] = {}
+    older_code: dict[str, dict[str, int]] = {}
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
@@ -89,6 +92,8 @@ class MemberStatus(msgspec.Struct, frozen=True):
         size: the size of the actor's state, in bytes.
         limit: the maximum size of the actor's state, in bytes.
         messages: the actor's pending and failed messages.
+        version: as in `Status`.
+        tasks: only `TaskStatus.older_code` can have entries, because a pooled actor has no coroutines.
     """
 
     name: str
@@ -96,6 +101,8 @@ class MemberStatus(msgspec.Struct, frozen=True):
     size: int
     limit: int
     messages: MailStatus
+    version: str = ""
+    tasks: TaskStatus = msgspec.field(default_factory=TaskStatus)
 
 
 class PoolStatus(msgspec.Struct, frozen=True):
@@ -136,6 +143,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
         has_diverged: whether the replica has failed to reproduce a call, in which case ``trouble`` says which.
         tasks: the actor's suspended calls and background tasks.
         copied_bytes: as in `Status`, for the calls that this replica has led.
+        version: as in `Status`.
     """
 
     process: int
@@ -155,6 +163,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
     has_diverged: bool = False
     tasks: TaskStatus = msgspec.field(default_factory=TaskStatus)
     copied_bytes: dict[str, int] = {}
+    version: str = ""
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -239,6 +248,11 @@ class Status(msgspec.Struct, frozen=True):
         return self._newest_replica.tasks if self._newest_replica else TaskStatus()
 
     @property
+    def version(self) -> str:
+        """A hash of the source code that the actor runs; empty for a pool or a primitive."""
+        return self._newest_replica.version if self._newest_replica else ""
+
+    @property
     def nondeterministic(self) -> dict[str, str]:
         """The methods that were found to be nondeterministic or to have outside effects, each with the evidence."""
         return self._newest_replica.nondeterministic if self._newest_replica else {}
@@ -284,6 +298,8 @@ class Status(msgspec.Struct, frozen=True):
                 limit=min(member.limit, replica.limit),
                 messages=member.messages,
                 objects=None,
+                version=member.version,
+                tasks=member.tasks,
                 copied_bytes={name: size for name, size in replica.copied_bytes.items() if name.startswith(prefix)},
                 nondeterministic={
                     name: why for name, why in replica.nondeterministic.items() if name.startswith(prefix)

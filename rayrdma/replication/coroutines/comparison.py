@@ -28,6 +28,7 @@ from rayrdma.replication.coroutines.call_table import CallOrigin
 from rayrdma.replication.coroutines.frames import frame_content
 from rayrdma.replication.event_loop.loop import ReplicatedLoop, Timer
 from rayrdma.replication.event_loop.tasks import FinishedTask, Task
+from rayrdma.replication.frames.code_index import code_hash
 from rayrdma.replication.frames.liveness import FRAME_ATTRIBUTES
 from rayrdma.replication.serde.awaitables import (
     PRIMITIVE_TYPES,
@@ -214,7 +215,7 @@ class _Walker:
         if kind is FunctionType:
             return "function", [part.__code__, *(part.__closure__ or ()), part.__defaults__, part.__kwdefaults__]
         if kind is CodeType:
-            return "code", [part.co_name, part.co_firstlineno, part.co_code]
+            return "code", [part.co_firstlineno, code_hash(part)]  # after an upgrade, only a constant may differ
         if kind is CellType:
             return "cell", gc.get_referents(part)
         if isinstance(part, ReplicatedLoop | CallOrigin):

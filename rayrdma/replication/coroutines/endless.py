@@ -6,7 +6,7 @@ import dis
 from functools import lru_cache
 from types import CodeType, CoroutineType
 
-_NO_NEXT_STEP = "RETURN_VALUE", "RETURN_CONST", "RAISE_VARARGS", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD"
+from rayrdma.replication.frames.control_flow import reachable, successors_of
 
 
 def is_endless(coroutine: object) -> bool:
@@ -14,6 +14,17 @@ def is_endless(coroutine: object) -> bool:
     if type(coroutine) is not CoroutineType or coroutine.cr_frame is None:
         return False
     return waits_in_endless_loop(coroutine.cr_code, coroutine.cr_frame.f_lasti)
+
+
+@lru_cache(maxsize=1024)
+def never_returns(code: CodeType, offset: int) -> bool:
+    """Return whether a coroutine at an offset `waits_in_endless_loop`, or is bound to get there."""
+    steps = [*dis.get_instructions(code)]
+    start = sum(step.offset <= offset for step in steps) - 1
+    later = [steps[index] for index in reachable(_successors(code, steps), start)]
+    if any(step.opname.startswith("RETURN") for step in later):
+        return False
+    return any(step.opname == "SEND" and waits_in_endless_loop(code, step.offset) for step in later)
 
 
 @lru_cache(maxsize=1024)
@@ -26,29 +37,23 @@ def waits_in_endless_loop(code: CodeType, offset: int) -> bool:
     # An await jumps back to its own SEND, so only the instruction before that shows whether it starts again.
     start = sends[-1] - 1
     successors = _successors(code, steps)
-    reached = _reachable(successors, start)
+    reached = reachable(successors, start)
 
     def is_exit(index: int) -> bool:
         step = steps[index]
         if step.opname == "RAISE_VARARGS" and step.arg:
-            return start not in _reachable(successors, index)
+            return start not in reachable(successors, index)
         return step.opname.startswith("RETURN")
 
     return start in reached and not any(map(is_exit, reached))
 
 
 def _successors(code: CodeType, steps: list[dis.Instruction]) -> list[list[int]]:
-    """Return the indexes of the instructions that may follow each one, including its exception handler."""
-    indexes = {step.offset: index for index, step in enumerate(steps)}
-    handlers = dis.Bytecode(code).exception_entries  # type: ignore[attr-defined]
-    successors = []
-    for index, step in enumerate(steps):
-        following = [indexes[each.target] for each in handlers if each.start <= step.offset < each.end]
-        if step.opcode in dis.hasjrel:
-            following.append(indexes[step.argval])
-        if not (step.opname.startswith(_NO_NEXT_STEP) or _starts_irregular_exit(steps, index)):
-            following.append(index + 1)
-        successors.append(following)
+    """Return the indexes of the instructions that may follow each one, without the irregular exits."""
+    successors = successors_of(code, steps)
+    for index, following in enumerate(successors):
+        if _starts_irregular_exit(steps, index):
+            following.remove(index + 1)
     return successors
 
 
@@ -58,14 +63,3 @@ def _starts_irregular_exit(steps: list[dis.Instruction], index: int) -> bool:
     if step.opname in ("WITH_EXCEPT_START", "LOAD_ASSERTION_ERROR") or step.argrepr == "AssertionError":
         return True
     return steps[index - 1].opname == "CHECK_EXC_MATCH" and steps[index - 2].argval == "CancelledError"
-
-
-def _reachable(successors: list[list[int]], start: int) -> set[int]:
-    """Return the instructions that may run after ``start``."""
-    reached: set[int] = set()
-    pending = [*successors[start]]
-    while pending:
-        if (index := pending.pop()) not in reached:
-            reached.add(index)
-            pending += successors[index]
-    return reached

@@ -88,6 +88,12 @@ def record_loop(loop: ReplicatedLoop, table: CallTable, roots: Collection[Task])
     return LoopRecord(table.copy(), loop.next_number, [*map(_root, ordered)], children, dict(timers))
 
 
+def record_frames(scheduler: Scheduler) -> LoopRecord:
+    """Return the record of a loop whose coroutines are pickled with the state."""
+    roots = [Root(number, family[0].label) for number, family in scheduler.roots().items()]
+    return LoopRecord(scheduler.table.copy(), scheduler.loop.next_number, roots, has_frames=True)
+
+
 def _root(task: Task) -> Root:
     call = task.origin.record if isinstance(task.origin, CallOrigin) else None
     if task.began is None:

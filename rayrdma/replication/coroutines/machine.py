@@ -10,9 +10,10 @@ Rules:
         The routine bases of a large state, or of one with many objects, are taken and checked in the background.
     W4  The tail is limited. At the limit, the base is taken from the coroutines' frames (see `replication.frames`). If
         that fails too, the leader holds new calls back, so that running ones can finish. It then cancels the calls,
-        and restarts the background tasks, that still *block* a new base. See `planner`.
+        and restarts or fails the background tasks, that still *block* a new base. See `planner` and `eviction`.
     W5  Awaiting anything outside the actor is refused, except a durable reference (see `outside_calls`).
-    W6  Replication by state needs a base without a tail, and an upgrade an ordinary one.
+    W6  Replication by state needs a base without a tail. An upgrade needs an ordinary one, unless it carries the
+        frames over (see `upgrade`).
 """
 
 from __future__ import annotations
@@ -32,16 +33,25 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.blobs.pickles import join_pickle
 from rayrdma.replication.blobs.records import encode_record
-from rayrdma.replication.consensus.interface import CLASS_VERSION, READ_MOMENT, REFUSE, TICK, UPGRADE, Call, Moment
+from rayrdma.replication.consensus.interface import (
+    CLASS_VERSION,
+    READ_MOMENT,
+    REFUSE,
+    TICK,
+    UPGRADE,
+    Call,
+    CodeUnavailable,
+    Moment,
+)
 from rayrdma.replication.coroutines.call_table import CallOrigin, CallTable
 from rayrdma.replication.coroutines.comparison import fingerprint, is_quick_to_compare, tasks_holding
 from rayrdma.replication.coroutines.eviction import plan_eviction
 from rayrdma.replication.coroutines.image import (
     Image,
     LoopRecord,
-    Root,
     attribute_digests,
     read_image,
+    record_frames,
     record_loop,
     resume_frames,
     run_again,
@@ -58,6 +68,7 @@ from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallSuspended, 
 from rayrdma.replication.coroutines.resumption import OldChanges, check_same_changes, tasks_with_other_timers
 from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
 from rayrdma.replication.coroutines.tail import Tail
+from rayrdma.replication.coroutines.upgrade import CannotRunAgain, CarryOver, Conversion
 from rayrdma.replication.coroutines.validation import can_restart, validate
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.event_loop.origins import Origin
@@ -65,12 +76,12 @@ from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.frames import layout
 from rayrdma.replication.frames.capture import find_obstacles, frame_pieces
 from rayrdma.replication.serde.awaitables import WithTasks, loading_into
-from rayrdma.replication.serde.calls import pack_exception, raised_in
+from rayrdma.replication.serde.calls import error_in, pack_exception, raised_in
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.instance import load_state, pack_state
 from rayrdma.replication.serde.references import UNMADE_CALL
 from rayrdma.replication.serde.state import portable_pieces
-from rayrdma.replication.serde.values import check_copyable, dump, load_snapshot
+from rayrdma.replication.serde.values import check_copyable, dump, load, load_snapshot
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.background_copy import (
     MIN_BACKGROUND_BYTES,
@@ -82,10 +93,11 @@ from rayrdma.replication.state_machine.dry_run import dry_run_read, pack_refusal
 from rayrdma.replication.state_machine.methods import async_method, offers_async_methods, uses_event_loop
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import Message, Receipt
+from rayrdma.replication.state_machine.outbox_upgrade import check_pending_messages
 from rayrdma.replication.state_machine.outcomes import has_digest
 from rayrdma.replication.state_machine.reference_table import pending_references
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot
-from rayrdma.replication.state_machine.upgrade import convert_state
+from rayrdma.replication.state_machine.upgrade import check_sent_nothing, convert_state
 
 MAX_TASKS_FOR_EAGER_BASE = 256
 """Up to this many tasks, every snapshot tries a new base. With more, only the tail's own schedule does."""
@@ -349,21 +361,19 @@ class CoroutineMachine(ActorMachine):
         if isinstance(found, Image) or not (may_use_frames and layout.is_supported()):
             return found
         with suppress(Exception):  # the search below finds the cause
-            return self._capture_frames(self.scheduler)
+            return self._capture_frames()
         reasons = find_obstacles(self.value, self.scheduler.loop)
         families = self.scheduler.roots().values()
         self.obstacles = {each[0]: reasons[task.number] for each in families for task in each if task.number in reasons}
         # Without the roots that fail in both ways, one of the two kinds of base may be possible.
         return [root for root in found if root in self.obstacles] or [*self.obstacles] or found
 
-    def _capture_frames(self, scheduler: Scheduler) -> Image:
-        loop = scheduler.loop
-        state = join_pickle(frame_pieces(self.value, loop), self.execution.new_blob)
+    def _capture_frames(self) -> Image:
+        assert self.scheduler is not None
+        state = join_pickle(frame_pieces(self.value, self.scheduler.loop), self.execution.new_blob)
         with loading_into(ReplicatedLoop()):
             load_snapshot(state)  # a base that does not load would stop every follower and every restore
-        roots = [Root(number, family[0].label) for number, family in scheduler.roots().items()]
-        record = LoopRecord(scheduler.table.copy(), loop.next_number, roots, has_frames=True)
-        return Image(record, state, self.outbox.snapshot())
+        return Image(record_frames(self.scheduler), state, self.outbox.snapshot())
 
     def _find_ordinary_base(self) -> Image | list[Task]:
         scheduler = self.scheduler
@@ -509,6 +519,62 @@ class CoroutineMachine(ActorMachine):
     def try_upgrade(self, arguments: bytes, moment: Moment) -> int | bytes:
         if (scheduler := self.scheduler) is None:
             return super().try_upgrade(arguments, moment)
+        (version,), options = load(arguments)
+        if options and scheduler.loop.tasks:
+            return self._try_carrying_over(version, CarryOver(**options), moment)
+        outcome = self._try_running_again(scheduler, arguments, moment)
+        if isinstance(outcome, bytes) and scheduler.loop.tasks and layout.is_supported():
+            return pack_refusal(CannotRunAgain(error_in(load(outcome)[0][0])))
+        return outcome
+
+    def _try_carrying_over(self, version: bytes, options: CarryOver, moment: Moment) -> int | bytes:
+        self.execution.sources = None
+        try:
+            with self.method_context(moment), self._carried_over(version, options, trial=True) as copy:
+                self._prepared_upgrade = version, (options, moment, copy._capture_frames())
+                return copy.digest()
+        except CodeUnavailable:  # only this process cannot load the code, which is no reason to refuse the upgrade
+            raise
+        except Exception as error:
+            return pack_refusal(error)
+
+    @contextmanager
+    def _carried_over(self, version: bytes, options: CarryOver, trial: bool) -> Iterator[CoroutineMachine]:
+        """Load another version for the ``with`` block, and yield a copy of the actor with its frames in it (D4)."""
+        assert self.scheduler is not None
+        load_old = partial(self._load_version, self.version)
+        load_new = partial(self._load_version, version)
+        copy = CoroutineMachine(None, self.is_interruptible)
+        copy.execution.new_blob = self.execution.new_blob
+        loop = copy._prepare_loop(Image(record_frames(self.scheduler)))
+        try:
+            conversion = Conversion(self.value, self.scheduler, options, load_old, load_new, loop)
+            check_sent_nothing(self)
+            if trial:
+                conversion.check()
+                check_pending_messages(self.outbox, conversion.value, load_new, load_old)
+            copy.replace_state(conversion.value, Outbox(self.outbox.snapshot()))
+            assert loop.tasks.keys() == self.scheduler.loop.tasks.keys(), "D4: an upgrade keeps every task"
+            for task in conversion.restarted:
+                loop.tasks[task.number].restart()
+            yield copy
+        finally:
+            copy.close()
+            self.outgoing = []
+            load_old()
+
+    def _carry_over(self, version: bytes, options: CarryOver) -> None:
+        tried_version, prepared = self._prepared_upgrade or (None, ())
+        if tried_version == version and prepared[:2] == (options, self.moment):
+            base = prepared[2]
+        else:
+            with self._carried_over(version, options, trial=False) as copy:
+                base = copy._capture_frames()
+        self._load_version(version)
+        self.version = version
+        self.install(replace(base, outbox=self.outbox.snapshot()))
+
+    def _try_running_again(self, scheduler: Scheduler, arguments: bytes, moment: Moment) -> int | bytes:
         try:
             origins = [family[0] for family in scheduler.roots().values() if isinstance(family[0].origin, Origin)]
             found = self._find_ordinary_base() if scheduler.loop.tasks else []
@@ -592,7 +658,9 @@ class CoroutineMachine(ActorMachine):
             differing = fingerprint(self.value, loop).differing_tasks(fingerprint(copy, copys_loop))
         return differing | tasks_holding(given_up, self.value, loop)
 
-    def _upgrade(self, version: bytes) -> None:
+    def _upgrade(self, version: bytes, **options: Any) -> None:
+        if options and self.scheduler is not None and self.scheduler.loop.tasks:
+            return self._carry_over(version, CarryOver(**options))
         if self.scheduler is None or self.scheduler.loop.is_idle:
             return super()._upgrade(version)
         value = self._convert_state(version)

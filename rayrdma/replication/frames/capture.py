@@ -22,7 +22,7 @@ TASK_ATTRIBUTES = (
 )
 
 
-class _WithLoop(WithTasks):
+class WithLoop(WithTasks):
     """An instance and its loop. The pickle lists the tasks side by side, so a long chain of them needs no recursion."""
 
     def __init__(self, value: Any, loop: ReplicatedLoop) -> None:
@@ -44,7 +44,7 @@ def _parts_of(task: Task) -> tuple[dict[str, Any], tuple[dict[str, Any], list[An
 
 def frame_pieces(value: Any, loop: ReplicatedLoop) -> list[Piece]:
     """Return the pickle of an instance and its loop, as `state_pieces` does. It loads as the instance."""
-    return state_pieces(_WithLoop(value, loop), partial(FramePickler, type(value), loop))
+    return state_pieces(WithLoop(value, loop), partial(FramePickler, type(value), loop))
 
 
 def find_obstacles(value: Any, loop: ReplicatedLoop) -> dict[int, str]:

@@ -45,34 +45,42 @@ class SerializedInstance:
 
     def __init__(self, value: Any, kind: type, wrap: Callable[[Any], Any] | None = None) -> None:
         self._new_class = kind
-        has_migrate = isinstance(getattr_static(kind, "migrate", None), classmethod)
-        self._migrates = has_migrate and kind not in _ALREADY_MIGRATED
-        if self._migrates and isinstance(value, dict | list | set):
-            raise UsageError(
-                f"{kind.__name__} is a dict, list or set, whose items migrate would lose; define __setstate__ instead"
-            )
+        self._migrates = uses_migrate(value, kind)
         self._classes = [type(value)]
         state = value.__getstate__() or {} if self._migrates else value
         stored = state if wrap is None else wrap(state)
-        self.keeps_old_instance = self._migrates and _refers_to(stored, value)
+        self.keeps_old_instance = self._migrates and refers_to(stored, value)
         # A task always keeps its reference. Without tasks, migrate may replace it, which `rebuild` checks on the copy.
         self._has_old_instance = self.keeps_old_instance and wrap is None
-        writer = partial(_Writer if wrap is None else _MethodWriter, self._classes)
+        writer = partial(_Writer if wrap is None else MethodWriter, classes=self._classes)
         self._pickle = b"".join(state_pieces((stored, value) if self._has_old_instance else stored, writer))
 
     def rebuild(self) -> Any:
         """Return an instance of the new class version. Call this after that version's modules have been loaded."""
-        value = _read(self._pickle, self._new_class, self._classes[1:])
+        value = load_with_classes(self._pickle, self._new_class, self._classes[1:])
         value, old = value if self._has_old_instance else (value, None)
         if self._migrates:
             value = self._new_class.migrate(value)  # type: ignore[attr-defined]
         if self._has_old_instance:
-            self.keeps_old_instance = value is not old and _refers_to(value, old)
-        if type(value) is not self._new_class:
-            raise UsageError(
-                f"{self._new_class.__name__}.migrate returned a {type(value).__name__}; return the new instance"
-            )
+            self.keeps_old_instance = value is not old and refers_to(value, old)
+        check_migrated(value, self._new_class)
         return value
+
+
+def uses_migrate(value: Any, kind: type) -> bool:
+    """Return whether an instance's upgrade to a class calls its ``migrate``. Raise UsageError if that loses items."""
+    migrates = isinstance(getattr_static(kind, "migrate", None), classmethod) and kind not in _ALREADY_MIGRATED
+    if migrates and isinstance(value, dict | list | set):
+        raise UsageError(
+            f"{kind.__name__} is a dict, list or set, whose items migrate would lose; define __setstate__ instead"
+        )
+    return migrates
+
+
+def check_migrated(value: Any, kind: type) -> None:
+    """Raise UsageError unless the result of a class's ``migrate`` is an instance of that class."""
+    if type(value) is not kind:
+        raise UsageError(f"{kind.__name__}.migrate returned a {type(value).__name__}; return the new instance")
 
 
 def with_classes_of(kind: type, value: Any) -> Any:
@@ -82,11 +90,11 @@ def with_classes_of(kind: type, value: Any) -> Any:
     actor's class, refer to.
     """
     classes = [kind]
-    data = b"".join(state_pieces(value, partial(_Writer, classes)))
-    return _read(data, kind, classes[1:])
+    data = b"".join(state_pieces(value, partial(_Writer, classes=classes)))
+    return load_with_classes(data, kind, classes[1:])
 
 
-def _read(data: bytes, kind: type, others: list[type]) -> Any:
+def load_with_classes(data: bytes, kind: type, others: list[type]) -> Any:
     """Load a pickle that a `_Writer` wrote, substituting classes.
 
     Args:
@@ -115,9 +123,14 @@ _CLASSES: ContextVar[list[type]] = ContextVar("the new version's non-importable 
 class _Writer(CloudPickler):
     """A pickler that writes non-importable classes as indexes into ``classes``. Index 0 is the actor's class."""
 
-    def __init__(self, classes: list[type], file: Any, protocol: int) -> None:
-        self.classes, self.omitted_class = classes, classes[0]
+    def __init__(self, file: Any, protocol: int, classes: list[type] | None = None) -> None:
         super().__init__(file, protocol)
+        self.classes = classes or []
+
+    @property
+    def omitted_class(self) -> type:
+        """The actor's class, whose sentinels `state_pieces` writes by name."""
+        return self.classes[0]
 
     def reducer_override(self, part: Any) -> Any:
         if not isinstance(part, type) or (part is not self.classes[0] and is_importable(part)):
@@ -131,7 +144,7 @@ class _Writer(CloudPickler):
         return _class, (self.classes.index(part),)
 
 
-class _MethodWriter(_Writer):
+class MethodWriter(_Writer):
     """A `_Writer` that writes bound methods by name, so that they load as the new version's."""
 
     def reducer_override(self, part: Any) -> Any:
@@ -140,12 +153,12 @@ class _MethodWriter(_Writer):
         return super().reducer_override(part)
 
 
-class _Finder(_MethodWriter):
+class _Finder(MethodWriter):
     """A pickler that only records whether it has reached ``wanted``."""
 
     def __init__(self, wanted: Any, found: list[Any], file: Any, protocol: int) -> None:
         self._wanted, self._found = wanted, found
-        super().__init__([type(wanted)], file, protocol)
+        super().__init__(file, protocol, [type(wanted)])
 
     def reducer_override(self, part: Any) -> Any:
         if part is self._wanted:
@@ -153,7 +166,7 @@ class _Finder(_MethodWriter):
         return super().reducer_override(part)
 
 
-def _refers_to(value: Any, wanted: Any) -> bool:
+def refers_to(value: Any, wanted: Any) -> bool:
     """Return whether a value contains an instance, for example in a bound method or a closure."""
     found: list[Any] = []
     state_pieces(value, partial(_Finder, wanted, found))
@@ -204,7 +217,7 @@ def _keeps_positions(old: type, new: type) -> bool:
 
 
 def missing_field_error(value: Any) -> str:
-    """Return an error message if a dataclass instance inside ``value`` lacks a field, and otherwise an empty string."""
+    """Return an error message from `missing_field_of` for any part of a value, or an empty string."""
     found = [""]
     state_pieces(value, partial(_MissingFieldFinder, found))
     return found[-1]
@@ -223,12 +236,22 @@ class _MissingFieldFinder(CloudPickler):
     def reducer_override(self, part: Any) -> Any:
         if isinstance(part, type | FunctionType):  # skip classes and functions, which may not be importable
             return len, ("",)
-        if is_dataclass(part):
-            for field in fields(part):
-                if field.init and not hasattr(part, field.name):
-                    kind = type(part).__name__
-                    self.found.append(
-                        f"{kind}.{field.name} is a new field, which existing {kind} instances would lack; give it a "
-                        f"plain default (not a default_factory), or set it in {kind}.__setstate__"
-                    )
+        if missing := missing_field_of(part):
+            self.found.append(missing)
         return super().reducer_override(part)
+
+
+def missing_field_of(part: Any) -> str:
+    """Return an error message if an instance of a dataclass or a pydantic model lacks a field, or an empty string."""
+    kind = type(part)
+    if is_dataclass(kind):
+        missing = [field.name for field in fields(kind) if field.init and not hasattr(part, field.name)]
+        remedy = f"give it a plain default (not a default_factory), or set it in {kind.__name__}.__setstate__"
+    elif hasattr(kind, "__pydantic_fields__"):  # unlike a dataclass, a model keeps no defaults on its class
+        missing = [name for name in kind.__pydantic_fields__ if name not in vars(part)]
+        remedy = f"define {kind.__name__}.__setstate__, and after calling super() set it with vars(self).setdefault"
+    else:
+        return ""
+    if not missing:
+        return ""
+    return f"{kind.__name__}.{missing[0]} is a new field, which existing {kind.__name__} instances would lack; {remedy}"

@@ -67,11 +67,14 @@ def convert_state(
         check_copyable(value)
         if dry_run:
             check_pending_messages(actor.outbox, value, lambda: load(new), lambda: load(old))
-        if actor.outgoing:
-            raise UsageError(
-                "an upgrade cannot send or cancel messages or calls; do that in a method after the upgrade"
-            )
+        check_sent_nothing(actor)
         return value
     finally:
         actor.outgoing = []
         load(old)
+
+
+def check_sent_nothing(actor: MethodContext) -> None:
+    """Raise UsageError if the conversion of an actor's state has sent or cancelled anything."""
+    if actor.outgoing:
+        raise UsageError("an upgrade cannot send or cancel messages or calls; do that in a method after the upgrade")

@@ -22,6 +22,7 @@ from rayrdma.actors.replicated.code.upgrade_dry_run import dry_run_upgrade
 from rayrdma.actors.replicated.directory.create import leave_pool
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.version import VERSION
 from tests.actors.heads import head
@@ -109,8 +110,8 @@ def test_a_dataclass_may_not_lose_a_field_by_an_upgrade() -> None:
         for kind in (shop(), shop(("price", int, 0)), shop(("tags", list, field(default_factory=list))))
     )
     state = ActorMachine(shop()()).snapshot()
-    assert isinstance(dry_run_upgrade(first, ENCODE(plain), state, 60), int)
-    told = dry_run_upgrade(first, ENCODE(made), state, 60)
+    assert isinstance(dry_run_upgrade(first, pack((ENCODE(plain),)), state, 60), int)
+    told = dry_run_upgrade(first, pack((ENCODE(made),)), state, 60)
     assert str(told).startswith("Item.tags is a new field, which existing Item instances would lack; ")
 
 

@@ -282,7 +282,7 @@ def test_a_socket_across_a_wait_is_named(cluster):
         create(Async).wait(connects)
 
 
-def test_an_upgrade_keeps_pending_references_and_waits_for_coroutines(cluster):
+def test_an_upgrade_keeps_pending_references_and_the_coroutines_that_await_them(cluster):
     class Newer(Async):
         def version(self):
             return 2
@@ -290,10 +290,8 @@ def test_an_upgrade_keeps_pending_references_and_waits_for_coroutines(cluster):
     actor = create(Async)
     actor.keep(lambda self: double.remote(1, 20))
     waiting = actor.wait.remote(lambda self: double.remote(2, 5))
-    with pytest.raises(rayrdma.UsageError, match=r"nothing was upgraded, because a call of Async\.wait is waiting"):
-        actor.upgrade(Newer)
-    assert ray.get(waiting) == 4
     actor.upgrade(Newer)
+    assert ray.get(waiting) == 4
     assert (actor.version(), actor.wait(lambda self: self.kept)) == (2, 2)
 
 

@@ -1,0 +1,1 @@
+"""Carries suspended frames over into another version of an actor's class. `coroutines.upgrade` has the rules."""

@@ -1,0 +1,194 @@
+"""The upgrade that lets waiting coroutines finish, instead of running them again in the new code.
+
+Rules:
+    D4  A function that has started finishes with its own code. Whatever it calls afterwards is new, and so are its
+        globals. The command has a `CarryOver` if it takes this form. The user must agree if a waiting function was
+        edited, because work that has moved between that function and its helpers cannot be detected.
+    D5  The upgrade is refused if it removes a name that waiting code uses or breaks its signature, if its migration
+        changes an existing attribute, or if it edits an endless function whose task the user does not restart.
+
+Only a dry run checks D5, because an upgrade that is in the log must never fail.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from copy import copy
+from types import CoroutineType
+from typing import Any, NamedTuple
+
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.carry_over.class_version import ClassVersion
+from rayrdma.replication.carry_over.frozen_actor import FrozenActor
+from rayrdma.replication.carry_over.migration import changed_attribute, may_convert, migrate_in_place
+from rayrdma.replication.carry_over.older_code import frames_in
+from rayrdma.replication.carry_over.requirements import Requirements
+from rayrdma.replication.carry_over.successors import Removed
+from rayrdma.replication.coroutines.endless import never_returns
+from rayrdma.replication.coroutines.scheduler import Scheduler
+from rayrdma.replication.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.event_loop.origins import Origin
+from rayrdma.replication.event_loop.tasks import Task, close_coroutine
+from rayrdma.replication.frames import layout
+from rayrdma.replication.frames.capture import find_obstacles
+from rayrdma.replication.serde.conversion import missing_field_of, uses_migrate
+from rayrdma.replication.serde.linked import fill_links
+
+
+class CarryOver(NamedTuple):
+    """The keyword arguments of an ``UPGRADE`` command of this form.
+
+    Attributes:
+        replaces: the name of the running version, by which the status lists the code that remains of it.
+        let_finish: whether the user agrees that edited functions finish with their old code.
+        restart: the labels of the tasks that start again from their first lines if they would run older code.
+    """
+
+    replaces: str
+    let_finish: bool = False
+    restart: Sequence[str] = ()
+
+
+class CannotRunAgain(UsageError):
+    """An upgrade without a `CarryOver` was refused while coroutines wait, so `Handle.upgrade` tries it with one."""
+
+
+class Conversion:
+    """Copies an actor with its coroutines into a new version. Each method returns with that version loaded.
+
+    Args:
+        load_old, load_new: switch this process to a version, and return its class.
+        loop: receives the copy's tasks.
+    Attributes:
+        value: the copy's instance.
+        restarted: the live tasks whose copies must be restarted.
+    Raises:
+        UsageError: a coroutine cannot be copied, or holds something that the new version lacks.
+    """
+
+    def __init__(
+        self,
+        value: Any,
+        scheduler: Scheduler,
+        options: CarryOver,
+        load_old: Callable[[], type],
+        load_new: Callable[[], type],
+        loop: ReplicatedLoop,
+    ) -> None:
+        self._scheduler = scheduler
+        self._options = options
+        self._load_old = load_old
+        self._load_new = load_new
+        self._loop = loop
+        self._frozen = self._freeze(value, uses_migrate(value, load_new()))
+        self._new = ClassVersion(load_new())
+        try:
+            self._copy = self._frozen.thaw(self._new, loop)
+        except Removed as name:
+            raise _refusal(
+                f"the new version lacks {name}, which the state or waiting code holds; keep it, if only as an alias, "
+                "until it is no longer in use"
+            ) from None
+        if self._copy.withheld:
+            migrate_in_place(self._copy, value)
+        self.value = self._copy.value
+        older = {carried for carried in {*self._frozen.frames.values()} if carried.is_older_than(self._new)}
+        self.restarted = [
+            task
+            for task in scheduler.loop.tasks.values()
+            # A task that has been cancelled must stay so.
+            if task.label in options.restart and not task.cancelling()
+            if any(self._frozen.frames.get(owner) in older for owner in frames_in(task.coroutine))
+        ]
+
+    def _freeze(self, value: Any, migrates: bool) -> FrozenActor:
+        if not layout.is_supported():
+            raise _refusal("this Python cannot copy waiting coroutines; let them finish, or omit let_finish")
+        self._load_old()
+        loop = self._scheduler.loop
+        try:
+            return FrozenActor(value, loop, ClassVersion(type(value)), self._options.replaces, migrates)
+        except Exception:
+            for number, obstacle in find_obstacles(value, loop).items():
+                name = self._scheduler.name(loop.tasks[number])
+                raise _refusal(f"{name} must finish or be cancelled first: {obstacle}") from None
+            raise
+
+    def check(self) -> None:
+        """Raise UsageError if the coroutines would not continue correctly, or the user has yet to agree."""
+        cancelled = {owner for task in self.restarted for owner in frames_in(task.coroutine)}
+        problem = (
+            self._find_changed_state()
+            or self._find_broken_use(cancelled)
+            or next(filter(None, map(self._why_not_restartable, self.restarted)), "")
+            or self._find_unconfirmed_edit(cancelled)
+        )
+        if problem:
+            raise _refusal(problem)
+
+    def _find_changed_state(self) -> str:
+        if missing := next(filter(None, map(missing_field_of, self._copy.parts)), ""):
+            return missing
+        if not may_convert(self._copy, self._new):
+            return ""
+        # The old version's copy is the measure, because any copy may differ from the live state, as by an empty cache.
+        self._load_old()
+        before = self._frozen.thaw(self._frozen.old, ReplicatedLoop())
+        fill_links([(before.value, state) for state in before.withheld])
+        name = changed_attribute(before, self._copy, self._frozen.old)
+        self._load_new()
+        return name and (
+            f"migrate or __setstate__ changes or replaces {name}, on which waiting code may rely; keep that value and "
+            "put the converted one into a new attribute, or let the waiting calls and tasks finish first"
+        )
+
+    def _find_broken_use(self, cancelled: set[Any]) -> str:
+        self._load_old()
+        requirements = Requirements(self._frozen, cancelled)
+        self._load_new()
+        return requirements.find_problem(self._new, self._copy)
+
+    def _why_not_restartable(self, task: Task) -> str:
+        origin = self._loop.tasks[task.number].origin
+        name = self._scheduler.name(task)
+        if origin is None or (isinstance(origin, Origin) and origin.has_nested_function):
+            return f"{name} has no named function to restart; cancel it, and start it again after the upgrade"
+        try:
+            close_coroutine(copy(origin).start())
+        except Exception as error:
+            return f"the new version cannot start {name} ({error}); keep its name and its signature"
+        return ""
+
+    def _find_unconfirmed_edit(self, cancelled: set[Any]) -> str:
+        frames = self._frozen.frames
+        edited_code = {carried for carried in {*frames.values()} if carried.is_edited_by(self._new)}
+        edited = {owner for owner, carried in frames.items() if carried in edited_code} - cancelled
+        # An endless generator does not count, because it ends with the loop that reads it.
+        coroutines = (owner for owner in edited if type(owner) is CoroutineType)
+        endless = {each for each in coroutines if never_returns(each.cr_code, layout.read_frame(each).instruction)}
+        labels = set()
+        for task in self._scheduler.loop.tasks.values() if endless else ():
+            if not task.cancelling() and not endless.isdisjoint(frames_in(task.coroutine)):
+                labels.add(task.label)
+                edited.difference_update(frames_in(task.coroutine))
+        problems = []
+        if labels:
+            restart = sorted({*labels, *self._options.restart})
+            problems.append(
+                f"it edits {_names(endless)}, which waits in an endless loop and would never run the new code; pass "
+                f"restart={restart} to cancel that task and start it again from its first line"
+            )
+        if edited and not self._options.let_finish:
+            problems.append(
+                f"it edits {_names(edited)}, in which calls or tasks are waiting; pass let_finish=True to let those "
+                "finish with their old code, which will call the new helpers"
+            )
+        return ". Also, ".join(problems)
+
+
+def _names(frames: Iterable[Any]) -> str:
+    return ", ".join(sorted({layout.code_of(owner).co_qualname for owner in frames}))
+
+
+def _refusal(reason: str) -> UsageError:
+    return UsageError(f"nothing was upgraded, because {reason}")
