@@ -54,7 +54,7 @@ def task_status(machine: object) -> TaskStatus:
     )
     table = scheduler.table
     most_awaited = dict(awaiting.most_common(MAX_LISTED_RECEIVERS))
-    older = _older_code([*scheduler.loop.tasks.values()]) if machine.version else {}
+    older = _older_code([*scheduler.loop.tasks.values()]) if machine.may_run_older_code else {}
     return TaskStatus(next(counts), next(counts), table.failed, table.failures, most_awaited, older)
 
 

@@ -516,6 +516,12 @@ class CoroutineMachine(ActorMachine):
 
     # Upgrades
 
+    @property
+    def may_run_older_code(self) -> bool:
+        """Whether a coroutine may have code that an upgrade has replaced. No ordinary base is valid while one has."""
+        base = self._base
+        return base is not None and base.loop.has_frames
+
     def try_upgrade(self, arguments: bytes, moment: Moment) -> int | bytes:
         if (scheduler := self.scheduler) is None:
             return super().try_upgrade(arguments, moment)
