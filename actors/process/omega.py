@@ -5,6 +5,7 @@ counter on every memory and reads all counters. It does so on a separate thread 
 the protocol and the heartbeats do not delay each other. A process is suspected if its counter has not changed for
 ``timeout_steps`` steps of the *observer*. If the counter changes again, the process is trusted again and its timeout
 grows, so that false suspicions eventually stop. The leader is the lowest-numbered process that is not suspected.
+Replicated actors replace that last rule, in ``replica/election.py``.
 
 Nothing notifies the survivors that a leader has died. If a silent leader is on the same host, however, the observer
 asks the kernel whether it was killed. Followers also wait on a mutex that the leader holds, so they learn of its death
@@ -14,7 +15,6 @@ process doubles, and it is halved again after a period of prompt heartbeats.
 
 A leader that is executing a call keeps leading, however long the call takes, because a failover would discard its work.
 The call may hold the GIL and so stop the heartbeats. Observers therefore check a silent process with ``is_executing``.
-A restarted process that would take over holds its first heartbeat back until the leader is between two calls.
 
 If there are no memories, the counters are sent as messages.
 
@@ -96,7 +96,7 @@ class HeartbeatOperation(NamedTuple):
 
     kind: Kind
     register: int
-    argument: int | None
+    argument: Any
     region: str = HEARTBEATS
 
 
@@ -126,10 +126,12 @@ class MemoryBoard:
         If a read of a memory had to be postponed, send that read instead. Otherwise the writes would starve the reads
         on a slow memory.
         """
+        write = HeartbeatOperation(WRITE, self._owner, self._register_value(count))
         for memory in range(len(self._connections)):
-            self._post(
-                memory, READ_HEARTBEATS if memory in self._unread else HeartbeatOperation(WRITE, self._owner, count)
-            )
+            self._post(memory, READ_HEARTBEATS if memory in self._unread else write)
+
+    def _register_value(self, count: int) -> object:
+        return count
 
     def look(self) -> Mapping[int, int]:
         """Start reading the memories that are due in this step. Return each process's highest known count."""
@@ -137,29 +139,37 @@ class MemoryBoard:
             self._read(memory)
         return self._seen
 
+    def _is_reading(self, memory: int) -> bool:
+        return self._busy[memory] is READ_HEARTBEATS
+
     def _read(self, memory: int) -> None:
-        if self._busy[memory] is not READ_HEARTBEATS:
+        if not self._is_reading(memory):
             self._unread.add(memory)
         self._post(memory, READ_HEARTBEATS)
 
     def _post(self, memory: int, operation: HeartbeatOperation) -> None:
         """Send an operation to a memory, unless an earlier operation is still in flight there."""
-        connection = self._connections[memory]
-        if self._busy[memory] is not None:
-            self._take(memory, connection.poll())
+        self._collect(memory)
         if self._busy[memory] is None:
             self._busy[memory] = operation
             self._unread.discard(memory)
-            self._take(memory, connection.post(operation))
+            self._take(memory, self._connections[memory].post(operation))
+
+    def _collect(self, memory: int) -> None:
+        if self._busy[memory] is not None:
+            self._take(memory, self._connections[memory].poll())
 
     def _take(self, memory: int, response: Any) -> None:
         if response is PENDING:
             return
         operation, self._busy[memory] = self._busy[memory], None
         if operation is not None and operation.kind == READ_REGION and response is not NAK:
-            for process, count in enumerate(response):
-                if count is not None and count > self._seen.get(process, -1):
-                    self._seen[process] = count
+            self._on_read(memory, response)
+
+    def _on_read(self, memory: int, registers: Sequence[Any]) -> None:
+        for process, count in enumerate(registers):
+            if count is not None and count > self._seen.get(process, -1):
+                self._seen[process] = count
 
 
 class Beat(Record, frozen=True):
@@ -306,8 +316,6 @@ class LiveOmega:
         self._leader_mutex: RobustMutex | None = None  # the mutex that the current leader holds
         # The remaining steps during which the others may not have seen this restarted process's heartbeat.
         self._new = RESTART_GRACE_STEPS if life > 1 else 0
-        self._is_rejoining = life > 1  # whether this restarted process is holding its first heartbeat back
-        self._incumbent: int | None = None  # the executing leader for which it does so
         self._stopped = threading.Event()
 
     def start(self) -> None:
@@ -319,22 +327,15 @@ class LiveOmega:
             own.hold()
             self._held = own  # keep the mutex mapped after this thread exits, so that the kernel can release it
         while not self._stopped.is_set():
-            if self._is_rejoining:
-                self._is_rejoining, self._new = self._must_wait_to_rejoin(), RESTART_GRACE_STEPS
-            if not (self._is_rejoining or self._is_unfit()):
-                self._count = self._next_count()
-                self._board.show(self._count)
+            if not self._is_unfit():
+                self._send_heartbeat()
             self.step(self._board.look())
             self._new = max(0, self._new - 1)
             self._wait_for_next_step()
 
-    def _must_wait_to_rejoin(self) -> bool:
-        """Return whether this process's heartbeat might depose a leader that is executing a call."""
-        self._incumbent = next(filter(self._is_reported_executing, range(self._process + 1, len(self._last))), None)
-        return self._incumbent is not None
-
-    def _is_reported_executing(self, process: int) -> bool:
-        return self._is_executing(process)
+    def _send_heartbeat(self) -> None:
+        self._count = self._next_count()
+        self._board.show(self._count)
 
     def _next_count(self) -> int:
         return self._count + 1
@@ -345,9 +346,10 @@ class LiveOmega:
 
     def _wait_for_next_step(self) -> None:
         """Sleep until the next step is due, or until the leader dies."""
-        if self.leader != self._process and self._leader_mutex is None:
+        is_watched = self.leader != self._process and self._silent[self.leader] < DEAD_SILENCE_STEPS
+        if is_watched and self._leader_mutex is None:
             self._leader_mutex = self._mutex(self.leader)
-        if self.leader != self._process and self._leader_mutex is not None:
+        if is_watched and self._leader_mutex is not None:
             if self._leader_mutex.wait_for_holder_death(self._period):
                 self._mark_dead(self.leader)
                 self._new = 0
@@ -384,12 +386,7 @@ class LiveOmega:
         for process in range(len(self._last)):
             count = counts.get(process, -1)
             if process == self._process or count > self._last[process]:
-                if self._patience[process] <= self._silent[process] < DEAD_SILENCE_STEPS:
-                    self._increase_timeout(process)
-                elif self._patience[process] > self._first_patience:
-                    self._decay_timeout(process)
-                self._last[process] = count
-                self._silent[process] = 0
+                self._on_heartbeat(process, count)
             elif self._silent[process] < self._patience[process]:
                 self._silent[process] += self._missed(process)
                 if process == self.leader and self._was_killed(process):
@@ -398,7 +395,19 @@ class LiveOmega:
                     self._silent[process] = self._patience[process]
                 elif self._has_missed_heartbeat(process) and self._is_vouched_for(process):
                     self._silent[process] = 0
-        leader = self._first_trusted() if self._incumbent is None else self._incumbent
+        self._elect()
+
+    def _on_heartbeat(self, process: int, count: int) -> None:
+        if self._patience[process] <= self._silent[process] < DEAD_SILENCE_STEPS:
+            self._increase_timeout(process)
+        elif self._patience[process] > self._first_patience:
+            self._decay_timeout(process)
+        self._last[process] = count
+        self._silent[process] = 0
+
+    def _elect(self) -> None:
+        """Update `leader` from the suspicions."""
+        leader = self._first_trusted()
         while leader not in (self.leader, self._process) and self._was_killed(leader):
             # Skip all dead processes now; a late starter would otherwise need one step for each.
             self._mark_dead(leader)

@@ -41,7 +41,9 @@ class SteppedReplica:
         first, code = cloudpickle.dumps(TimedCounter()), bundle_class(TimedCounter, {})
         spec = ActorSpec("counter", {}, first, REPLICAS, MEMORIES, SHAPE, (), code=code, present=code)
         replica_id = log_directory.membership.claim_id(process=id)
-        self._incarnation = Incarnation(log_directory, spec, USER_PROCESS_MODULES, replica_id, lambda leader, led: None)
+        self._incarnation = Incarnation(
+            log_directory, spec, USER_PROCESS_MODULES, replica_id, None, lambda leader, led: None
+        )
         self._process, self.replica = self._incarnation.process, self._incarnation.replica
         self.close = self._incarnation.close
         self.number = self.answered = self.answered_ns = 0

@@ -19,6 +19,7 @@ from rayrdma.actors.replicated.caller.sessions.suspended_calls import wait_for_r
 from rayrdma.actors.replicated.directory.create import leave_pool
 from rayrdma.actors.replicated.directory.lookup import DIRECTORY
 from rayrdma.actors.replicated.node.errors import DirectoryGone
+from rayrdma.actors.replicated.node.heartbeats import Priority
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.replica.runner import LocalReplica
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
@@ -156,9 +157,9 @@ def join_actor(router: CallRouter, leads: bool, previous: LocalReplica | None = 
         rejoin = None if spec.storage is None else partial(join_actor, current, leads)
         try:
             log_dir = ref.log_directory()
-            replica = LocalReplica(
-                log_dir, spec, partial(log_dir.membership.claim_id, leads), directory=DIRECTORY, name=ref.name
-            )
+            claim_id = partial(log_dir.membership.claim_id, leads)
+            priority = Priority.PREFERRED if leads else Priority.JOINED
+            replica = LocalReplica(log_dir, spec, claim_id, directory=DIRECTORY, name=ref.name, priority=priority)
         except EnvironmentProblem as error:
             ref.follow()  # raises if the whole actor is gone
             if previous is not None:

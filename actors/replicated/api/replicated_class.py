@@ -319,7 +319,8 @@ class ReplicatedClass(ClassStandIn[T_co]):
         spec = build_actor_spec(self.label, first, code, settings, storage, space)
         if affinity is None or affinity.node_id not in run_in_cluster(first_nodes, None, spec.needs):
             return spec
-        return replace(spec, machines=(*dict.fromkeys((affinity.node_id, *spec.machines)),)[: len(spec.machines)])
+        machines = (*dict.fromkeys((affinity.node_id, *spec.machines)),)[: len(spec.machines)]
+        return replace(spec, machines=machines, leader_node=affinity.node_id)
 
     def _validated_state(self, first: bytes) -> bytes:
         """Return ``first``, the pickle of the initial state, after checking its size.

@@ -32,6 +32,7 @@ from rayrdma.actors.replicated.common import background_failures
 from rayrdma.actors.replicated.common.ray_tasks import ray_method
 from rayrdma.actors.replicated.hosting.status_collection import collect_status, query_replicas
 from rayrdma.actors.replicated.node.errors import ActorStopped, DirectoryGone
+from rayrdma.actors.replicated.node.heartbeats import Priority
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.membership import ReplicaId
 from rayrdma.actors.replicated.node.segments import MachineShares
@@ -176,7 +177,7 @@ class Gateway:
         marker.touch()
         return not restarted_quickly or has_uncommitted_death(self._log_directory.path)
 
-    def _start_replica(self, claim_id: Callable[[], ReplicaId]) -> None:
+    def _start_replica(self, claim_id: Callable[[], ReplicaId], priority: Priority = Priority.HOSTED) -> None:
         """Start a replica in this process. If this node cannot load the actor's class, record the reason instead."""
         # On several nodes, the pool's watchdog runs in each node's memory actor instead.
         if self._spec.is_pool and self._log_directory.segments.single_node:
@@ -191,6 +192,7 @@ class Gateway:
                 modules=self._modules,
                 directory=self._directory,
                 name=self._name,
+                priority=priority,
             )
         except CodeUnavailable as error:
             self._exclusion_reason = str(error)

@@ -103,11 +103,11 @@ def scale_replicas_to_state(actor: str, status: Status) -> None:
 def rebalance_replicas(actor: str, status: Status, planned: Set[str], has_own_replica: bool) -> None:
     """Adjust the replicas of a multi-node actor after Ray has restarted the manager on another node.
 
-    The manager's replica makes one replica on its new node redundant, so that one is removed. Planned replicas that
-    are missing are started.
+    The manager's replica makes one replica on its new node redundant, so that one is removed unless it leads. Planned
+    replicas that are missing are started.
     """
-    holding = {name for name, replica in status.replicas.items() if replica and name != actor}
-    redundant = holding - planned if has_own_replica and status.whole else set()
+    followers = {name for name, replica in status.replicas.items() if replica and not replica.leads and name != actor}
+    redundant = followers - planned if has_own_replica and status.whole else set()
     for name in sorted(redundant | planned - status.replicas.keys()):
         with contextlib.suppress(ValueError):  # the Ray actor does not exist if its node is lost
             ray.get_actor(name, namespace=NAMESPACE).hold.remote(name not in redundant)

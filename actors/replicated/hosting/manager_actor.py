@@ -62,6 +62,7 @@ from rayrdma.actors.replicated.node.errors import (
     SharedMemoryFull,
     explain_full_shared_memory,
 )
+from rayrdma.actors.replicated.node.heartbeats import Priority
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.segments import MachineShare
 from rayrdma.actors.replicated.persistence.ownership import begin_epoch, end_epoch, write_first_heartbeat
@@ -277,7 +278,7 @@ class ActorManager(Gateway):
         self._log_directory = self._log_directory.reload()
 
     def _start_own_replica(self) -> None:
-        """Start the manager's replica as the preferred leader, if it is missing and this node hosts the log."""
+        """Start the manager's replica if it is missing and this node hosts the log."""
         with self._replica_lock:
             log_directory = self._log_directory
             spec = self._spec
@@ -288,7 +289,10 @@ class ActorManager(Gateway):
                 and log_directory.membership.ids
                 and self._may_start_replica()
             ):
-                self._start_replica(partial(log_directory.membership.claim_id, leads=True))
+                # On a single node, every replica satisfies the affinity.
+                is_preferred = spec.leader_node == this_node_id() and len(spec.machines) > 1
+                claim_id = partial(log_directory.membership.claim_id, leads=not self._restarted)
+                self._start_replica(claim_id, Priority.PREFERRED if is_preferred else Priority.HOSTED)
 
     def _start_replica_actors(self) -> None:
         """Start replica actors on the usable nodes that host the log's memories, so each node has a local gateway."""

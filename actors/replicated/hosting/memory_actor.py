@@ -23,7 +23,7 @@ from typing import Any
 import msgspec
 import ray
 
-from rayrdma.actors.process.omega import heartbeat_region, is_process_dead
+from rayrdma.actors.process.omega import is_process_dead
 from rayrdma.actors.ray_support.nodes import actors_of, raylet, this_node_id, was_restarted
 from rayrdma.actors.ray_support.ray_private import actor_class_by_name
 from rayrdma.actors.replicated.common import background_failures
@@ -36,10 +36,10 @@ from rayrdma.actors.replicated.node.errors import (
     SharedMemoryFull,
     explain_full_shared_memory,
 )
+from rayrdma.actors.replicated.node.heartbeats import EXECUTING, heartbeat_region
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.segments import VERBS_LOG, MachineShares
 from rayrdma.actors.replicated.replica.markers import add_strike, is_executing
-from rayrdma.actors.replicated.replica.reachability import EXECUTING
 from rayrdma.actors.replicated.replica.watchdog import PoolWatchdog, StrikeForwarder
 from rayrdma.actors.replicated.spec.status import Failure, local_failures
 from rayrdma.model.operations import READ_REGION
@@ -74,7 +74,7 @@ class HeartbeatService(MemoryService):
             return response
         executing = self._find_executing()
         report = msgspec.Raw(ENCODE(EXECUTING))
-        return tuple(report if process in executing else count for process, count in enumerate(response))
+        return tuple(report if process in executing else each for process, each in enumerate(response))
 
 
 class LogMemoryHost:

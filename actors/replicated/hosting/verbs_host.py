@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 
 import ray
 
-from rayrdma.actors.process.omega import heartbeat_region
 from rayrdma.actors.replicated.common import background_failures
+from rayrdma.actors.replicated.node.heartbeats import heartbeat_region
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.segments import VERBS_HEARTBEATS
 from rayrdma.model.errors import EnvironmentProblem

@@ -1,7 +1,7 @@
 """Chooses a replica of a log for a client, and connects to it.
 
-Replicas are identified by their process id in the log. The live replica with the lowest id is the leader. A *share* is
-the part of a log that one node hosts. Dialers have no threads or locks, and threads may share them.
+Replicas are identified by their process id in the log. A *share* is the part of a log that one node hosts.
+Dialers have no threads or locks, and threads may share them.
 """
 
 from __future__ import annotations
@@ -114,11 +114,15 @@ class LocalDialer:
         """
         remote = [share.ids[0] for share in self._shares if share.ids[0] not in self._membership.ids]
         candidates = sorted([*self._membership.alive(), *remote])
+        if process < 0 and (leader := self._membership.presumed_leader()) is not None:
+            is_remote = bool(remote) and leader not in self._membership.ids
+            if is_remote or leader in candidates:
+                return leader
         return next((other for other in candidates if other > process), candidates[0] if candidates else process)
 
     def nearest(self) -> int:
         """Return a replica on this node: a follower if there is one, or 0 if no replica is alive."""
-        return self._membership.highest_alive()
+        return self._membership.last_follower()
 
     def connect(self, process: int) -> Connection:
         """Open a connection to a replica.

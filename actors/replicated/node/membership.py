@@ -2,7 +2,7 @@
 
 A *process id* identifies a replica within the log and is unrelated to the operating system's pid. Each node owns a
 range of ids. A replica claims one by locking the file ``<id>.lock``, so the kernel frees the id when the replica dies.
-The live process with the lowest id is the leader.
+The file ``leader`` names the latest known leader, which saves new callers a redirect.
 
 Locks: there are only file locks. A claim first locks the file ``lives``, which counts incarnations, and then tries the
 ids' locks without blocking.
@@ -82,8 +82,8 @@ class Membership:
         """Reserve a process id for a new replica.
 
         Args:
-            leads: if True, prefer an id below all claimed ones on this node, so that the new replica takes over as
-                leader. If False, prefer a higher id, so that the leader stays.
+            leads: if True, prefer an id below all claimed ones on this node, and otherwise a higher one. The lower id
+                wins an election between replicas of the same priority.
             process: the exact id to claim, or None to choose a free one.
 
         Raises:
@@ -185,9 +185,24 @@ class Membership:
         """Yield the ids of this node's live processes in ascending order."""
         return (process for process in self.registered() if not is_process_dead(self.pid(process) or 0))
 
-    def highest_alive(self) -> int:
-        """Return the highest live id on this node, or 0 if there is none. With two or more alive, it is a follower."""
-        return max(self.alive(), default=0)
+    def record_leader(self, process: int) -> None:
+        """Publish the id of a new leader, which may be on another node."""
+        # It is only a hint, so a full /dev/shm or a concurrent writer must not stop the election.
+        with contextlib.suppress(OSError, UntrustedPath):
+            if self.presumed_leader() != process:
+                write_metadata(self._path / "leader", process)
+
+    def presumed_leader(self) -> int | None:
+        """Return the id that was last passed to `record_leader`, if any. That process may have died since."""
+        try:
+            return msgspec.msgpack.decode(read_private(self._path / "leader"), type=int)
+        except (OSError, UntrustedPath, msgspec.DecodeError):
+            return None
+
+    def last_follower(self) -> int:
+        """Return the highest id of a live follower on this node; else that of its leader, or 0 if nobody is alive."""
+        leader = self.presumed_leader()
+        return max(self.alive(), key=lambda process: (process != leader, process), default=0)
 
     def socket_path(self, process: int) -> str:
         """Return the path of the Unix socket on which a process accepts requests."""
@@ -197,7 +212,10 @@ class Membership:
         """Return the socket path of ``process``, or that of another process on this node if it is dead or paused."""
         alive = list(self.alive())
         candidates = [each for each in alive if is_process_running(self.pid(each) or 0)] or alive
-        return self.socket_path(process if process in candidates else min(candidates, default=process))
+        if process not in candidates:
+            leader = self.presumed_leader()
+            process = min(candidates, key=lambda each: each != leader, default=process)
+        return self.socket_path(process)
 
     def register_server(self) -> None:
         """Record that this process serves the other nodes. The file is empty, so that it fits into a full /dev/shm."""

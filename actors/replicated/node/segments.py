@@ -17,8 +17,8 @@ from typing import TypeAlias
 
 import msgspec
 
-from rayrdma.actors.process.omega import heartbeat_region
 from rayrdma.actors.replicated.node.errors import DirectoryGone
+from rayrdma.actors.replicated.node.heartbeats import heartbeat_region
 from rayrdma.actors.replicated.node.metadata import write_metadata
 from rayrdma.actors.replicated.node.transport import SHM, TCP, VERBS
 from rayrdma.model.cached import cached_property

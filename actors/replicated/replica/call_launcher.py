@@ -19,6 +19,7 @@ from rayrdma.actors.replicated.outside.answers import failure
 from rayrdma.actors.replicated.outside.submission import submit, unknown_outcome
 from rayrdma.actors.replicated.replica.call_settler import CallKey, CallSettler, Flight
 from rayrdma.actors.replicated.replica.directory_protocol import Directory
+from rayrdma.actors.replicated.replica.election import HANDOVER_S
 from rayrdma.actors.replicated.replica.holder_watch import HolderWatch
 from rayrdma.actors.replicated.replica.local_calls import LocalCalls
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
@@ -29,10 +30,8 @@ from rayrdma.replication.serde.calls import raised_in
 from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver
 from rayrdma.steady_clock import monotonic
 
-HANDOVER_S = 5.0
-"""How long an earlier leader has to deliver the results of the calls that must not be repeated."""
 ORDERED_HANDOVER_S = 0.25
-"""The same once a later call to the same Ray actor is due. It is short, because all later calls wait meanwhile."""
+"""Replaces `HANDOVER_S` once a later call to the same Ray actor is due, because all later calls wait meanwhile."""
 SWEEP_INTERVAL_S = 1.0
 START_SLICE_S = 0.02
 """How long a leader starts calls at a time. Its heartbeats and its callers need the same lock."""
@@ -83,6 +82,8 @@ class CallLauncher:
         term = replica.leader
         if term is not None and term is not self._term and term.prepared.done and replica.state.applied >= term.tail:
             self._take_news(self._executed_slot)
+        if term is None and self.settler.may_have_repeatable and self._supervisor.incarnation.omega.is_superseded:
+            self._job.run_in(0)
         if self._withheld:
             self._requeue_withheld(self._executed_slot)
         if self._queue:
@@ -227,7 +228,7 @@ class CallLauncher:
         if isinstance(machine, Pool):  # the arguments need the modules of the member's class
             machine.load(machine.classes[machine.records[key[0]].key].code, False)
         inputs = {name: answer or self._outcome((key[0], name)) for name, answer in call.inputs.items()}
-        self.settler.add(key, submit(call, inputs))
+        self.settler.add(key, submit(call, inputs), call)
 
     def _give_up(self, key: CallKey) -> None:
         del self._orphans[key]
@@ -249,7 +250,10 @@ class CallLauncher:
             replica = supervisor.incarnation.replica
             if not supervisor.is_leader or replica.leader is not self._term:
                 self._holders.check(())
-                return NEVER
+                if not supervisor.is_leader and supervisor.incarnation.omega.is_superseded:
+                    self.settler.abandon_repeated()
+                # A restarted incarnation that finds no calls in its snapshot never calls `on_progress`.
+                return SWEEP_INTERVAL_S if self.settler.may_have_repeatable and self.settler.flights else NEVER
             has_calls = any(self.settler.pending_calls())
             if monotonic() >= self._sweep_at or not has_calls:
                 self._sweep_at = monotonic() + SWEEP_INTERVAL_S

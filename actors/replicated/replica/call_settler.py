@@ -1,6 +1,7 @@
 """Logs the results of an actor's ``.remote()`` calls with `SETTLE` commands (rule O2).
 
 It continues when its replica no longer leads, because only this process can get the results of the calls that it began.
+The exception is a call that the next leader repeats, which is cancelled here (rule D1).
 
 Threads and locks: Ray's threads only append to a deque. A background job does the rest, and takes the replica's lock
 while it reads the state.
@@ -18,6 +19,7 @@ import ray
 
 from rayrdma.actors.replicated.caller.sessions.blocking import result
 from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
+from rayrdma.actors.replicated.common.fork_hooks import forks
 from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.actors.replicated.node.dialing import LocalDialer
 from rayrdma.actors.replicated.node.errors import ActorStopped
@@ -42,10 +44,18 @@ CallKey: TypeAlias = tuple[str, str]
 
 @dataclass(eq=False)
 class Flight:
-    """A call for whose result this process is responsible. It has Ray's references, the answer, or both."""
+    """A call for whose result this process is responsible. It has Ray's references, the answer, or both.
+
+    Attributes:
+        is_retried: whether a later leader starts the call again.
+        inputs: the names of the calls whose references are among its arguments.
+    """
 
     refs: list[ray.ObjectRef]
     answer: bytes
+    is_retried: bool = False
+    is_task: bool = False
+    inputs: tuple[str, ...] = ()
 
 
 class CallSettler:
@@ -53,10 +63,12 @@ class CallSettler:
 
     Attributes:
         flights: the calls whose results have not been logged yet.
+        may_have_repeatable: whether a call that allows retries has started since `abandon_repeated`.
     """
 
     def __init__(self, supervisor: ReplicaSupervisor, calls: LocalCalls) -> None:
         self.flights: dict[CallKey, Flight] = {}
+        self.may_have_repeatable = False
         self._supervisor = supervisor
         self._calls = calls
         self._sessions: SessionPool | None = None
@@ -74,14 +86,31 @@ class CallSettler:
             for name, call in outbox.calls.pending.items():
                 yield (sender, name), call
 
-    def add(self, key: CallKey, outcome: bytes | list[ray.ObjectRef]) -> None:
-        """Log a call's answer, or the one that its ObjectRefs will give."""
+    def add(self, key: CallKey, outcome: bytes | list[ray.ObjectRef], call: OutsideCall | None = None) -> None:
+        """Log a call's answer, or the one that the ObjectRefs of ``call`` will give."""
         if isinstance(outcome, bytes):
             self.flights[key] = Flight([], outcome)
             self._on_arrival(key)
         else:
-            self.flights[key] = Flight(outcome, b"")
+            assert call is not None
+            self.flights[key] = Flight(outcome, b"", call.is_retried, not call.method, tuple(call.inputs))
+            self.may_have_repeatable |= call.is_retried
             self._wait_for(outcome[-1], key)
+
+    def abandon_repeated(self) -> None:
+        """Cancel the unfinished calls that the next leader repeats, so that two attempts do not run side by side."""
+        self.may_have_repeatable = False
+        needed: set[CallKey] = set()
+        abandoned = []
+        for key, flight in reversed([*self.flights.items()]):  # a call has started after its inputs
+            if flight.is_retried and not flight.answer and key not in needed:
+                self.flights.pop(key, None)
+                abandoned.append(flight)
+            else:  # this call would fail with its inputs
+                needed.update((key[0], name) for name in flight.inputs)
+        # Cancel only now that all are forgotten, or a cancellation would be logged as a call's result.
+        for flight in abandoned if forks.has_ray() else ():
+            ray.cancel(flight.refs[0], force=flight.is_task)  # a task ends as if its owner had died
 
     def drain(self, timeout: float) -> None:
         """Wait until the results of all flights are logged, but at most ``timeout`` seconds."""
@@ -128,6 +157,8 @@ class CallSettler:
             except NotReady as missing:
                 del keys[key]
                 self._wait_for(missing.ref, key)
+                continue
+            if self.flights.get(key) is not flight:  # it was abandoned meanwhile, so this may be its cancellation
                 continue
             if batch and (
                 len(batch) >= MAX_SETTLED_CALLS or size >= MAX_SETTLED_BYTES or key[0] != next(iter(batch))[0]

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from rayrdma.actors.process.omega import MemoryBoard
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.membership import ReplicaId
 from rayrdma.actors.replicated.node.transport import VERBS
-from rayrdma.actors.replicated.replica.idle_heartbeats import IdleAwareOmega
+from rayrdma.actors.replicated.replica.election import Candidacy, ClaimBoard, StableOmega
 from rayrdma.actors.replicated.replica.markers import is_executing
 from rayrdma.actors.replicated.replica.memory_connections import MemoryConnections
 from rayrdma.actors.replicated.replica.reachability import MultiNodeBoard, MultiNodeOmega, VerbsBoard
@@ -27,12 +26,12 @@ MULTI_NODE_MAX_MISSED_HEARTBEATS = 5
 """The initial number of missed heartbeats after which a replica of a multi-node actor is suspected."""
 
 
-def heartbeat_board(log_dir: LogDirectory, process: int, memories: MemoryConnections) -> MemoryBoard:
+def heartbeat_board(log_dir: LogDirectory, process: int, memories: MemoryConnections) -> ClaimBoard:
     """Return the board on which a replica shows its heartbeats, and reads those of the others."""
     segments = log_dir.segments
     connections = memories.open_heartbeats()
     if segments.single_node:
-        return MemoryBoard(process, connections)
+        return ClaimBoard(process, connections)
     ids = [range(*log_dir.locate_memory(memory).ids) for memory in segments.active_set.memories]
     if segments.transport == VERBS:
         return VerbsBoard(
@@ -44,16 +43,16 @@ def heartbeat_board(log_dir: LogDirectory, process: int, memories: MemoryConnect
 def create_omega(
     log_dir: LogDirectory,
     replica_id: ReplicaId,
-    board: MemoryBoard,
+    board: ClaimBoard,
     *,
     count_steps: Callable[[], int],
     on_leader_change: Callable[[bool], None],
-    can_idle: bool,
-) -> IdleAwareOmega:
-    """Return a replica's failure detector, without starting it."""
+    candidacy: Candidacy | None,
+) -> StableOmega:
+    """Return a replica's failure detector, without starting it. A process group has no ``candidacy``."""
     is_single_node = log_dir.segments.single_node
     membership = log_dir.membership
-    return (IdleAwareOmega if is_single_node else MultiNodeOmega)(
+    return (StableOmega if is_single_node else MultiNodeOmega)(
         replica_id.process,
         log_dir.segments.max_processes,
         board,
@@ -65,5 +64,7 @@ def create_omega(
         timeout_steps=SINGLE_NODE_MAX_MISSED_HEARTBEATS if is_single_node else MULTI_NODE_MAX_MISSED_HEARTBEATS,
         mutex=membership.mutex,
         is_executing=lambda process: is_executing(log_dir.path, log_dir.membership.pid(process)),
-        can_idle=can_idle,
+        can_idle=candidacy is not None,
+        log_dir=log_dir,
+        candidacy=candidacy,
     )

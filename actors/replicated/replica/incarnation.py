@@ -3,7 +3,7 @@
 An `Incarnation` attaches the memories (the copies of the log), opens a Unix socket for clients, and runs
 `ReplicaProtocol`.
 
-Threads and locks: an incarnation starts a heartbeat thread (`IdleAwareOmega`) and, if the actor is stored, a storage
+Threads and locks: an incarnation starts a heartbeat thread (`StableOmega`) and, if the actor is stored, a storage
 thread (`WalWriter`). The protocol has no thread of its own. It runs on whichever thread holds the replica's lock,
 `ReplicaSupervisor.lock`: the supervisor's thread, or a caller's thread in this process.
 """
@@ -24,6 +24,7 @@ from rayrdma.actors.replicated.node.segments import VERBS_LOG
 from rayrdma.actors.replicated.node.transport import VERBS
 from rayrdma.actors.replicated.replica.blob_carrier import BlobCarrier
 from rayrdma.actors.replicated.replica.clock import log_clock
+from rayrdma.actors.replicated.replica.election import Candidacy
 from rayrdma.actors.replicated.replica.failure_detector import create_omega, heartbeat_board
 from rayrdma.actors.replicated.replica.memory_connections import MemoryConnections
 from rayrdma.actors.replicated.replica.poll_interval import BUSY_FOLLOWER_POLL_S, MAX_FOLLOWER_POLL_S
@@ -72,6 +73,7 @@ class Incarnation:
     Args:
         modules: where this process imports the actor's class from.
         replica_id: the process id and incarnation number that the caller has claimed.
+        candidacy: as in `StableOmega`.
         on_leader_change: called on the heartbeat thread with the new leader's process id, and with whether this
             incarnation has seen a heartbeat of the previous leader.
         create_wal_writer: creates the writer that holds responses back until they are stored; None if the actor is not
@@ -93,6 +95,7 @@ class Incarnation:
         spec: ActorSpec,
         modules: Modules,
         replica_id: ReplicaId,
+        candidacy: Candidacy | None,
         on_leader_change: Callable[[int, bool], None],
         create_wal_writer: Callable[[LocalSocket], WalWriter] | None = None,
         on_diverged_leader: Callable[[Difference], None] = lambda difference: None,
@@ -105,7 +108,7 @@ class Incarnation:
         with contextlib.ExitStack() as self._resources:
             self._resources.callback(os.close, replica_id.lock)
             self._resources.callback(log_dir.membership.unregister, replica_id.process)
-            self._start(log_dir, spec, modules, replica_id, on_leader_change, create_wal_writer)
+            self._start(log_dir, spec, modules, replica_id, candidacy, on_leader_change, create_wal_writer)
             self._resources = self._resources.pop_all()
 
     def _start(
@@ -114,6 +117,7 @@ class Incarnation:
         spec: ActorSpec,
         modules: Modules,
         replica_id: ReplicaId,
+        candidacy: Candidacy | None,
         on_leader_change: Callable[[int, bool], None],
         create_wal_writer: Callable[[LocalSocket], WalWriter] | None,
     ) -> None:
@@ -169,7 +173,7 @@ class Incarnation:
             board,
             count_steps=lambda: self.process.steps,
             on_leader_change=self._handle_leader_change,
-            can_idle=bool(spec.replicas),
+            candidacy=candidacy,
         )
         snapshot_regions = [snapshot_region(process) for process in range(n)]
         self.capacity = partial(

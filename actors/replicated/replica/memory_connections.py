@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from rayrdma.actors.process.live_process import WriteAll
-from rayrdma.actors.process.omega import heartbeat_region
+from rayrdma.actors.replicated.node.heartbeats import heartbeat_region
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.membership import ReplicaId
 from rayrdma.actors.replicated.node.segments import VERBS_HEARTBEATS, VERBS_LOG

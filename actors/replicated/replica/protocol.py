@@ -22,8 +22,8 @@ from rayrdma.actors.replicated.common.time_slices import TimeSlices
 from rayrdma.actors.replicated.determinism.written_bytes import start_measuring
 from rayrdma.actors.replicated.node.segments import Segments
 from rayrdma.actors.replicated.replica.blob_carrier import BlobCarrier
+from rayrdma.actors.replicated.replica.election import StableOmega
 from rayrdma.actors.replicated.replica.forked_blobs import fork_with_blobs, new_blob_in
-from rayrdma.actors.replicated.replica.idle_heartbeats import IdleAwareOmega
 from rayrdma.actors.replicated.replica.machine_factory import build_machine
 from rayrdma.actors.replicated.replica.memory_connections import MemoryConnections
 from rayrdma.actors.replicated.replica.wal_writer import WalWriter
@@ -55,6 +55,7 @@ LONG_POLL_TIMEOUT_MS = 1_500.0
 """How long the server holds a request that waits for a change before it makes the client send the request again. This
 is shorter than the client's timeout, so that the client does not take the replica for dead.
 """
+DOUBT_POLL_MS = 5.0
 KEY_BYTES = 16
 """The size of the secret from which the random numbers of the commands that this replica leads derive."""
 decode_request = msgspec.msgpack.Decoder(ClientRequest).decode
@@ -68,7 +69,7 @@ class ReplicaProcess(LiveProcess):
     wal_writer: WalWriter | None = None
     memory_connections: MemoryConnections
     carrier: BlobCarrier
-    _omega: IdleAwareOmega
+    _omega: StableOmega
     _has_device_news = False
 
     @property
@@ -83,6 +84,12 @@ class ReplicaProcess(LiveProcess):
         """Let other threads run during a long catch-up, unless callers are waiting for this replica to take over."""
         if self._omega.leader != self.id:
             self._slices.yield_if_due()
+
+    async def look_for_successor(self) -> None:
+        """Wait until Omega knows whether another replica has claimed the lead."""
+        self._omega.doubt()
+        while self._omega.is_in_doubt:
+            await self.sleep(DOUBT_POLL_MS)
 
     def step(self) -> bool:
         self._slices.begin()
@@ -189,6 +196,7 @@ class ReplicaProtocol(Protocol):
             carrier=cast(ReplicaProcess, process).carrier,
         )
         self.replica.between_slots = cast(ReplicaProcess, process).share_core
+        self.replica.after_lost_term = cast(ReplicaProcess, process).look_for_successor
         storage = self.spec.storage
         self.replica.state.sessions.time = self.spec.first_time_ns if storage is None else storage.began
         stored = cast(ReplicaProcess, process).wal_writer

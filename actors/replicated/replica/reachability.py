@@ -7,7 +7,7 @@ can, it does lead, but counts that time as an outage, because remote callers can
 
 The memory actor also vouches for a leader whose call holds the GIL, and so stops its heartbeats. A replica that misses
 a remote leader's heartbeat reads the heartbeats on that leader's node. In the response, the memory actor replaces the
-count of each process that is executing a call with `EXECUTING`.
+heartbeat of each process that is executing a call with `EXECUTING`.
 
 With verbs, the heartbeats go through the device, and only those reports need the memory actor. A replica whose device
 does not reach a majority of the memories defers to another node. It could still take their write permission, over TCP,
@@ -19,26 +19,25 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from rayrdma.actors.process.omega import READ_HEARTBEATS, RESTART_GRACE_STEPS, MemoryBoard
-from rayrdma.actors.replicated.replica.idle_heartbeats import IdleAwareOmega
+from rayrdma.actors.process.omega import RESTART_GRACE_STEPS
+from rayrdma.actors.replicated.node.heartbeats import EXECUTING
+from rayrdma.actors.replicated.replica.election import Candidacy, ClaimBoard, StableOmega
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.quorums import majority
 from rayrdma.transports.connection import PENDING, Connection
 
 MAX_RESPONSE_STEPS = 5
 """A remote memory counts as available if it has responded within this many steps of the failure detector."""
-EXECUTING = -1
-"""The heartbeat count with which a memory actor reports that a process on its node is executing a call."""
 MAX_VOUCH_STEPS = 25
-"""For how many steps such a report holds, unless a newer response or a heartbeat supersedes it."""
-MAX_REJOIN_STEPS = 10
-"""For how many steps a restarted process waits for the first report of every other node."""
+"""For how many steps a report of `EXECUTING` holds, unless a newer response or a heartbeat supersedes it."""
+MAX_MINORITY_STEPS = 50
+"""For how many steps a replica keeps sending heartbeats while only a minority of the memories responds."""
 MAX_DEVICE_SILENCE_STEPS = 10
 """A memory counts as reachable by verbs if it has responded within this many steps."""
 
 
-class MultiNodeBoard(MemoryBoard):
-    """A `MemoryBoard` that reads the remote memories while this node's memory actor is not running.
+class MultiNodeBoard(ClaimBoard):
+    """A `ClaimBoard` that reads the remote memories while this node's memory actor is not running.
 
     Args:
         ids: the process ids of each memory's node.
@@ -61,12 +60,13 @@ class MultiNodeBoard(MemoryBoard):
         self._silent_steps = {memory: 0 for memory, each in enumerate(connections) if each.transport != "shm"}
         # By process: the step at which it was last reported to be executing, and its heartbeat count at that time.
         self._vouched: dict[int, tuple[int, int | None]] = {}
-        self._step, self._unreported = 0, set(self._silent_steps)  # the remote memories that have not been read yet
+        self._step = 0
 
     @property
-    def awaits_reports(self) -> bool:
-        """Whether some node has not sent its first report, and may still do so."""
-        return bool(self._unreported) and self._step < MAX_REJOIN_STEPS
+    def is_in_minority(self) -> bool:
+        """Whether too few memories have responded lately for this replica to commit anything."""
+        silent = sum(steps > MAX_MINORITY_STEPS for steps in self._silent_steps.values())
+        return len(self._connections) - silent < majority(len(self._connections))
 
     def request_reports(self) -> None:
         """Ask all other nodes which of their processes are executing a call."""
@@ -97,13 +97,12 @@ class MultiNodeBoard(MemoryBoard):
         return super().look()
 
     def _take(self, memory: int, response: Any) -> None:
-        is_read = self._busy[memory] is READ_HEARTBEATS
+        is_read = self._is_reading(memory)
         super()._take(memory, response)
         if response is PENDING or memory not in self._silent_steps:
             return
         self._silent_steps[memory] = 0
         if is_read and response is not NAK:
-            self._unreported.discard(memory)
             for process in self._ids[memory]:
                 if response[process] == EXECUTING:
                     self._vouched[process] = self._step, self._seen.get(process)
@@ -111,8 +110,8 @@ class MultiNodeBoard(MemoryBoard):
                     self._vouched.pop(process, None)
 
 
-class _DeviceBoard(MemoryBoard):
-    """A `MemoryBoard` that counts, for each memory, the steps since its last response."""
+class _DeviceBoard(ClaimBoard):
+    """A `ClaimBoard` that counts, for each memory, the steps since its last response."""
 
     def __init__(self, owner: int, connections: Sequence[Connection]) -> None:
         super().__init__(owner, connections)
@@ -141,13 +140,24 @@ class VerbsBoard(MultiNodeBoard):
     ) -> None:
         super().__init__(owner, connections, ids, is_reachable)
         self._device = _DeviceBoard(owner, through_device)
+        self.heartbeats = self._device.heartbeats
         self._other_node = next((each.start for each in ids if owner not in each), None)
 
+    @property
+    def is_in_minority(self) -> bool:
+        return False  # the TCP connections are normally silent, and `delegate` covers the device
+
     def show(self, count: int) -> None:
+        self._device.own = self.own
         self._device.show(count)
-        for memory, operation in enumerate(self._busy):  # no write follows that would collect a report
-            if operation is not None:
-                self._take(memory, self._connections[memory].poll())
+        for memory in range(len(self._connections)):  # no write follows that would collect a report
+            self._collect(memory)
+
+    def survey(self, seconds: float) -> bool:
+        return self._device.survey(seconds)
+
+    def end_survey(self) -> None:
+        self._device.end_survey()
 
     def look(self) -> Mapping[int, int]:
         super().look()
@@ -157,30 +167,40 @@ class VerbsBoard(MultiNodeBoard):
         return self._seen
 
 
-class MultiNodeOmega(IdleAwareOmega):
+class MultiNodeOmega(StableOmega):
     """A failure detector that stops sending heartbeats, and defers, while a replica on another node should lead."""
 
     _board: MultiNodeBoard
 
     def _find_substitute(self) -> int | None:
         substitutes = self._board.substitutes
+        if self.claimant in substitutes:
+            return self.claimant
         return next((q for q in self._trusted_processes() if q in substitutes), None) if substitutes else None
 
     def _first_trusted(self) -> int:
         leader = super()._first_trusted() if (substitute := self._find_substitute()) is None else substitute
         return leader if leader != self._process or self._board.delegate is None else self._board.delegate
 
+    def _should_claim(self, candidacy: Candidacy) -> bool:
+        return super()._should_claim(candidacy) and self._find_substitute() is None and self._board.delegate is None
+
     def _is_vouched_for(self, process: int) -> bool:
+        if process == self.claimant and self._silent[process] > 1:  # its heartbeats may still reach a third node
+            self._board.request_reports()
         return self._board.is_vouched_for(process) or super()._is_vouched_for(process)
 
     def _is_reported_executing(self, process: int) -> bool:
         return self._board.is_executing(process) or super()._is_reported_executing(process)
 
-    def _must_wait_to_rejoin(self) -> bool:
+    def _request_reports(self) -> None:
         self._board.request_reports()
-        return super()._must_wait_to_rejoin() or self._board.awaits_reports
 
     def _is_unfit(self) -> bool:
+        # The others would keep following a leader that cannot commit, if they could read its heartbeats somewhere.
+        if self._candidacy is not None and self._board.is_in_minority:
+            self._board.request_reports()  # their responses show when the majority is back
+            return True
         if self._find_substitute() is None:
             return super()._is_unfit()
         self._new = RESTART_GRACE_STEPS  # afterwards, defer until the others have seen a heartbeat again

@@ -16,10 +16,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Modules
+from rayrdma.actors.replicated.node.heartbeats import Priority
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.membership import ReplicaId
-from rayrdma.actors.replicated.replica.call_launcher import HANDOVER_S, CallLauncher
+from rayrdma.actors.replicated.replica.call_launcher import CallLauncher
 from rayrdma.actors.replicated.replica.directory_protocol import Directory, Dispatcher
+from rayrdma.actors.replicated.replica.election import HANDOVER_S
 from rayrdma.actors.replicated.replica.incarnation import Incarnation, Interrupted
 from rayrdma.actors.replicated.replica.local_calls import LocalCalls
 from rayrdma.actors.replicated.replica.outbox_view import OutboxView
@@ -54,17 +56,20 @@ class LocalReplica:
         modules: Modules = USER_PROCESS_MODULES,
         directory: Directory | None = None,
         name: str = "",
+        priority: Priority = Priority.HOSTED,
     ) -> None:
         self._name = name
         self._directory = directory
         self._dispatcher: Dispatcher | None = None
         # The leadership term and the outboxes' change counter when the dispatcher was last woken.
         self._woken_for: tuple[object, int] = None, 0
-        self._supervisor = ReplicaSupervisor(log_dir, spec, claim_id, on_leader_change, modules, self._wake_dispatcher)
+        self._supervisor = ReplicaSupervisor(
+            log_dir, spec, claim_id, on_leader_change, modules, self._wake_dispatcher, priority
+        )
         self.calls = LocalCalls(self._supervisor)
         self.reporter = StatusReporter(self._supervisor, self._delivery_error)
         self._launcher = CallLauncher(name, self._supervisor, self.calls, directory)
-        self._supervisor.start(self._launcher)
+        self._supervisor.start(self._launcher, lambda: bool(self._launcher.settler.flights))
 
     @property
     def leader(self) -> int:
@@ -108,6 +113,7 @@ class LocalReplica:
     def leave(self) -> None:
         """Stop this replica permanently, and wait until its thread has exited. The actor's other replicas continue."""
         self._supervisor.stop()
+        self._launcher.settler.abandon_repeated()
         self._launcher.settler.drain(HANDOVER_S)
 
     def hand_over(self) -> None:

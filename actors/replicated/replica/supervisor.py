@@ -4,7 +4,7 @@ A replica starts in three steps:
 1. The supervisor claims a process id in the actor's `LogDirectory` and creates an `Incarnation` with that id.
 2. The incarnation attaches the memories (the copies of the log), opens its socket, and runs `ReplicaProtocol`, whose
    `Replica` reads the log.
-3. `LiveOmega` sends heartbeats from then on. The replica becomes the leader when that failure detector elects it.
+3. `StableOmega` sends heartbeats from then on. The replica becomes the leader when that failure detector elects it.
 
 If an incarnation fails, the supervisor reports the cause and starts the next one a second later. A restart that fails,
 for example because /dev/shm is full, is retried every second, and the status shows the cause meanwhile.
@@ -31,9 +31,11 @@ from rayrdma.actors.replicated.common import background_failures
 from rayrdma.actors.replicated.common.core_sharing import CoreSharing
 from rayrdma.actors.replicated.common.fork_hooks import forks
 from rayrdma.actors.replicated.common.spin import BusyWait
+from rayrdma.actors.replicated.node.heartbeats import Priority
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.membership import ReplicaId
 from rayrdma.actors.replicated.persistence.ownership import encode_stored_snapshot
+from rayrdma.actors.replicated.replica.election import Candidacy
 from rayrdma.actors.replicated.replica.follower_reports import FollowerReports
 from rayrdma.actors.replicated.replica.incarnation import (
     Diverged,
@@ -106,7 +108,10 @@ class ReplicaSupervisor:
         on_leader_change: Callable[[int], None],
         modules: Modules,
         on_progress: Callable[[Incarnation], None],
+        priority: Priority,
     ) -> None:
+        self._priority = priority
+        self._has_flights: Callable[[], bool] = lambda: False
         self.log_dir, self.spec, self.on_progress = log_dir, spec, on_progress
         self._claim_id, self._on_leader_change = claim_id, on_leader_change
         self._modules = modules
@@ -122,8 +127,14 @@ class ReplicaSupervisor:
         self.incarnation = self._create_incarnation(None if isinstance(machine, Pool) else machine)
         self.thread = threading.Thread(target=self._run, name="replica", daemon=True)
 
-    def start(self, launcher: Launcher) -> None:
-        """Start the thread that drives the replica. ``launcher`` makes the calls to Ray of all its incarnations."""
+    def start(self, launcher: Launcher, has_flights: Callable[[], bool]) -> None:
+        """Start the thread that drives the replica.
+
+        Args:
+            launcher: makes the calls to Ray of all incarnations.
+            has_flights: returns whether any of those calls is unfinished. It must not take `lock`.
+        """
+        self._has_flights = has_flights
         self._launcher = self.incarnation.machine.execution.launcher = launcher
         self.thread.start()
         forks.register(self)
@@ -182,7 +193,7 @@ class ReplicaSupervisor:
             except BaseException as error:
                 incarnation.fail(error)
 
-    def _create_incarnation(self, machine: ActorMachine | None = None) -> Incarnation:
+    def _create_incarnation(self, machine: ActorMachine | None = None, led_before_move: bool = False) -> Incarnation:
         self.log_dir = log_dir = self.log_dir.reload()
         with log_dir.explain_errors():
             replica_id, storage = self._claim_id(), self.spec.storage
@@ -190,11 +201,13 @@ class ReplicaSupervisor:
                 None if storage is None else partial(self._create_wal_writer, log_dir, replica_id.process, storage)
             )
             on_leader_change = self._record_leader_change
+            candidacy = Candidacy(self._priority, lambda: self._has_flights(), led_before_move)
             return Incarnation(
                 log_dir,
                 self.spec,
                 self._modules,
                 replica_id,
+                candidacy if self.spec.replicas else None,
                 on_leader_change,
                 create_wal_writer,
                 self._yield_once,
@@ -218,7 +231,7 @@ class ReplicaSupervisor:
             storage,
             outbox,
             self._snapshot_for_storage,
-            lambda: log_dir.membership.highest_alive() == process,
+            lambda: log_dir.membership.last_follower() == process,
             log_dir.mark_taken_over,
             self.spec.origin,
             lambda: log_dir.has_share,
@@ -372,11 +385,13 @@ class ReplicaSupervisor:
 
     def _restart(self) -> bool:
         """Start the next incarnation, retrying until that succeeds. Return False if this replica stops first."""
+        ended = self.incarnation
+        led_before_move = ended.error is None and ended.omega.claimant == ended.replica_id.process
         while True:
             with self.lock, background_failures.attempt(self.spec.origin, RESTART_JOB):
                 if self.stopped.is_set() or self.check_share_lost():
                     return False
-                self.incarnation = self._create_incarnation()
+                self.incarnation = self._create_incarnation(led_before_move=led_before_move)
                 self.incarnation.machine.execution.launcher = self._launcher
                 return True
             self.stopped.wait(RESTART_DELAY_S)

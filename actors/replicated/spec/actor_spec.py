@@ -125,6 +125,7 @@ class ActorSpec:
         waits: the names of the async methods.
         transport: the option of that name.
         may_spread: whether the actor moves from one node to several when the cluster grows.
+        leader_node: the node that the user has named in ``scheduling_strategy``; empty if there is none.
     """
 
     kind: str
@@ -156,6 +157,7 @@ class ActorSpec:
     waits: tuple[str, ...] = ()
     transport: str = AUTO
     may_spread: bool = False
+    leader_node: str = ""
 
     @property
     def has_memory_actors(self) -> bool:

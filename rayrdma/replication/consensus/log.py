@@ -36,7 +36,7 @@ Invariants, for slot k, term number b and batch v:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any
 
 from rayrdma.model.errors import EnvironmentProblem
@@ -101,6 +101,8 @@ class Replica:
     """Returns whether the storage is not ready for a request, which must then be sent again."""
     between_slots: Callable[[], None] | None = None
     """Called while a follower catches up, after every `SLOTS_PER_PAUSE` slots."""
+    after_lost_term: Callable[[], Awaitable[None]] | None = None
+    """Awaited when this replica was deposed. Omega may still nominate it, and a new term would depose its successor."""
 
     def __init__(
         self,
@@ -195,6 +197,8 @@ class Replica:
             self._end_term(leader)
             while self.state.applied < leader.required_slot:
                 await self.state.advanced.next()
+            if leader.prepared.done and self.after_lost_term is not None:
+                await self.after_lost_term()
 
     async def establish_memories(self, leader: Leader) -> None:
         """Write a snapshot to a new set of memories, then announce the set so that older ones can be released (L8)."""

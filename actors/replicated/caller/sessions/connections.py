@@ -29,7 +29,7 @@ class Connections:
     Args:
         dialer: chooses replicas and connects to them.
         check_replicas: raises an error if no replica will ever respond. It is called when a request takes long.
-        leader: the presumed leader. The default is the lowest live process id, because that replica normally leads.
+        leader: the presumed leader. The default is the dialer's first candidate.
     Attributes:
         open: the replica's pid (None if it is remote) and the connection, by process id.
     """
