@@ -217,12 +217,12 @@ class Gateway:
             replica.hand_over()
 
     @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
-    def try_upgrade(self, version: bytes, state: bytes, timeout: float) -> int | bytes | str:
+    def try_upgrade(self, arguments: bytes, state: bytes, timeout: float) -> int | bytes | str:
         """Dry-run an upgrade of a snapshot on this node. Return the new state's digest, an exception or a reason.
 
         ``code/upgrade_dry_run.py`` defines the arguments and the result.
         """
-        return dry_run_upgrade(self._spec.code, version, state, timeout)
+        return dry_run_upgrade(self._spec.code, arguments, state, timeout)
 
     @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def versions(self) -> tuple[int, str, str]:
