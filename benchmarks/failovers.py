@@ -18,7 +18,7 @@ from tests.actors.object_kills import settled
 
 KILLS = 11
 SETTLE_S = 0.5
-"""The time in which a restarted replica takes the lead back."""
+"""The time in which a restarted replica catches up."""
 
 
 def pause_s(counter: rayrdma.Handle) -> float:
