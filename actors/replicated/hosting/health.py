@@ -100,6 +100,12 @@ def scale_replicas_to_state(actor: str, status: Status) -> None:
             hosts[name].hold.remote(True)
 
 
+def has_redundant_leader(actor: str, status: Status, planned: Set[str]) -> bool:
+    """Return whether a healthy actor is led by a replica that `rebalance_replicas` would otherwise remove."""
+    unplanned = (replica for name, replica in status.replicas.items() if name != actor and name not in planned)
+    return status.whole and any(replica and replica.leads for replica in unplanned)
+
+
 def rebalance_replicas(actor: str, status: Status, planned: Set[str], has_own_replica: bool) -> None:
     """Adjust the replicas of a multi-node actor after Ray has restarted the manager on another node.
 

@@ -45,6 +45,7 @@ from rayrdma.actors.replicated.hosting.health import (
     HEALTH_CHECK_INTERVAL_S,
     SIZE_CHECK_INTERVAL_S,
     HealthChecks,
+    has_redundant_leader,
     rebalance_replicas,
     scale_replicas_to_state,
 )
@@ -107,6 +108,7 @@ class ActorManager(Gateway):
         super().__init__(name, spec, LogDirectory(spec.shared_memory_name(name, this_node_id())), directory)
         self._restarted = was_restarted()
         self._has_epoch = False
+        self._has_stand_in = False  # whether the replica that this manager's would replace is the leader
         self._jobs = ManagerJobs(lambda: self._spec.origin, lambda: self._log_directory.removed)
         self._replica_lock = threading.Lock()
         if not self._restarted:
@@ -284,15 +286,26 @@ class ActorManager(Gateway):
             spec = self._spec
             if (
                 self._replica is None
+                and not self._has_stand_in
                 and not self._exclusion_reason
                 and spec.replicas
                 and log_directory.membership.ids
                 and self._may_start_replica()
             ):
-                # On a single node, every replica satisfies the affinity.
-                is_preferred = spec.leader_node == this_node_id() and len(spec.machines) > 1
-                claim_id = partial(log_directory.membership.claim_id, leads=not self._restarted)
+                is_preferred = self._is_preferred()
+                claim_id = partial(log_directory.membership.claim_id, leads=True)
                 self._start_replica(claim_id, Priority.PREFERRED if is_preferred else Priority.HOSTED)
+
+    def _is_preferred(self) -> bool:
+        # On a single node, every replica satisfies the affinity.
+        return self._spec.leader_node == this_node_id() and len(self._spec.machines) > 1
+
+    def _remove_own_replica(self) -> None:
+        with self._replica_lock:
+            replica = self._replica
+            self._replica = None
+            if replica is not None:
+                replica.leave()
 
     def _start_replica_actors(self) -> None:
         """Start replica actors on the usable nodes that host the log's memories, so each node has a local gateway."""
@@ -319,6 +332,9 @@ class ActorManager(Gateway):
         else:
             planned = self._replica_assignment.keys()
             rebalance_replicas(self._name, status, planned, has_own_replica=self._replica is not None)
+            self._has_stand_in = has_redundant_leader(self._name, status, planned) and not self._is_preferred()
+            if self._has_stand_in:
+                self._remove_own_replica()
 
     def _try_start_own_replica(self) -> None:
         # An existing replica restarts itself, and reports its failures under the same job name.

@@ -14,7 +14,7 @@ class RaySettings(Record, frozen=True):
     """The options of a Ray actor that affect the processes of a replicated actor.
 
     Attributes:
-        num_cpus: the CPUs that the actor reserves once, on the node of its preferred leader.
+        num_cpus: the CPUs that the actor reserves once, on the node of its manager.
         num_gpus, memory: the GPUs, and the bytes of memory, that each replica reserves.
         runtime_env: the runtime environment of the replicas as JSON; empty if there is none.
         is_detached: whether ``ray.get_actor`` finds the actor.

@@ -111,6 +111,22 @@ def test_the_leader_stays_while_another_node_is_replaced(pool, seed):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_a_manager_that_restarts_on_another_node_neither_leads_nor_adds_a_replica(seed):
+    with SimulatedCluster(nodes=3, seed=seed) as cluster:
+        affinity = NodeAffinitySchedulingStrategy([*ray_nodes.addresses()][1], soft=True)
+        actor = started(cluster, Plain, scheduling_strategy=affinity)
+        leaders = record_leaders(cluster)
+        cluster._world.lose_node(leader_of(cluster)[0].node)
+        while len(actor.status().machines) != 2:
+            keep_calling(cluster, actor, 1)
+        cluster._world.add_node()
+        keep_calling(cluster, actor, 25)
+        status = actor.status()
+        assert (status.whole, len(status.replicas), len(leaders)) == (True, 3, 1)
+
+
+@pytest.mark.slow
 def test_the_lead_returns_to_the_node_that_the_user_has_named():
     with SimulatedCluster(nodes=3) as cluster:
         affinity = NodeAffinitySchedulingStrategy([*ray_nodes.addresses()][1], soft=True)
