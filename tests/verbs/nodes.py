@@ -18,6 +18,7 @@ from rayrdma.actors.replicated.caller.sessions.blocking import LogClient, result
 from rayrdma.actors.replicated.code.bundle import bundle_class
 from rayrdma.actors.replicated.hosting import memory_actor
 from rayrdma.actors.replicated.node.dialing import LocalDialer
+from rayrdma.actors.replicated.node.heartbeats import Priority
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.segments import MachineShare
 from rayrdma.actors.replicated.replica import failure_detector, memory_connections
@@ -68,11 +69,13 @@ class Host(memory_actor.LogMemoryHost):
 class Replica:
     """A replica, and what tests need to see of its inside."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, priority):
         failure_detector.MULTI_NODE_HEARTBEAT_INTERVAL_S = HEARTBEAT_INTERVAL_S
         memory_connections.HEARTBEAT_SPIN_S = 0.02
         log_directory = LogDirectory(directory)
-        self._supervisor = LocalReplica(log_directory, SPEC, log_directory.membership.claim_id)._supervisor
+        self._supervisor = LocalReplica(
+            log_directory, SPEC, log_directory.membership.claim_id, priority=priority
+        )._supervisor
 
     @property
     def _connections(self):
@@ -173,8 +176,8 @@ class Node(ExitStack):
             self.start_replica()
         assert self.caller()("add") == 1
 
-    def start_replica(self):
-        self.replicas.append(replica := Fork(Replica, self.directory.path.name))
+    def start_replica(self, priority=Priority.HOSTED):
+        self.replicas.append(replica := Fork(Replica, self.directory.path.name, priority))
         self.callback(replica.end)
         replica.call("applied")
 

@@ -8,6 +8,7 @@ import time
 from itertools import count
 from multiprocessing.connection import Client, Listener
 
+from rayrdma.actors.replicated.node.heartbeats import Priority
 from tests.verbs.nodes import SPEC, Node, check_linearizable
 
 PORT, KEY = 7_100, b"two nodes"
@@ -45,7 +46,7 @@ def drive(address, other):
         shares = node.share(0, (0,), (0, middle)), ask("share", 1, (1, 2), (middle, SPEC.processes))
         node.create_log(shares)
         ask("create_log", shares)
-        node.start_replica()
+        node.start_replica(Priority.PREFERRED)
         ask("start_replica")
         node.caller()("add")
         offsets = [clock_offset()]
@@ -55,6 +56,7 @@ def drive(address, other):
         ask("wait_for_leader")
         print("each memory's device has rejected", leader.call("write_as_if_leading"), "writes of the deposed leader")
 
+        node.leader()
         node.start_load()
         ask("start_load")
         outages = []

@@ -14,7 +14,7 @@ class Tally:
         return True
 
 
-def test_the_deaths_of_a_leader_that_is_also_the_manager_are_counted(world):
+def test_the_deaths_of_leaders_are_counted_although_the_manager_is_among_them(world):
     tally = rayrdma.replicated(Tally).remote()
     for _ in range(11):
         time.sleep(5)

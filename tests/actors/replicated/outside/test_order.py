@@ -7,6 +7,7 @@ import ray
 from ray.exceptions import ActorUnavailableError
 
 from rayrdma.actors.replicated.replica import call_launcher
+from rayrdma.actors.replicated.replica.election import HANDOVER_S
 from rayrdma.testing import SimulatedCluster
 from tests.actors.replicated.outside.callees import Office, create
 from tests.simulation.mutants.mutant import Mutant
@@ -68,7 +69,7 @@ def test_a_later_call_waits_briefly_for_a_leader_that_has_stepped_down(simulated
     clerk = create(Clerk, Office.remote())
     simulated_cluster.advance(2)
     old_leader, _ = leader_of(simulated_cluster)
-    clerk.send("first", seconds)
+    clerk.send("first", HANDOVER_S + seconds)
     with clerk.join(leads=True) as joined:
         while leader_of(simulated_cluster)[0] is old_leader:
             simulated_cluster.advance(0.005)

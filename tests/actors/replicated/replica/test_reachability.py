@@ -76,13 +76,14 @@ def test_a_remote_holder_keeps_its_lease_while_the_only_possible_leader_is_unrea
 
 
 @pytest.mark.slow
-def test_the_preferred_leader_returns_with_its_memory_actor(world, tally):
+def test_the_successor_keeps_the_lead_when_a_memory_actor_returns(world, tally):
     leader, memory_actor = tally.status().leader.pid, memory_actors(world)[0]
     world.kernel.pause(memory_actor)
     slowest_call(tally)
+    successor = tally.status().leader.pid
     world.kernel.resume(memory_actor)
     slowest_call(tally)
-    assert tally.status().leader.pid == leader
+    assert tally.status().leader.pid == successor != leader
 
 
 @pytest.mark.slow

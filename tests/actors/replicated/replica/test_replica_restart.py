@@ -22,6 +22,7 @@ from rayrdma.actors.replicated.caller.sessions.blocking import result
 from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
 from rayrdma.actors.replicated.common import background_failures
 from rayrdma.actors.replicated.node.dialing import LocalDialer
+from rayrdma.actors.replicated.node.heartbeats import Priority
 from rayrdma.actors.replicated.node.membership import Membership
 from rayrdma.actors.replicated.node.segments import Segments
 from rayrdma.actors.replicated.persistence.ownership import begin_epoch
@@ -41,11 +42,13 @@ NO_SPACE = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
 class Cluster:
-    """A leader and a follower in this process."""
+    """A leader, as after ``join(leads=True)``, and a follower in this process."""
 
     def __init__(self, stack: ExitStack, spec: ActorSpec) -> None:
         self.spec, self.folder = spec, stack.enter_context(log_of(spec))
-        self.leader = LocalReplica(self.folder, spec, partial(self.folder.membership.claim_id, process=0))
+        self.leader = LocalReplica(
+            self.folder, spec, partial(self.folder.membership.claim_id, process=0), priority=Priority.PREFERRED
+        )
         stack.callback(self.leader.leave)
         self.follower = LocalReplica(self.folder, spec, partial(self.folder.membership.claim_id, process=1))
         stack.callback(self.follower.leave)
@@ -215,6 +218,7 @@ from rayrdma.actors.replicated.replica.runner import LocalReplica
 from rayrdma.replication.consensus.entries import Open
 from rayrdma.actors.replicated.caller.sessions.blocking import LogClient
 from rayrdma.actors.replicated.replica.watchdog import SharedMarkers
+from rayrdma.actors.replicated.node.heartbeats import Priority
 from tests.actors.leftovers import wait_for
 from tests.actors.replicated.persistence.test_storing import log_of, spec_of
 

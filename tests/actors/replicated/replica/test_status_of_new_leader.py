@@ -3,8 +3,10 @@
 import time
 
 import pytest
+from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 import rayrdma
+from rayrdma.actors.ray_support.nodes import this_node_id
 
 
 @rayrdma.replicated
@@ -18,7 +20,8 @@ class Slow:
 
 @pytest.mark.world(nodes=3)
 def test_a_leader_that_is_catching_up_does_not_hide_a_timer(world):
-    slow = Slow.options(name="slow").remote()
+    here = NodeAffinitySchedulingStrategy(this_node_id(), soft=True)  # so that the restarted replica leads again
+    slow = Slow.options(name="slow", scheduling_strategy=here).remote()
     for _ in range(8):
         slow.work(0.1)
     slow.schedule()
