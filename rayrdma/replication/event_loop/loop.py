@@ -12,7 +12,7 @@ import sys
 from collections import deque
 from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
-from contextvars import Context, copy_context
+from contextvars import Context, ContextVar, copy_context
 from heapq import heapify, heappop, heappush
 from typing import Any, Protocol
 from weakref import WeakSet
@@ -20,7 +20,7 @@ from weakref import WeakSet
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.event_loop.origins import origin_of
 from rayrdma.replication.event_loop.refusals import RefusingLoop, refuse_waiting
-from rayrdma.replication.event_loop.tasks import Task, close_coroutine, state_of
+from rayrdma.replication.event_loop.tasks import Task, close_coroutine, discard_coroutine, state_of
 
 MAX_PASSES = 256
 """How often one command goes through the ready callbacks. A task that keeps yielding continues in the next command."""
@@ -230,11 +230,15 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
     def discard(self) -> None:
         """Close all coroutines. Their ``finally`` blocks run, but nothing that those schedule."""
         outer, self._is_closed = asyncio._get_running_loop(), True
+        # The tasks' contexts lead to the live state machine, which the caller has replaced in its own.
+        variables = {variable: variable.get(value) for variable, value in self.context.items()}
         try:
             asyncio._set_running_loop(self)
             while self.tasks:
-                if (coroutine := self.tasks.popitem()[1].coroutine) is not None:
-                    close_coroutine(coroutine)
+                _, task = self.tasks.popitem()
+                if task.coroutine is not None:
+                    # A ``finally`` block can reset a context variable only in the task's own context.
+                    task.context.run(_discard_with_variables, task.coroutine, variables)
             for generator in [*self.loaded_frames]:  # one that is part of a cycle would be collected at any time
                 close_coroutine(generator)
         finally:
@@ -379,6 +383,12 @@ async def call_when_due(when: float, callback: Callable[..., object], *args: Any
     finally:
         timer.cancel()
     callback(*args)
+
+
+def _discard_with_variables(coroutine: Any, variables: dict[ContextVar[Any], Any]) -> None:
+    for variable, value in variables.items():
+        variable.set(value)
+    discard_coroutine(coroutine)
 
 
 def _set_unless_done(future: asyncio.Future[None]) -> None:

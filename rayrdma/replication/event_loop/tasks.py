@@ -14,6 +14,8 @@ from rayrdma.model.errors import UsageError
 
 MAX_CLOSE_ATTEMPTS = 8
 """How often a coroutine is closed. Each ``await`` in its ``finally`` blocks takes another attempt."""
+MAX_DISCARDED_AWAITS = 32
+"""How many awaits in the cleanup of a discarded coroutine are interrupted before it is closed."""
 
 
 class Startable(Protocol):
@@ -272,6 +274,24 @@ def close_coroutine(coroutine: Any) -> None:
         with suppress(Exception, asyncio.CancelledError):
             return coroutine.close()  # type: ignore[no-any-return]
     return None
+
+
+class _Discarded(BaseException):
+    """Ends a coroutine whose loop is discarded."""
+
+
+def discard_coroutine(coroutine: Any) -> None:
+    """End a coroutine and all that it awaits, the innermost first.
+
+    Closing alone would abandon an inner coroutine that awaits in its cleanup, as an ``AsyncExitStack`` does. The
+    garbage collector would then run the rest of that cleanup at any time.
+    """
+    for _ in range(MAX_DISCARDED_AWAITS):
+        if not getattr(coroutine, "cr_suspended", False):
+            break
+        with suppress(_Discarded, Exception, asyncio.CancelledError, BaseExceptionGroup):
+            coroutine.throw(_Discarded())
+    close_coroutine(coroutine)
 
 
 STEP_CODE = _Driver._step.__code__
