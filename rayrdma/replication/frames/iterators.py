@@ -1,16 +1,18 @@
-"""Copies the iterators of dicts and sets so that they still follow their containers. Pickle would detach them.
+"""Copies the iterators of dicts, sets and deques so that they still follow their containers, unlike pickle's copies.
 
-Stored pickles refer to `load_dict_iterator` and `SetIterator` by name.
+Stored pickles refer to the ``load_`` functions and `SetIterator` by name.
 """
 
 from __future__ import annotations
 
 import gc
 from collections import OrderedDict, deque
-from collections.abc import Collection, Iterator
-from itertools import islice
+from collections.abc import Callable, Collection, Iterator
+from operator import indexOf
 from typing import Any
 
+from rayrdma.replication.frames.fields import NULL, read_fields
+from rayrdma.replication.frames.itertools_copies import ITERTOOLS_REDUCERS, skip
 from rayrdma.replication.serde.refusals import CannotKeep
 
 _DICT_ITERATORS: dict[type, tuple[Any, str]] = {
@@ -18,9 +20,13 @@ _DICT_ITERATORS: dict[type, tuple[Any, str]] = {
     for start in (iter, reversed)
     for view in ("keys", "values", "items")
 }
-_SET_ITERATOR: type = type(iter(set()))
-_ORDERED_DICT_ITERATOR: type = type(iter(OrderedDict()))
-DETACHED_ITERATOR_TYPES = {*_DICT_ITERATORS, _SET_ITERATOR, _ORDERED_DICT_ITERATOR}
+_ORDERED_DICT_ITERATORS: dict[int, tuple[Any, str]] = {
+    direction | content: (start, view)
+    for direction, start in ((0, iter), (1, reversed))
+    for content, view in ((2, "keys"), (4, "values"), (6, "items"))
+}
+"""The direction and the view of an OrderedDict's iterator, by its flags."""
+_REVERSED_DEQUE_ITERATOR: type = type(reversed(deque()))
 
 
 class SetIterator(Iterator[Any]):
@@ -41,22 +47,55 @@ class SetIterator(Iterator[Any]):
         return self.remaining.popleft()
 
 
-def load_dict_iterator(table: dict[Any, Any], size: int, start: Any, view: str, remaining: int) -> Iterator[Any]:
-    """Return an iterator over the last ``remaining`` entries of a view."""
+def load_dict_iterator(
+    table: dict[Any, Any], size: int, start: Any, view: str, remaining: int, base: type = dict
+) -> Iterator[Any]:
+    """Return an iterator over the last ``remaining`` entries of a view. A subclass's overrides must not run again."""
     if dict.__len__(table) != size:
         raise ValueError("a dict contains its own iterator")
-    iterator: Iterator[Any] = start(getattr(dict, view)(table))
-    deque(islice(iterator, size - remaining), maxlen=0)
+    return skip(start(getattr(base, view)(table)), size - remaining)
+
+
+def load_deque_iterator(items: deque[Any], size: int, is_reversed: bool, remaining: int) -> Iterator[Any]:
+    """Return an iterator over the last ``remaining`` items of a deque, in one direction."""
+    if deque.__len__(items) != size:
+        raise ValueError("a deque contains its own iterator")
+    return skip(deque.__reversed__(items) if is_reversed else deque.__iter__(items), size - remaining)
+
+
+def load_invalid_iterator(kind: type) -> Iterator[Any]:
+    """Return an iterator that raises RuntimeError, because its deque or OrderedDict has changed."""
+    container = kind([(0, 0), (1, 1)])
+    iterator: Iterator[Any] = iter(container)
+    del container[1]
     return iterator
 
 
-def reduce_iterator(iterator: Any) -> Any:
-    """Reduce an instance of one of the `DETACHED_ITERATOR_TYPES`."""
-    if type(iterator) is _ORDERED_DICT_ITERATOR:  # it shows neither its view nor its direction
-        raise CannotKeep("it iterates over an OrderedDict", "iterate over list(...) of it")
+def _reduce_ordered_dict_iterator(iterator: Any) -> Any:
+    flags, table, size, version, next_key = read_fields(iterator, "ionno")
+    if table is NULL or next_key is NULL:
+        return iter, ((),)
+    if read_fields(OrderedDict.__iter__(table), "ionn")[2:] != [size, version]:
+        return load_invalid_iterator, (OrderedDict,)
+    start, view = _ORDERED_DICT_ITERATORS[flags]
+    remaining = size - indexOf(start(OrderedDict.keys(table)), next_key)
+    return load_dict_iterator, (table, size, start, view, remaining, OrderedDict)
+
+
+def _reduce_deque_iterator(iterator: Any) -> Any:
+    _, _, items, version, remaining = read_fields(iterator, "nnonn")
+    is_reversed = type(iterator) is _REVERSED_DEQUE_ITERATOR
+    if is_reversed and not remaining:  # only a forward iterator still notices a change after its last item
+        return iter, ((),)
+    if read_fields(deque.__iter__(items), "nnon")[-1] != version:
+        return load_invalid_iterator, (deque,)
+    return load_deque_iterator, (items, deque.__len__(items), is_reversed, remaining)
+
+
+def _reduce_dict_or_set_iterator(iterator: Any) -> Any:
     try:
         _, (remaining,) = iterator.__reduce__()
-    except RuntimeError as error:
+    except RuntimeError as error:  # the size has changed, but the loop would continue if it changed back
         raise CannotKeep(str(error), "iterate over list(...) of it") from None
     for container in gc.get_referents(iterator):
         if isinstance(container, dict):
@@ -69,3 +108,13 @@ def reduce_iterator(iterator: Any) -> Any:
         if isinstance(container, set | frozenset):
             return SetIterator, (container, len(container), remaining)
     return iter, ((),)  # it is exhausted, and has released its container
+
+
+ITERATOR_REDUCERS: dict[type, Callable[[Any], Any]] = {
+    **dict.fromkeys((*_DICT_ITERATORS, type(iter(set()))), _reduce_dict_or_set_iterator),
+    type(iter(OrderedDict())): _reduce_ordered_dict_iterator,
+    type(iter(deque())): _reduce_deque_iterator,
+    _REVERSED_DEQUE_ITERATOR: _reduce_deque_iterator,
+    **ITERTOOLS_REDUCERS,
+}
+"""The reducer for each type of iterator that pickle rejects, or does not copy faithfully."""

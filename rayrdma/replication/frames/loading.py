@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextvars import Context, ContextVar
+from contextvars import Context, ContextVar, Token
 from decimal import setcontext
 from functools import partial
 from types import AsyncGeneratorType, CellType, FunctionType, MethodType
@@ -102,6 +102,22 @@ def fill_context(context: Context, variables: list[tuple[ContextVar[Any] | None,
     """Set the user's variables in a context, later. None stands for the private variable of ``decimal``."""
     for variable, value in variables:
         loading_loop().unlinked.append(partial(context.run, setcontext if variable is None else variable.set, value))
+
+
+def new_token(context: Context, variable: ContextVar[Any], old_value: Sequence[Any], is_used: bool) -> Token[Any]:
+    """Return a token of a context that `fill_context` completes later.
+
+    Args:
+        old_value: what the token resets the variable to, as one item; empty if the token removes the variable.
+    """
+    undo = context.run(variable.set, *old_value) if old_value else None
+    # An unused token without an old value leaves this None behind. Its variable is still set, so `link` replaces it.
+    token = context.run(variable.set, None)
+    if is_used:
+        context.run(variable.reset, token)
+    if undo is not None:
+        context.run(variable.reset, undo)
+    return token
 
 
 def new_task(number: int, context: Context) -> Task:

@@ -5,9 +5,8 @@ from __future__ import annotations
 import asyncio
 import gc
 import pickle
-import sys
 from contextlib import suppress
-from contextvars import Context, ContextVar
+from contextvars import Context, ContextVar, Token
 from operator import methodcaller
 from types import BuiltinMethodType, CellType, FunctionType, MethodType, NoneType, TracebackType
 from typing import Any
@@ -15,11 +14,14 @@ from typing import Any
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.frames import layout, loading
-from rayrdma.replication.frames.definitions import Definitions
-from rayrdma.replication.frames.iterators import DETACHED_ITERATOR_TYPES, reduce_iterator
+from rayrdma.replication.frames.definitions import Definitions, is_library, module_of
+from rayrdma.replication.frames.iterators import ITERATOR_REDUCERS
+from rayrdma.replication.frames.libraries import library_reducer
 from rayrdma.replication.frames.liveness import is_live
 from rayrdma.replication.frames.set_order import refuse_paired_sets
 from rayrdma.replication.serde.awaitables import PRIMITIVE_TYPES, attributes_of, user_variables
+from rayrdma.replication.serde.context_variables import reduce_held_variable
+from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.local_values import is_local_value
 from rayrdma.replication.serde.pickling import CloudPickler, Reduced
 from rayrdma.replication.serde.references import Reference
@@ -39,6 +41,7 @@ class FramePickler(CloudPickler):
 
     def __init__(self, cls: type, loop: ReplicatedLoop, file: Any, protocol: int) -> None:
         super().__init__(file, protocol)
+        self._actor_class = cls
         self._loop = loop
         self._definitions = Definitions(cls)
         self._is_strict = False
@@ -49,16 +52,18 @@ class FramePickler(CloudPickler):
         if kind is EndOfState:
             self._is_strict = self.reducers.is_strict = True  # type: ignore[union-attr]
             return NoneType, ()
-        if self._is_strict and kind in DETACHED_ITERATOR_TYPES:
-            return reduce_iterator(part)
         if self._is_strict:
             _refuse_local_value(part)
+            if reduce := ITERATOR_REDUCERS.get(kind) or library_reducer(kind):
+                return reduce(part)
+            if kind is ContextVar:
+                return reduce_held_variable(part, self._actor_class)
         if issubclass(kind, Reference) and part.waiters:
             function, arguments = super().reducer_override(part)
             return _filled(function, arguments, {"waiters": part.waiters})
         if kind in layout.PREFIXES:
             return self._reduce_frame(part)
-        if kind is FunctionType and self._definitions.is_needed_for(part):
+        if kind is FunctionType and (self._definitions.is_needed_for(part) or self._is_hidden_in_module(part)):
             attributes = {name: getattr(part, name) for name in _FUNCTION_ATTRIBUTES}
             return _filled(loading.new_function, (self._definitions.of(part), part.__closure__), attributes)
         if kind is CellType:
@@ -68,10 +73,21 @@ class FramePickler(CloudPickler):
             return loading.new_method, (part.__func__, part.__self__)
         if kind is Context:
             return _filled(loading.new_context, (), self._variables(part), loading.fill_context)
+        if kind is Token:
+            return _reduce_token(part)
         if issubclass(kind, BaseException):
             return self._reduce_exception(part)
         reduced = _reduce_awaitable(part)
         return super().reducer_override(part) if reduced is NotImplemented else reduced
+
+    def _is_hidden_in_module(self, function: FunctionType) -> bool:
+        """Return whether a coroutine holds a module's function that no name leads to, such as a decorated method.
+
+        cloudpickle would give such a function copies of its globals.
+        """
+        if not self._is_strict or is_importable(function):
+            return False
+        return module_of(function.__globals__) is not None and not is_library(function.__globals__, self._actor_class)
 
     def _reduce_frame(self, owner: Any) -> Any:
         if layout.is_finished(owner):
@@ -161,8 +177,6 @@ def _reduce_awaitable(part: Any) -> Any:
         return _filled(loading.new_pending_future, (kind,), state, loading.fill_pending_future)
     if kind is TracebackType:  # as in any pickled exception
         return NoneType, ()
-    if kind is ContextVar:
-        return _reduce_context_variable(part)
     if kind.__name__ in ("FutureIter", "coroutine_wrapper"):
         return methodcaller("__await__"), tuple(each for each in gc.get_referents(part) if each is not kind)
     is_generator_step = kind.__name__ in ("async_generator_asend", "async_generator_athrow")
@@ -172,12 +186,10 @@ def _reduce_awaitable(part: Any) -> Any:
     return NotImplemented
 
 
-def _reduce_context_variable(variable: ContextVar[Any]) -> Any:
-    for module_name, module in [*sys.modules.items()]:
-        for name, value in [*getattr(module, "__dict__", {}).items()] if module_name != "__main__" else ():
-            if value is variable:
-                return getattr, (module, name)
-    raise CannotKeep(f"no module has the context variable {variable.name}", "define it at the top of a module")
+def _reduce_token(token: Token[Any]) -> Any:
+    # A token shows its context only to the garbage collector, and whether it was used only in its repr.
+    context, variable, *old_value = gc.get_referents(token)
+    return loading.new_token, (context, variable, old_value, repr(token).startswith("<Token used"))
 
 
 def _is_overridden(method: MethodType) -> bool:

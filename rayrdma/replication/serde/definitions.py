@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import dis
 import sys
+from contextlib import suppress
 from functools import lru_cache
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, TypeVar
 
 import cloudpickle
 
-from rayrdma.replication.serde.digest import HEAP_TYPE_FLAG, decompose_part
+from rayrdma.replication.serde.digest import HEAP_TYPE_FLAG, decompose_part, digest
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
 
 _IGNORED_ATTRIBUTES = frozenset({
@@ -99,6 +100,22 @@ def decompose_definition(part: Any) -> tuple[str, Any]:
         return type(part).__name__, [reduced] if isinstance(reduced, str) else [*reduced[1:]]
     label, content = decompose_part(part)
     return label, [type(part), *content] if label == "object" else content
+
+
+def shipped_parts(kind: type) -> list[Any]:
+    """Return the classes, functions and other non-scalar values that are pickled with a class."""
+    found: list[Any] = []
+
+    def visit(part: Any) -> tuple[str, Any]:
+        found.append(part)
+        content: list[Any] = []
+        with suppress(Exception):  # such a value refers to nothing that matters
+            content += decompose_definition(part)[1]
+            content += part.__annotations__.values() if type(part) is FunctionType and is_by_value(part) else ()
+        return "", content
+
+    digest(kind, visit)  # only for its traversal
+    return found
 
 
 def defined_attributes(part: Any) -> dict[str, Any]:

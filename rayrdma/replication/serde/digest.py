@@ -16,10 +16,12 @@ contains, until the number of distinct colours stops growing, or for `MAX_ROUNDS
 
 from __future__ import annotations
 
+import gc
 import sys
 from array import ArrayType
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from copyreg import dispatch_table
 from functools import cache, cached_property
 from hashlib import blake2b
@@ -187,6 +189,8 @@ def decompose_part(part: Any, kept_cached: frozenset[str] = frozenset()) -> tupl
         return "name", [part.__name__]
     if kind in METHOD_TYPES and (named := reduce_generator_function(part)) is not NotImplemented:
         return "name", named[1]
+    if kind is ContextVar:
+        return "context variable", gc.get_referents(part)  # its name and its default
     if kind in VIEW_TYPES:
         return "view", [VIEW_TYPES[kind], *reduce_view(part)[1]]
     numpy = sys.modules.get("numpy")

@@ -10,6 +10,7 @@ from __future__ import annotations
 import copyreg
 import pickle
 from collections.abc import Callable, Container, Mapping
+from contextvars import ContextVar
 from enum import Enum
 from io import BytesIO
 from types import FunctionType
@@ -19,6 +20,7 @@ import cloudpickle
 
 from rayrdma.replication.blobs.blob import NewBlob
 from rayrdma.replication.blobs.pickles import PickleFile, Unpickler
+from rayrdma.replication.serde.context_variables import reduce_variable
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
 from rayrdma.replication.serde.script_classes import assign_id, reduce_member
 
@@ -85,7 +87,7 @@ class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         # cloudpickle's table is a ChainMap. Each miss in it takes longer than pickling a small instance.
-        self.dispatch_table: dict[type, Any] = {}
+        self.dispatch_table: dict[type, Any] = {ContextVar: reduce_variable}
         for table in reversed(cloudpickle.CloudPickler.dispatch_table.maps):
             self.dispatch_table.update(table)
         super().__init__(*args, **kwargs)

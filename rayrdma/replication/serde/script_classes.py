@@ -13,7 +13,6 @@ from __future__ import annotations
 import secrets
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from enum import Enum, Flag
 from functools import lru_cache, partial, reduce
 from hashlib import blake2b
@@ -25,7 +24,7 @@ from typing import Any, TypeAlias
 from cloudpickle import cloudpickle
 
 from rayrdma.replication.blobs.pickles import Unpickler
-from rayrdma.replication.serde.definitions import decompose_definition, defined_attributes, is_by_value
+from rayrdma.replication.serde.definitions import decompose_definition, defined_attributes, is_by_value, shipped_parts
 from rayrdma.replication.serde.digest import digest
 
 CLASS_BY_VALUE = b"_make_skeleton_"
@@ -186,19 +185,7 @@ def _table(classes: Iterable[type]) -> Table:
 @lru_cache(maxsize=256)
 def _classes_of_actor(kind: type) -> Table:
     """Return the script's classes that are shipped with an actor's class."""
-    found: list[type] = []
-
-    def visit(part: Any) -> tuple[str, Any]:
-        if isinstance(part, type):
-            found.append(part)
-        content: list[Any] = []
-        with suppress(Exception):  # such a value refers to no class that matters
-            content += decompose_definition(part)[1]
-            content += part.__annotations__.values() if type(part) is FunctionType and is_by_value(part) else ()
-        return "", content
-
-    digest(kind, visit)  # only for its traversal
-    return _table(reversed(found))
+    return _table(part for part in reversed(shipped_parts(kind)) if isinstance(part, type))
 
 
 def _classes_of_caller() -> Table:

@@ -12,6 +12,7 @@ import sys
 import weakref
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import partial
 from types import FunctionType, MethodType, SimpleNamespace
 from typing import Any
@@ -19,6 +20,7 @@ from typing import Any
 from rayrdma.model.regions import Piece
 from rayrdma.replication.serde.awaitables import WithTasks
 from rayrdma.replication.serde.collector import without_collections
+from rayrdma.replication.serde.context_variables import reduce_variable
 from rayrdma.replication.serde.extra_attributes import (
     may_omit_attributes,
     reduce_with_omitted,
@@ -101,6 +103,8 @@ class _Pass(dict[type, Reducer | None]):
             reducer = partial(self._reduce_part, reducer)
         elif kind in VIEW_TYPES:
             reducer = reduce_view
+        elif kind is ContextVar:
+            reducer = partial(reduce_variable, cls=self.actor_class)
         elif kind is memoryview:
             reducer = partial(self._reduce_part, refuse_writable_memoryview)
         elif kind is weakref.finalize:

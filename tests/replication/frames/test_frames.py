@@ -8,7 +8,6 @@ import socket
 import subprocess
 import sys
 import sysconfig
-from collections import OrderedDict
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -124,8 +123,8 @@ async def numbers_a_set(self):
     return sorted(enumerate(list(names)))
 
 
-async def iterates_in_order(self):
-    return [key for key in OrderedDict(self.items) if await self.wait()]
+async def iterates_over_a_resized_dict(self):
+    return [key for key in self.items if self.items.pop(key) and await self.wait()]
 
 
 async def keeps_a_view(self):
@@ -138,7 +137,7 @@ async def keeps_a_view(self):
     ("function", "text"),
     [
         (holds_a_socket, "the variable connection in holds_a_socket cannot be copied"),
-        (iterates_in_order, "over list(...)"),
+        (iterates_over_a_resized_dict, "over list(...)"),
         (pairs_a_set, "order of the set self.names"),
         (numbers_a_set, "order of the set names"),
     ],
@@ -193,7 +192,7 @@ def test_the_dict_of_an_instance_stays_attached():
 
 def test_an_iterator_follows_its_dict_unlike_one_that_pickle_has_copied(monkeypatch):
     assert result_after_a_change(iterates) == [1, 7]
-    monkeypatch.setattr(pickler, "DETACHED_ITERATOR_TYPES", ())
+    monkeypatch.setattr(pickler, "ITERATOR_REDUCERS", {})
     assert result_after_a_change(iterates) == [1, 2]
 
 

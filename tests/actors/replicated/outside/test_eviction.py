@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import os
+from collections import OrderedDict
 
 import pytest
 
@@ -60,6 +61,16 @@ def check_charged_once(cluster, shop):
     for _ in range(3):
         assert shop.report() == 30
         cluster.advance(1)
+
+
+def test_a_workflow_that_loops_over_an_ordered_dict_continues():
+    with SimulatedCluster() as cluster:
+        shop = shop_with_order(cluster, OrderedDict(book=10, pen=20), str)
+        check_charged_once(cluster, shop)
+        cluster.kill_leader(shop)
+        assert shop.pack() == [("book", ""), ("pen", "")]
+        assert shop.report() == 30
+        assert not shop.status().tasks.failures
 
 
 @pytest.mark.sampled
