@@ -36,7 +36,7 @@ class Entry(NamedTuple):
     """The code at a place, and the function that has it or encloses it."""
 
     code: CodeType
-    function: FunctionType
+    function: Any
 
 
 _Table: TypeAlias = dict[Place, list[Entry]]

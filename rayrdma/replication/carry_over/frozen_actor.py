@@ -10,7 +10,7 @@ import gc
 from collections import deque
 from collections.abc import Callable
 from contextvars import ContextVar
-from functools import cache, partial
+from functools import partial
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple, TypeAlias
 
@@ -190,10 +190,7 @@ class _Writer(FramePickler, MethodWriter):
         return cls is not self._frozen.old.cls and is_importable(cls) and self._frozen.old.is_own_class(cls)
 
     def _earlier_parts(self) -> list[Any]:
-        old = self._frozen.old
-
-        @cache
-        def is_listed(kind: type) -> bool:
-            return issubclass(kind, _MUTABLE_TYPES) or (old.is_own_class(kind) and not issubclass(kind, type))
-
-        return [part for _, part in self.memo.copy().values() if is_listed(type(part))]
+        parts = [part for _, part in self.memo.copy().values()]
+        kinds = {kind for kind in {*map(type, parts)} if not issubclass(kind, type)}
+        listed = {kind for kind in kinds if issubclass(kind, _MUTABLE_TYPES) or self._frozen.old.is_own_class(kind)}
+        return [part for part in parts if type(part) in listed]

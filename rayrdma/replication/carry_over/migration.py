@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import Enum
 from functools import cache
 from inspect import getattr_static
@@ -61,7 +62,7 @@ def changed_attribute(before: Thawed, after: Thawed, old: ClassVersion) -> str:
 
 class _Comparison:
     def __init__(self, before: Thawed, after: Thawed, old: ClassVersion) -> None:
-        self.is_own_class = cache(old.is_own_class)
+        self.is_own_class: Callable[[type], bool] = cache(old.is_own_class)
         self._indexes = {id(part): index for copy in (before, after) for index, part in enumerate(copy.parts)}
         self._seen: dict[tuple[int, int], Any] = {}  # also keeps temporary parts alive, so that their ids stay unique
 

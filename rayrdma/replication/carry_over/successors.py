@@ -69,7 +69,7 @@ class CarriedCode:
                 return entry.code, entry.function.__globals__
         return code, self._globals_in(new, entries)
 
-    def function_in(self, new: ClassVersion) -> FunctionType:
+    def function_in(self, new: ClassVersion) -> Any:
         """Return the function that replaces this one, which `is_named`."""
         entries = new.entries(self._place)
         if not entries:

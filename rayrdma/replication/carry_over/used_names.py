@@ -69,8 +69,8 @@ def uses_after(code: CodeType, offset: int = 0, is_cancelled: bool = False) -> I
             module = "." * later[index - 2].argval + step.argval
             yield Use(Start.MODULE, module, ())
             yield from (Use(Start.MODULE, module, (name,)) for name in later[index - 1].argval or ())
-        elif step.opname not in _ATTRIBUTE_LOADS and (use := _use_at(code, later, index, assigned)):
-            yield use
+        elif step.opname not in _ATTRIBUTE_LOADS and (found := _use_at(code, later, index, assigned)):
+            yield found
 
 
 def _variables(step: dis.Instruction) -> tuple[str, ...]:

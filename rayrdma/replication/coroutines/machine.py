@@ -537,7 +537,7 @@ class CoroutineMachine(ActorMachine):
         self.execution.sources = None
         try:
             with self.method_context(moment), self._carried_over(version, options, trial=True) as copy:
-                self._prepared_upgrade = version, (options, moment, copy._capture_frames())
+                self._prepared_upgrade = version, ((options, moment), copy._capture_frames())
                 return copy.digest()
         except CodeUnavailable:  # only this process cannot load the code, which is no reason to refuse the upgrade
             raise
@@ -570,10 +570,8 @@ class CoroutineMachine(ActorMachine):
             load_old()
 
     def _carry_over(self, version: bytes, options: CarryOver) -> None:
-        tried_version, prepared = self._prepared_upgrade or (None, ())
-        if tried_version == version and prepared[:2] == (options, self.moment):
-            base = prepared[2]
-        else:
+        tried_version, (tried, base) = self._prepared_upgrade or (None, (None, None))
+        if base is None or (tried_version, tried) != (version, (options, self.moment)):  # only the leader has tried it
             with self._carried_over(version, options, trial=False) as copy:
                 base = copy._capture_frames()
         self._load_version(version)
