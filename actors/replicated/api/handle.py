@@ -137,8 +137,8 @@ class Handle(Generic[T_co]):
         it and joins it again.
 
         Args:
-            leads: if True, this process becomes the leader. All of the actor's callers then wait whenever this process
-                is busy.
+            leads: if True, this process becomes the leader, after waiting up to 5 seconds for the actor's calls to Ray.
+                All of the actor's callers then wait whenever this process is busy.
         Returns:
             A `Joined`, which has the actor's methods. Use it in a ``with`` block to stop the replica afterwards.
         Raises:

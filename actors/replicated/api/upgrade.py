@@ -185,6 +185,13 @@ def dry_run_on_gateways(gateways: Mapping[str, Any], state: bytes, arguments: by
         )
 
 
+def _leads(gateway: Any, timeout: float) -> bool:
+    try:
+        return any(replica.leads for replica in ray.get(gateway.replicas.remote(), timeout=timeout))
+    except RayError:  # it is restarting, and will not lead afterwards
+        return False
+
+
 def rolling_restart(gateways: Mapping[str, Any], timeout: float) -> None:
     """Restart gateways one at a time, so that they run this process's version of rayrdma.
 
@@ -196,8 +203,8 @@ def rolling_restart(gateways: Mapping[str, Any], timeout: float) -> None:
     Raises:
         EnvironmentProblem: a gateway still runs another version, usually because its node lacks this one.
     """
-    # In reverse, so that the first gateway, normally the leader, restarts last.
-    for name, gateway in reversed(list(gateways.items())):
+    # The leader restarts last, so that there is only one failover.
+    for name, gateway in sorted(gateways.items(), key=lambda item: _leads(item[1], timeout)):
         old_pid, running, installed = ray.get(gateway.versions.remote(), timeout=timeout)
         if running != installed == VERSION:
             ray.wait([gateway.hand_over.remote()], timeout=timeout)
