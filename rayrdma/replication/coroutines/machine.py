@@ -77,6 +77,7 @@ from rayrdma.replication.frames import layout
 from rayrdma.replication.frames.capture import find_obstacles, frame_pieces
 from rayrdma.replication.serde.awaitables import WithTasks, loading_into
 from rayrdma.replication.serde.calls import error_in, pack_exception, raised_in
+from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.instance import load_state, pack_state
 from rayrdma.replication.serde.references import UNMADE_CALL
@@ -527,7 +528,8 @@ class CoroutineMachine(ActorMachine):
             return super().try_upgrade(arguments, moment)
         (version,), options = load(arguments)
         if options and scheduler.loop.tasks:
-            return self._try_carrying_over(version, CarryOver(**options), moment)
+            # Each copy creates dozens of objects per coroutine, which would trigger several full collections.
+            return without_collections(self._try_carrying_over, version, CarryOver(**options), moment)
         outcome = self._try_running_again(scheduler, arguments, moment)
         if isinstance(outcome, bytes) and scheduler.loop.tasks and layout.is_supported():
             return pack_refusal(CannotRunAgain(error_in(load(outcome)[0][0])))
@@ -664,7 +666,7 @@ class CoroutineMachine(ActorMachine):
 
     def _upgrade(self, version: bytes, **options: Any) -> None:
         if options and self.scheduler is not None and self.scheduler.loop.tasks:
-            return self._carry_over(version, CarryOver(**options))
+            return without_collections(self._carry_over, version, CarryOver(**options))
         if self.scheduler is None or self.scheduler.loop.is_idle:
             return super()._upgrade(version)
         value = self._convert_state(version)
