@@ -2,6 +2,7 @@
 
     python -m tests.versions                  the oldest Ray with the oldest Python, and the newest with the two newest
     python -m tests.versions 2.55.1/3.12 ...  these pairs of Ray and Python
+    python -m tests.versions frames           carry stored frames between releases of Python, which the default includes
 
 Every package but Ray has the version that requirements.lock pins.
 """
@@ -9,6 +10,7 @@ Every package but Ray has the version that requirements.lock pins.
 from __future__ import annotations
 
 import os
+import platform
 import re
 import shutil
 import subprocess
@@ -17,6 +19,7 @@ import tempfile
 import time
 import tomllib
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 
 from tests.suites.report import note_skip
@@ -30,6 +33,9 @@ PREVIOUS, NEWEST = "2.61.0/3.13", "2.61.0/3.14"
 OTHER_PYTHON = "RAYRDMA_TEST_OTHER_PYTHON"
 """The variable that names the Python of .venv, for the tests that restore what it has stored."""
 UV = [sys.executable, "-m", "uv", "--quiet"]
+PATCH_RELEASES = ("3.11.0", "3.11.17"), ("3.12.0", "3.12.15"), ("3.13.0", "3.13.16"), ("3.14.0", "3.14.8")
+"""The first and a late release of each minor version."""
+FRAMES = "frames"
 TOOLS = ["pytest", "pytest-timeout", "hypothesis"]
 
 
@@ -37,16 +43,17 @@ def candidates(version: str, folder: Path) -> Iterator[str | Path]:
     """What may be that Python: this one, one in PATH, those of pyenv, and last one that micromamba installs."""
     yield sys.executable
     yield f"python{version}"
-    yield from Path(os.environ.get("PYENV_ROOT") or Path.home() / ".pyenv").glob(f"versions/{version}.*/bin/python")
+    yield from Path(os.environ.get("PYENV_ROOT") or Path.home() / ".pyenv").glob(f"versions/{version}*/bin/python")
     if shutil.which("micromamba"):
-        create = ["micromamba", "create", "--yes", "--prefix", folder, "-c", "conda-forge", f"python={version}"]
-        subprocess.run(create, capture_output=True)
+        build = "*_cpython" if version < "3.13" else f"*_cp3{version.split('.')[1]}"  # not the free-threaded one
+        create = ["micromamba", "create", "--yes", "--no-pyc", "--prefix", folder, "-c", "conda-forge"]
+        subprocess.run([*create, f"python {version}.* {build}"], capture_output=True)
         yield folder / "bin/python"
 
 
 def find_python(version: str, folder: Path) -> str:
     """The path of that Python, or of this one if that can not be had."""
-    program = f"import sys; assert sys.version.startswith('{version}.'); print(sys.executable)"
+    program = f"import sys; assert (sys.version.split()[0] + '.').startswith('{version}.'); print(sys.executable)"
     for candidate in filter(shutil.which, candidates(version, folder)):
         if found := subprocess.run([candidate, "-c", program], capture_output=True, text=True).stdout.strip():
             return found
@@ -54,10 +61,15 @@ def find_python(version: str, folder: Path) -> str:
     return sys.executable
 
 
-def install(ray: str, python: str, folder: Path) -> Path:
-    """Make the environment; its Python."""
+def write_pins(folder: Path) -> None:
+    """Write pins.txt, with the locked versions of all packages but Ray."""
     pins = re.findall(r"(?m)^(?!ray==)(\S.*) \\$", (ROOT / "requirements.lock").read_text())
     (folder / "pins.txt").write_text("\n".join(pins))
+
+
+def install(ray: str, python: str, folder: Path) -> Path:
+    """Make the environment; its Python."""
+    write_pins(folder)
     venv = folder / "venv"
     subprocess.run([*UV, "venv", "--python", python, venv], check=True)
     wanted = ["-r", ROOT / "pyproject.toml", "--extra", "lab", f"ray=={ray}", *TOOLS, "-c", folder / "pins.txt"]
@@ -85,6 +97,45 @@ def passes(pair: str) -> bool:
     return not failed
 
 
+def frames_pass() -> bool:
+    """Return whether frames continue under another patch release, and can be dropped under another minor version."""
+    began = time.monotonic()
+    with tempfile.TemporaryDirectory(prefix="versions-") as name:
+        folder = Path(name)
+        write_pins(folder)
+        pythons = {release: find_python(release, folder / release) for pair in PATCH_RELEASES for release in pair}
+        # `find_python` has reported a skip for each release that it has replaced by this Python.
+        missing = {each for each in pythons if pythons[each] == sys.executable and each != platform.python_version()}
+        pairs = [pair for pair in PATCH_RELEASES if missing.isdisjoint(pair)]
+        packages = {release: folder / f"packages-{pair[0]}" for pair in pairs for release in pair}
+        wanted = [
+            *(each for each in PROJECT["dependencies"] if not each.startswith("ray>=")),
+            "-c",
+            folder / "pins.txt",
+        ]
+
+        def run(release: str, action: str, stored_by: str, *options: str) -> bool:
+            program = ["-m", "tests.replication.frames.waits", action, folder / f"{stored_by}.frames"]
+            environment = os.environ | {"PYTHONPATH": str(packages[release])}
+            failed = subprocess.run([pythons[release], *options, *program], cwd=ROOT, env=environment).returncode
+            if failed:
+                print(f"versions: Python {release} FAILED to {action} the frames of {stored_by}", *options, flush=True)
+            return not failed
+
+        results = []
+        for early, late in pairs:
+            target = ["--python", pythons[early], "--target", packages[early]]
+            subprocess.run([*UV, "pip", "install", *target, *wanted], check=True)
+            results += [run(early, "store", early), run(late, "store", late)]
+            results += [run(late, "continue", early), run(early, "continue", late), run(late, "continue", early, "-OO")]
+        for (_, older), (_, newer) in pairwise(pairs):
+            results += [run(newer, "drop", older), run(older, "drop", newer)]
+    print(f"versions: frames {'passed' if all(results) else 'FAILED'} in {time.monotonic() - began:.0f} s", flush=True)
+    return all(results)
+
+
 if __name__ == "__main__":
-    results = [passes(pair) for pair in sys.argv[1:] or (OLDEST, PREVIOUS, NEWEST)]
+    results = [
+        frames_pass() if each == FRAMES else passes(each) for each in sys.argv[1:] or (FRAMES, OLDEST, PREVIOUS, NEWEST)
+    ]
     sys.exit(not all(results))

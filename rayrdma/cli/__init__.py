@@ -26,13 +26,13 @@ from .codes import EXIT_CODES_HELP, INTERRUPTED
 from .graphs import scale, topology, tradeoff
 from .runs import play, replay, run, table
 from .searches import explore, impossibility, linearizable, mutants
-from .storage import accept_replay, backup, ls, restore
+from .storage import accept_replay, backup, drop_coroutines, ls, restore
 from .streams import wrap_standard_streams
 
 COMMANDS = (
     *(run, replay, play, explore, mutants, impossibility, linearizable),
     *(table, topology, scale, tradeoff, bench, doctor, status, resume),
-    *(ls, backup, restore, accept_replay),
+    *(ls, backup, restore, accept_replay, drop_coroutines),
 )
 """The commands, in the order in which ``--help`` lists them."""
 

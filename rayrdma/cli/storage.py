@@ -1,4 +1,4 @@
-"""The commands that work on a storage path without Ray: ``ls``, ``backup``, ``restore`` and ``accept-replay``."""
+"""The commands that work on a storage path without Ray, such as ``ls``, ``backup`` and ``restore``."""
 
 from __future__ import annotations
 
@@ -110,4 +110,18 @@ def accept_replay(name: Name, storage_path: StoragePath) -> int:
 
     backups.accept_replay(storage_path, name)
     typer.echo(f"{name!r} is now stored with the state that its replay produces here")
+    return 0
+
+
+def drop_coroutines(name: Name, storage_path: StoragePath) -> int:
+    """Store an actor without its waiting calls and tasks, so that another Python or library can open it.
+
+    This lists what it drops, and restarts periodic tasks. It fails if an acknowledged change would be lost.
+
+    The actor must not be running. Back it up first, to keep its coroutines.
+    """
+    from rayrdma.actors.replicated.persistence import backups
+
+    backups.drop_coroutines(storage_path, name)
+    typer.echo(f"{name!r} is now stored without its waiting calls and tasks")
     return 0

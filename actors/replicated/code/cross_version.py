@@ -2,24 +2,31 @@
 
 from __future__ import annotations
 
+import marshal
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import wraps
 from importlib import import_module
-from types import CodeType, FunctionType
+from importlib.util import MAGIC_NUMBER
+from types import CodeType
 from typing import Any
 
 from cloudpickle import cloudpickle
 
+from rayrdma.model.regions import ENCODE
 from rayrdma.replication.serde.payloads import mentions
 from rayrdma.replication.serde.state import dump_with_code
+from rayrdma.replication.state_machine.outbox import Outbox
 
 FOREIGN_CODE_MESSAGE = (
     "lambdas, and classes and functions defined in a script, run only under the Python version that stored them"
 )
+_PICKLED_CODE = b"\x8c\x08CodeType"
+"""How cloudpickle names the type of a code object."""
 
 
 def forbid_pickled_code(own: str | None) -> None:
-    """Patch cloudpickle so that this process never runs bytecode from a pickle, only code from imported modules.
+    """Patch cloudpickle so that this process never runs bytecode that another process has pickled.
 
     Each function that was pickled by value is loaded as a stub. Calling a stub raises `SystemExit`, and so does
     pickling one with `dumps`. The actor's class is imported from its module instead of being unpickled.
@@ -29,7 +36,7 @@ def forbid_pickled_code(own: str | None) -> None:
             decorator has replaced it in that module. None selects every class that the decorator has replaced.
     """
     make_class, fill_class = cloudpickle._make_skeleton_class, cloudpickle._class_setstate
-    make_function = cloudpickle._make_function
+    builtin_type = cloudpickle._builtin_type
 
     def is_own(module: str, name: str) -> bool:
         if module == "__main__" or own is not None:
@@ -49,13 +56,44 @@ def forbid_pickled_code(own: str | None) -> None:
     def leave_class(kind: type, state: Any) -> Any:
         return kind if is_own(kind.__module__, kind.__qualname__) else fill_class(kind, state)
 
-    @wraps(make_function)
-    def make_refusal(code: CodeType, *others: Any) -> FunctionType:
-        refusal = _stored_by_another_python.__code__.replace(co_freevars=code.co_freevars)
-        return make_function(refusal, *others)  # type: ignore[no-any-return]
+    @wraps(builtin_type)
+    def find_type(name: str) -> Any:
+        # Even the constructor of a code object interprets its bytecode. Its last but one argument is co_freevars.
+        return (lambda *fields: _stub(fields[-2])) if name == "CodeType" else builtin_type(name)
 
     cloudpickle._make_skeleton_class, cloudpickle._class_setstate = find_class, leave_class
-    cloudpickle._make_function = make_refusal
+    cloudpickle._builtin_type = find_type
+    # What this process pickles must remain loadable, and recognizable among the pickles that it only passes on.
+    cloudpickle.Pickler.dispatch_table[CodeType] = _reduce_own_code
+
+
+def _reduce_own_code(code: CodeType) -> tuple[Any, ...]:
+    return load_code, (marshal.dumps(code), MAGIC_NUMBER, code.co_freevars)
+
+
+def load_code(marshalled: bytes, magic: bytes, free_variables: tuple[str, ...]) -> CodeType:
+    """Return some code, or a stub if it has other bytecode. Stored pickles refer to this function by name."""
+    code: CodeType = marshal.loads(marshalled) if magic == MAGIC_NUMBER else _stub(free_variables)
+    return code
+
+
+def _stub(free_variables: tuple[str, ...]) -> CodeType:
+    return _stored_by_another_python.__code__.replace(co_freevars=free_variables)
+
+
+def check_no_foreign_calls(outbox: Outbox, suspended: Iterable[bytes] = ()) -> None:
+    """Raise `SystemExit` if a pending call has foreign code, which a replica or a worker would load later.
+
+    Args:
+        suspended: the packed arguments of the actor's suspended calls.
+    """
+    due = [[*messages] for messages in outbox.due.values()]
+    for data in ENCODE((due, [*outbox.timers.values()], outbox.calls.stored())), *suspended:
+        if mentions(check_no_foreign_code(data), _PICKLED_CODE):
+            raise SystemExit(
+                "a pending call or message has the bytecode of a task or a lambda; run the actor with the Python that "
+                "stored it, until that has finished or is cancelled"
+            )
 
 
 def dumps(value: Any) -> bytes:

@@ -37,19 +37,23 @@ class StepAborted(str):
     step: str
 
 
-def call_in_subprocess(function: Callable[[], T], timeout: float | None = None, hash_seed: str = "") -> T | str:
+def call_in_subprocess(
+    function: Callable[[], T], timeout: float | None = None, hash_seed: str = "", optimize: int | None = None
+) -> T | str:
     """Run a function in a child process on this node, and block until it returns.
 
     Messages that the function logs under ``rayrdma`` are logged in this process, too.
 
     Args:
         hash_seed: the child's PYTHONHASHSEED; empty to leave that variable as it is in this process.
+        optimize: the level of the child's ``-O``; None for that of this process.
     Returns:
         The function's return value, or a one-line string that says why the function or the child process failed.
     Raises:
         TimeoutError: the function did not return within ``timeout`` seconds.
     """
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+    environment["PYTHONOPTIMIZE"] = str(sys.flags.optimize if optimize is None else optimize)
     if hash_seed:
         environment["PYTHONHASHSEED"] = hash_seed
     # Use temporary files instead of pipes, which would transfer a large state in 4 KB pieces.

@@ -1,4 +1,4 @@
-"""Lists, backs up and restores stored actors. It also implements accept-replay. None of these needs Ray.
+"""Lists, backs up and restores stored actors. It also repairs those that cannot be opened. None of this needs Ray.
 
 A stand-alone actor has its own directory in the storage path, and a pool's members are stored together in the pool's
 directory. A stored state is a snapshot and the batches of calls after it, one for each slot of the log.
@@ -314,6 +314,24 @@ def accept_replay(storage_path: str, name: str) -> None:
         EnvironmentProblem: a running cluster owns the actor or its pool, or the actor cannot be opened.
         UsageError: no actor of that name is stored.
     """
+    _write_new_epoch(*_find_unowned(storage_path, name), accept=name)
+
+
+def drop_coroutines(storage_path: str, name: str) -> None:
+    """Replay an actor's stored calls, and store its state without the calls and tasks that wait. Log each of those.
+
+    Raises:
+        EnvironmentProblem: a running cluster owns the actor, or an acknowledged change would be lost.
+        UsageError: no stand-alone actor of that name is stored.
+    """
+    path, description = _find_unowned(storage_path, name)
+    if description.kind == POOL_KIND:
+        raise UsageError(f"{name!r} has no coroutines, because pools have none; name a stand-alone actor")
+    _write_new_epoch(path, description, drops=True)
+
+
+def _find_unowned(storage_path: str, name: str) -> tuple[str, Description]:
+    """Return the path and the description of a stored actor or of its pool, and check that no cluster is running it."""
     path = actor_path_of(storage_path, name)
     if read_description(path) is None:
         path = next((pool for pool in stored_pools(storage_path).values() if name in read_member_classes(pool)), path)
@@ -321,16 +339,21 @@ def accept_replay(storage_path: str, name: str) -> None:
         names = format_name_list(stored_actor_names(storage_path))
         raise UsageError(f"there is no actor {name!r} in {display_path(storage_path)}; stored actors: {names}")
     check_no_live_owner(description.name, open_storage_files(path), "stop that cluster first")
-    _write_new_epoch(path, description, accept=name)
+    return path, description
 
 
 def _write_new_epoch(
-    path: str, description: Description, backup: Backup | None = None, accept: str = "", without: Sequence[str] = ()
+    path: str,
+    description: Description,
+    backup: Backup | None = None,
+    accept: str = "",
+    without: Sequence[str] = (),
+    drops: bool = False,
 ) -> None:
     """Claim a new epoch for a stored actor and write its first snapshot, without starting the actor.
 
     The snapshot is the backup's, and the stored state, which may be damaged, is then not read. Without a backup, it is
-    the stored state after `replay_in_subprocess`, which takes ``accept`` and ``without``.
+    the stored state after `replay_in_subprocess`, which takes the other arguments.
     """
     files, nonce, claim = open_storage_files(path), uuid.uuid4().hex, Claim(time.time(), ENCODE(description))
     epoch, stored = run_storage_steps(files, claim_epoch(nonce, claim, backup is not None))
@@ -339,7 +362,7 @@ def _write_new_epoch(
             slot, snapshot = backup.slot, backup.snapshot
         else:
             assert stored is not None
-            slot, snapshot = 0, replay_in_subprocess(description.name, path, stored, accept, without)
+            slot, snapshot = 0, replay_in_subprocess(description.name, path, stored, accept, without, drops)
         run_storage_steps(files, write_snapshot(epoch, slot, encode_record(snapshot, blob_in_heap)))
     except BaseException:
         with suppress(EnvironmentProblem):  # the first error is the one to report

@@ -94,7 +94,7 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> Actor
         else:  # the spec has no initial state because the caller expected a stored one
             raise EnvironmentProblem(f"{storage.name!r} was stopped; create it again")
         first_snapshot = msgspec.structs.replace(
-            first_snapshot,
+            first_snapshot.of_this_python(),
             atomic=spec.atomic,
             origin=first_snapshot.origin or spec.origin,
             moved=first_snapshot.moved or spec.moved,
@@ -232,7 +232,7 @@ def encode_stored_snapshot(spec: ActorSpec, state: bytes) -> bytes:
     return encode_record(
         Snapshot(
             spec.kind, spec.code, b"", state, 0, spec.atomic, origin=spec.origin, moved=moved, hash_seed=spec.hash_seed
-        )
+        ).of_this_python()
     )
 
 

@@ -18,7 +18,12 @@ from typing import TypeVar
 import msgspec
 
 from rayrdma.actors.replicated.code.bundle import NO_CODE, read_code
-from rayrdma.actors.replicated.code.cross_version import check_no_foreign_code, dumps, forbid_pickled_code
+from rayrdma.actors.replicated.code.cross_version import (
+    check_no_foreign_calls,
+    check_no_foreign_code,
+    dumps,
+    forbid_pickled_code,
+)
 from rayrdma.actors.replicated.code.importer import BundleImporter, make_pool_class_loader
 from rayrdma.actors.replicated.common.subprocess_call import StepAborted, begin_step, call_in_subprocess
 from rayrdma.actors.replicated.persistence.records import (
@@ -34,6 +39,7 @@ from rayrdma.actors.replicated.persistence.replay import (
     PICKLING_STEP,
     STEP_TIMEOUT_S,
     apply_batches,
+    check_opens,
     replay,
     start_replay,
     warn_unverified,
@@ -48,6 +54,7 @@ from rayrdma.replication.consensus.outages import downtime_ns
 from rayrdma.replication.lifecycle.replay import Replay
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass
 from rayrdma.replication.pools.pool_machine import EMPTY_POOL_SNAPSHOT, Pool
+from rayrdma.replication.serde.early_pickles import imitate
 from rayrdma.replication.serde.outside_resources import tolerating_resources
 from rayrdma.replication.state_machine.outcomes import ReplayDiffers, replay_remedy
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot
@@ -105,8 +112,9 @@ def call_on_stored_pool(path: str, stored: StoredState, function: Callable[[Pool
     Raises:
         EnvironmentProblem: the pool cannot be opened on this host.
     """
-    hash_seed = read_snapshot(stored.state).hash_seed
-    result = call_in_subprocess(partial(_with_pool, function, stored, _pool_name(path), verify), hash_seed=hash_seed)
+    snapshot = read_snapshot(stored.state)
+    on_pool = partial(_with_pool, function, stored, _pool_name(path), verify)
+    result = call_in_subprocess(on_pool, hash_seed=snapshot.hash_seed, optimize=snapshot.optimize)
     if isinstance(result, str):
         raise EnvironmentProblem(f"the actors in {display_path(path)} cannot be opened here: {result}")
     return result[0]
@@ -174,18 +182,20 @@ def member_load_errors(pool: Pool) -> dict[str, tuple[str, str]]:
 
 
 def replay_in_subprocess(
-    name: str, path: str, stored: StoredState, accept: str = "", without: Sequence[str] = ()
+    name: str, path: str, stored: StoredState, accept: str = "", without: Sequence[str] = (), drops: bool = False
 ) -> Snapshot:
     """Replay a stored actor or pool in a subprocess, and return the result as the first snapshot of a new epoch.
 
     Args:
         accept: the name of an actor or of the pool whose replay may differ from the acknowledged calls; empty for none.
         without: the names of pooled actors to leave out.
+        drops: whether to end the waiting calls and tasks of a stand-alone actor.
     Raises:
         EnvironmentProblem: the replay fails on this host, or differs from the acknowledged calls.
     """
     snapshot = read_snapshot(stored.state)
-    call = partial(call_in_subprocess, hash_seed=snapshot.hash_seed)
+    # The calls are replayed with their own level of -O, because an assert statement may have decided their results.
+    call = partial(call_in_subprocess, hash_seed=snapshot.hash_seed, optimize=snapshot.optimize)
     if snapshot.kind == POOL_KIND:
         result = call(partial(replay_pool, stored, name, accept, without))
         # If pickling one actor hung or crashed, retry without pickling: one actor must not keep the others from being
@@ -193,13 +203,16 @@ def replay_in_subprocess(
         if isinstance(result, StepAborted) and result.step == PICKLING_STEP:
             result = call(partial(replay_pool, stored, name, accept, without, packs=False))
     else:
-        result = call(partial(replay, shape_for(NO_LIMIT), stored, name, bool(accept)))
+        imitates = snapshot.replays_differently()
+        result = call(partial(replay, shape_for(NO_LIMIT), stored, name, bool(accept), drops, avoids_tail=imitates))
+        if imitates and not isinstance(result, str):  # the replicas imitate nothing when they load the result
+            result = call(partial(check_opens, result, name), optimize=None) or result
     if isinstance(result, str):
-        other = f"; it was stored by Python {snapshot.python}" if snapshot.python != PYTHON_VERSION else ""
+        other = f"; it was stored by {python}" if (python := snapshot.other_python()) and python not in result else ""
         raise EnvironmentProblem(
             f"{name!r} is stored in {display_path(path)}, but cannot be opened here: {result}{other}"
         )
-    return result
+    return result.of_this_python()
 
 
 @tolerating_resources()
@@ -287,6 +300,7 @@ def _replay_batches(
     snapshot = read_snapshot(stored.state)
     if other_python := snapshot.python != PYTHON_VERSION:
         forbid_pickled_code(None)
+    imitate(snapshot.early_pickles)
     begin_step(LOADING_STEP, STEP_TIMEOUT_S)
     pool = Pool(make_pool_class_loader(BundleImporter()), lambda: other_python)  # see `replay._initial_machine`
     pool.restore(snapshot.first or EMPTY_POOL_SNAPSHOT)
@@ -308,6 +322,7 @@ def _replay_batches(
             leaves, record.leaves = record.leaves, ""
             if record.watched and (member := pool.load_member(actor_id)) is not None:
                 member.set_checkpoint(check_no_foreign_code(member.pickled()))
+                check_no_foreign_calls(member.outbox)
             record.leaves = leaves
         for key, pooled in pool.classes.items():
             code = msgspec.structs.replace(read_code(pooled.code), kind=dumps(pool.load(pooled.code, False)))

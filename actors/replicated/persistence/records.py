@@ -6,6 +6,7 @@ This module does not import Ray, which is slow to import.
 from __future__ import annotations
 
 import os
+import platform
 import socket
 import sys
 import time
@@ -21,6 +22,7 @@ from rayrdma.actors.replicated.spec.settings import Settings
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Record
 from rayrdma.replication.blobs.records import record_decoder
+from rayrdma.replication.serde.early_pickles import EARLY_PICKLES
 from rayrdma.steady_clock import monotonic
 from rayrdma.storage.files import StorageFiles, open_storage_files, run_storage_steps
 from rayrdma.storage.journal import NO_CLAIM, SignOfLife
@@ -32,6 +34,7 @@ from rayrdma.storage.paths import similar_actor_paths
 OWNER_HEARTBEAT_TIMEOUT_S = 3.0
 """The time without a new heartbeat after which the cluster that owned an actor is considered dead."""
 PYTHON_VERSION = "{}.{}".format(*sys.version_info)
+PYTHON_RELEASE = platform.python_version()
 
 
 class Description(Record, frozen=True):
@@ -68,6 +71,9 @@ class Snapshot(Record, frozen=True):
             executing it kills the process.
         moved: why the actor was moved out of its pool; empty if it never was.
         hash_seed: the PYTHONHASHSEED under which the calls after this snapshot were executed; empty if unknown.
+        python_release, optimize: the full version of the Python that executed those calls, and the level of its ``-O``.
+            They are empty and None if unknown.
+        early_pickles: that Python's `EARLY_PICKLES`, on which the stored digests depend; None if unknown.
     """
 
     kind: str
@@ -82,6 +88,26 @@ class Snapshot(Record, frozen=True):
     stuck: bool = False
     moved: str = ""
     hash_seed: str = ""
+    python_release: str = ""
+    optimize: int | None = None
+    early_pickles: tuple[str, ...] | None = None
+
+    def of_this_python(self) -> Snapshot:
+        """Return this snapshot with the description of this process's Python."""
+        return msgspec.structs.replace(
+            self, python_release=PYTHON_RELEASE, optimize=sys.flags.optimize, early_pickles=EARLY_PICKLES
+        )
+
+    def replays_differently(self) -> bool:
+        """Return whether a replay of the stored calls must imitate the Python that has executed them."""
+        return self.optimize not in (None, sys.flags.optimize) or self.early_pickles not in (None, EARLY_PICKLES)
+
+    def other_python(self) -> str:
+        """Return the Python that stored this, such as ``Python 3.12.4 with -O``; empty unless it is known to differ."""
+        name = f"Python {self.python_release or self.python}"
+        if self.optimize is not None and self.optimize != sys.flags.optimize:
+            return f"{name} with -{'O' * self.optimize}" if self.optimize else f"{name} without -O"
+        return "" if self.python == PYTHON_VERSION and self.python_release in ("", PYTHON_RELEASE) else name
 
 
 _decode_description = msgspec.msgpack.Decoder(Description).decode

@@ -9,6 +9,8 @@ import logging
 import secrets
 import shlex
 from bisect import bisect_left
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from functools import partial
 
@@ -16,22 +18,30 @@ import cloudpickle
 import msgspec
 
 from rayrdma.actors.replicated.code.bundle import read_code
-from rayrdma.actors.replicated.code.cross_version import check_no_foreign_code, dumps, forbid_pickled_code
+from rayrdma.actors.replicated.code.cross_version import (
+    check_no_foreign_calls,
+    check_no_foreign_code,
+    dumps,
+    forbid_pickled_code,
+)
 from rayrdma.actors.replicated.code.importer import BundleImporter, make_class_loader
 from rayrdma.actors.replicated.common.subprocess_call import begin_step
-from rayrdma.actors.replicated.persistence.records import PYTHON_VERSION, Snapshot, read_snapshot
+from rayrdma.actors.replicated.persistence.records import PYTHON_RELEASE, PYTHON_VERSION, Snapshot, read_snapshot
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.blobs.blob import blob_in_heap
 from rayrdma.replication.blobs.pickles import join_pickle
 from rayrdma.replication.consensus.entries import LogShape, MemorySet
 from rayrdma.replication.consensus.interface import NO_STATE, TICK, Moment
-from rayrdma.replication.coroutines.machine import CoroutineMachine
+from rayrdma.replication.coroutines.dropping import DroppingMachine
 from rayrdma.replication.coroutines.protocol import Tick
+from rayrdma.replication.coroutines.restoring import FramesRefused, RestoringMachine
+from rayrdma.replication.coroutines.scheduler import call_record
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.lifecycle.replay import Replay, read_stored_batch
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.serde.decimal_settings import ActorDecimals
+from rayrdma.replication.serde.early_pickles import imitate
 from rayrdma.replication.serde.outside_resources import tolerating_resources
 from rayrdma.replication.serde.state import state_pieces
 from rayrdma.replication.serde.values import check_copyable, check_loads, find_copy_problem, load_snapshot
@@ -47,41 +57,59 @@ STEP_TIMEOUT_S = 600.0
 """The timeout for loading or pickling a state, and for replaying a batch whose original duration was not stored."""
 BATCH_TIMEOUT_S, MAX_BATCH_SLOWDOWN = 120.0, 30
 """A replayed batch may take `BATCH_TIMEOUT_S`, plus `MAX_BATCH_SLOWDOWN` times its original duration."""
+DROP_THERE = "run this command with the Python and the libraries that stored the actor"
 
 logger = logging.getLogger(__name__)
 
 
 @tolerating_resources()
-def replay(shape: LogShape, stored: StoredState, name: str, accept: bool = False) -> Snapshot:
+def replay(
+    shape: LogShape,
+    stored: StoredState,
+    name: str,
+    accept: bool = False,
+    drops: bool = False,
+    avoids_tail: bool = False,
+) -> Snapshot:
     """Replay an actor's stored state, and return the result as the snapshot from which the next cluster starts.
 
     Args:
         accept: whether to keep the result of a replay that differs from the acknowledged calls.
+        drops: whether to end the waiting calls and tasks, even if their frames cannot be loaded.
+        avoids_tail: whether the result should have no commands to replay, as far as that needs no eviction.
     """
     snapshot = read_snapshot(stored.state)
     if other_python := snapshot.python != PYTHON_VERSION:
         forbid_pickled_code(snapshot.kind)
     modules = BundleImporter()
-    machine = _initial_machine(modules, snapshot)
-    pending_before = machine.outbox.next_own_number
-    apply_batches(replayed := start_replay(machine, shape, snapshot), stored, snapshot)
+    imitate(snapshot.early_pickles)
+    with _explaining_refused_frames(name, drops):
+        machine = _initial_machine(modules, snapshot, drops)
+        pending_before = machine.outbox.next_own_number
+        apply_batches(replayed := start_replay(machine, shape, snapshot), stored, snapshot)
+    imitate(None)
+    if isinstance(machine, DroppingMachine) and machine.unreplayed:
+        raise SystemExit(f"{machine.unreplayed} has run since its frame was stored, and cannot run here; {DROP_THERE}")
     for difference in replayed.differences().values():
         if not accept:
             raise SystemExit(f"{difference}; {replay_remedy(name)}")
         logger.warning("accepted for %r: %s", name, difference)
     warn_unverified(name, replayed)
+    if isinstance(machine, DroppingMachine):
+        _drop_coroutines(machine, name, replayed.time)
     new_base_reason = ""
     if other_python:  # the base may hold code that was pickled by the other version
         new_base_reason = "the actor was restored with another version of Python"
     elif replayed.differences():  # the tail may hold the call that has differed, and the next restore would replay it
         new_base_reason = "a replay of the actor that differed was accepted"
     try:
-        first = _first_snapshot(machine, name, replayed.time, new_base_reason)
+        first = _first_snapshot(machine, name, replayed.time, new_base_reason, avoids_tail)
     except UsageError as error:
         problem = found.cause if (found := find_copy_problem(machine.value)) else str(error)
         raise SystemExit(_explain_unpicklable_state(problem, modules, shape, stored, name)) from error
     code = read_code(machine.version) if machine.version else snapshot.code
     if other_python:
+        _check_only_own_code(machine, first)
         code = msgspec.structs.replace(code, kind=dumps(type(machine.value)))
     stuck = 0 < pending_before == machine.outbox.next_own_number
     return Snapshot(
@@ -89,16 +117,57 @@ def replay(shape: LogShape, stored: StoredState, name: str, accept: bool = False
     )
 
 
-def _first_snapshot(machine: ActorMachine, name: str, time_ns: int, new_base_reason: str) -> bytes:
+@tolerating_resources()
+def check_opens(snapshot: Snapshot, name: str) -> None:
+    """Check that a result of `replay` can be loaded in this process too."""
+    with _explaining_refused_frames(name, drops=False):
+        if _initial_machine(BundleImporter(), snapshot).execution.unreproduced:
+            raise FramesRefused("replaying the calls that recreate its coroutines produces a different state")
+
+
+@contextmanager
+def _explaining_refused_frames(name: str, drops: bool) -> Iterator[None]:
+    try:
+        yield
+    except FramesRefused as error:
+        command = shlex.join(("rayrdma", "drop-coroutines", name))
+        remedy = f"use the version that stored it, or give up the waiting calls and tasks with `{command}`"
+        raise SystemExit(f"{error}; {DROP_THERE if drops else remedy}") from error
+
+
+def _drop_coroutines(machine: DroppingMachine, name: str, time_ns: int) -> None:
+    begin_step("dropping its coroutines", STEP_TIMEOUT_S)
+    try:
+        actions = machine.drop_coroutines(_new_moment(time_ns))
+    except UsageError as error:
+        raise SystemExit(f"{str(error).partition('; ')[0]}; {DROP_THERE}") from error
+    for action in actions:
+        logger.warning("%r: %s", name, action)
+
+
+def _check_only_own_code(machine: ActorMachine, first: bytes) -> None:
+    """Raise `SystemExit` if a machine's snapshot, which is labelled with this Python, needs another's bytecode."""
+    check_no_foreign_code(split_snapshot(first)[1])
+    scheduler = machine.scheduler if isinstance(machine, RestoringMachine) else None
+    suspended = [] if scheduler is None else [call_record(task).arguments for task in scheduler.calls.values()]
+    check_no_foreign_calls(machine.outbox, suspended)
+
+
+def _new_moment(time_ns: int) -> Moment:
+    return Moment(time_ns, 0, legacy=False, key=secrets.token_bytes(32))
+
+
+def _first_snapshot(machine: ActorMachine, name: str, time_ns: int, new_base_reason: str, avoids_tail: bool) -> bytes:
     """Return the snapshot of a replayed actor, without its class version. Cancel the calls that were suspended.
 
     Args:
         new_base_reason: why the snapshot must have no tail of commands to replay; empty if it may have one.
     """
-    if not isinstance(machine, CoroutineMachine) or (scheduler := machine.scheduler) is None:
+    if not isinstance(machine, RestoringMachine) or (scheduler := machine.scheduler) is None:
         return join_snapshot(b"", _pickle_state(machine), machine.outbox.snapshot())
     begin_step("cancelling its suspended calls", STEP_TIMEOUT_S)
-    moment, tickets = Moment(time_ns, 0, legacy=False, key=secrets.token_bytes(32)), scheduler.awaited_tickets()
+    moment = _new_moment(time_ns)
+    tickets = scheduler.awaited_tickets()
     if tickets:
         methods = sorted({scheduler.calls[ticket].label for ticket in tickets})
         logger.warning("restoring %r cancels the suspended calls of %s; call again if needed", name, ", ".join(methods))
@@ -106,17 +175,23 @@ def _first_snapshot(machine: ActorMachine, name: str, time_ns: int, new_base_rea
     machine.call(TICK, tick.arguments, moment)
     if new_base_reason:
         machine.force_base(moment, new_base_reason)
+    # Release 0.3.0 has named the code of frames by its hash. Stored again, they survive the next change of Python.
+    elif avoids_tail or (machine.has_frames and machine.is_other_release):
+        with suppress(UsageError):  # the old base remains valid
+            machine.blockers()
     return machine.snapshot_as(b"", partial(_pickle_state, machine))
 
 
-def _initial_machine(modules: BundleImporter, snapshot: Snapshot) -> ActorMachine:
+def _initial_machine(modules: BundleImporter, snapshot: Snapshot, drops: bool = False) -> ActorMachine:
     begin_step(LOADING_STEP, STEP_TIMEOUT_S)
     modules.use(snapshot.code)
     _, first, outbox, coroutines = split_snapshot(snapshot.first)
     # A method's SystemExit is its result, as it was originally. Only code from another Python must end the replay.
-    machine = (AtomicMachine if snapshot.atomic else CoroutineMachine)(
+    machine = (AtomicMachine if snapshot.atomic else DroppingMachine if drops else RestoringMachine)(
         None, lambda: snapshot.python != PYTHON_VERSION, make_class_loader(modules, snapshot.code)
     )
+    if isinstance(machine, RestoringMachine):
+        machine.is_other_release = snapshot.python_release != PYTHON_RELEASE
     if coroutines:
         machine.version = NO_STATE
         machine.restore(snapshot.first)

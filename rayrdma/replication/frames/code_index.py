@@ -1,15 +1,18 @@
-"""Identifies the code of a frame by a hash, and finds it again in a loaded module or function (rule F2)."""
+"""Loads the code of a stored frame, or finds it by its hash in a loaded module or function (rule F2)."""
 
 from __future__ import annotations
 
 import gc
 import marshal
+import platform
+import sys
 from functools import lru_cache
 from importlib.util import MAGIC_NUMBER
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.frames.patch_releases import missing_names
 from rayrdma.replication.serde.digest import digest
 
 Definition = tuple[CodeType, dict[str, Any]]
@@ -56,11 +59,12 @@ def code_in_module(module: ModuleType, name: str, expected_hash: int) -> CodeTyp
     return next((code for code in own if code.co_qualname == name and code_hash(code) == expected_hash), None)
 
 
-def find_definition(home: ModuleType | FunctionType, name: str, expected_hash: int) -> Definition:
+def find_definition(home: ModuleType | FunctionType, name: str, expected_hash: int, needed: str = "") -> Definition:
     """Return the definition of a stored frame. Stored pickles refer to this function by name.
 
     Args:
         home: the module that defines the code, or a function with that code, which was pickled by value.
+        needed: the library or the Python that has this code, with its version. Release 0.3.0 did not store that.
     Raises:
         UsageError: the loaded code differs.
     """
@@ -69,10 +73,12 @@ def find_definition(home: ModuleType | FunctionType, name: str, expected_hash: i
             return code, vars(home)
     elif code_hash(home.__code__) == expected_hash:
         return home.__code__, home.__globals__
-    raise UsageError(
-        f"a coroutine was stored while it waited in {name}, whose code differs here; run the actor with the Python "
-        "and the libraries that stored it, until its waiting calls and tasks have finished"
-    )
+    needed = needed or f"the Python and the version of {_package_of(home)} that stored it"
+    raise UsageError(f"a coroutine was stored while it waited in {name}, whose code differs here and needs {needed}")
+
+
+def _package_of(home: ModuleType | FunctionType) -> str:
+    return str(home.__name__ if isinstance(home, ModuleType) else home.__module__).partition(".")[0]
 
 
 def load_definition(module: ModuleType, marshalled: bytes, magic: bytes, python: str) -> Definition:
@@ -81,10 +87,18 @@ def load_definition(module: ModuleType, marshalled: bytes, magic: bytes, python:
     Args:
         magic, python: the bytecode's version, and that of the Python that has stored it.
     Raises:
-        UsageError: this Python has other bytecode.
+        UsageError: this Python has other bytecode, or its standard library lacks a name that the code uses.
     """
     if magic != MAGIC_NUMBER:
-        raise UsageError(f"a coroutine was stored while it waited in {module.__name__}; run it with Python {python}")
+        raise UsageError(f"a coroutine was stored while it waited in {module.__name__}, and needs Python {python}")
     code: CodeType = marshal.loads(marshalled)
     # Prefer the module's own object, because code such as that of asyncio.sleep is recognized by its identity.
-    return code_in_module(module, code.co_qualname, code_hash(code)) or code, vars(module)
+    if (own := code_in_module(module, code.co_qualname, code_hash(code))) is not None:
+        return own, vars(module)
+    # The user's modules change only in an upgrade, which has checks of its own.
+    if python != platform.python_version() and _package_of(module) in sys.stdlib_module_names:
+        for name in missing_names(_with_nested(code), module, definitions_in(module)):
+            raise UsageError(
+                f"a coroutine was stored while it waited in {code.co_qualname}, which needs {name} of Python {python}"
+            )
+    return code, vars(module)

@@ -5,6 +5,9 @@ from __future__ import annotations
 import marshal
 import platform
 import sys
+from contextlib import suppress
+from functools import cache
+from importlib import metadata
 from importlib.util import MAGIC_NUMBER
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
@@ -50,10 +53,23 @@ class Definitions:
                 # As bytes, so that a Python with other bytecode can refuse the code before it creates it.
                 return Reduced(load_definition, module, marshal.dumps(code), MAGIC_NUMBER, platform.python_version())
             if code_in_module(module, code.co_qualname, code_hash(code)):
-                return Reduced(find_definition, module, code.co_qualname, code_hash(code))
+                return Reduced(find_definition, module, code.co_qualname, code_hash(code), _release_of(module))
         home = FunctionType(code, namespace, closure=tuple(CellType() for _ in code.co_freevars))
         self._homes.add(home)
-        return Reduced(find_definition, home, code.co_qualname, code_hash(code))
+        return Reduced(find_definition, home, code.co_qualname, code_hash(code), f"Python {platform.python_version()}")
+
+
+@cache
+def _release_of(module: ModuleType) -> str:
+    """Return the name and version of the library that has a module, such as ``tenacity 9.1.2``; empty if unknown."""
+    package = module.__name__.partition(".")[0]
+    if isinstance(version := vars(sys.modules.get(package, module)).get("__version__"), str):
+        return f"{package} {version}"
+    with suppress(metadata.PackageNotFoundError):
+        return f"{package} {metadata.version(package)}"
+    # This reads the file lists of all installed packages, so it comes last.
+    names = sorted(set(metadata.packages_distributions().get(package, ())))
+    return ", ".join(f"{name} {metadata.version(name)}" for name in names)
 
 
 def module_of(namespace: dict[str, Any]) -> ModuleType | None:

@@ -14,6 +14,8 @@ from contextvars import ContextVar
 from pathlib import PurePath
 from typing import Any
 
+from rayrdma.replication.serde.early_pickles import as_imitated
+
 HAS_OTHER_PICKLES = sys.version_info >= (3, 12)
 ADDED_ATTRIBUTES: dict[type, dict[str, Any]] = (
     {asyncio.Queue: {"_is_shutdown": False}, queue.Queue: {"is_shutdown": False}} if sys.version_info >= (3, 13) else {}
@@ -35,7 +37,7 @@ def differs_between_pythons(kind: type) -> bool:
 def as_in_oldest_python(part: Any, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
     """Return what Python 3.11 would reduce a value to, given what this Python has reduced it to."""
     if not differs_between_pythons(type(part)) or _is_native.get():
-        return reduced
+        return as_imitated(part, reduced)
     if isinstance(part, PurePath):
         return reduced[0], part.parts, *reduced[2:]
     if len(reduced) < 3 or type(reduced[2]) is not dict:

@@ -48,7 +48,13 @@ class Subprocesses:
         if (child := process.state.get(_Child)) is not None:
             child.returncode = status
 
-    def _call(self, function: Callable[[], object], timeout: float | None = None, hash_seed: str = "") -> object:
+    def _call(
+        self,
+        function: Callable[[], object],
+        timeout: float | None = None,
+        hash_seed: str = "",
+        optimize: int | None = None,
+    ) -> object:
         kernel, parent, request = self._kernel, self._kernel.process, cloudpickle.dumps(function)
         environ = parent.environ | ({"PYTHONHASHSEED": hash_seed} if hash_seed else {})
         process, exited = kernel.spawn_process(parent.node, "subprocess", environ), WaitQueue()

@@ -250,7 +250,7 @@ def test_other_code_of_a_library_is_refused(monkeypatch):
     with monkeypatch.context() as patched:
         patched.setattr(Waiter.wait, "__code__", code.replace(co_consts=(*code.co_consts, 5)))
         code_index.code_in_module.cache_clear()
-        with pytest.raises(rayrdma.UsageError, match=r"waited in Waiter\.wait, whose code differs here; run the"):
+        with pytest.raises(rayrdma.UsageError, match=r"waited in Waiter\.wait, whose code differs here"):
             actor.restore(snapshot)
     code_index.code_in_module.cache_clear()
 
