@@ -25,7 +25,7 @@ FRAMEWORK = (
     *("caller/remote", "caller", "replica", "hosting", "services", "directory", "api", "primitives"),
 )
 LAYERS: tuple[tuple[str, ...], ...] = (
-    ("model", "version", "legacy", "process_state", "steady_clock"),
+    ("model", "version", "legacy", "linux_constants", "process_state", "steady_clock"),
     *((f"replication/{package}",) for package in REPLICATION[:-1]),
     ("protocols", "replication/harness"),
     ("faults", "inputs/text"),

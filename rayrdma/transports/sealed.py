@@ -26,6 +26,8 @@ from nacl._sodium import ffi, lib  # type: ignore[import-not-found]
 from nacl.exceptions import CryptoError
 from nacl.public import Box, PrivateKey, PublicKey
 
+from rayrdma.linux_constants import TCP_USER_TIMEOUT
+
 from .endpoints import family
 
 KEEPALIVE_TIMEOUT_S = 1
@@ -99,7 +101,7 @@ class Wire(ABC):
         end.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):
             end.setsockopt(socket.IPPROTO_TCP, option, KEEPALIVE_TIMEOUT_S)
-        end.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 1000 * KEEPALIVE_TIMEOUT_S)
+        end.setsockopt(socket.IPPROTO_TCP, TCP_USER_TIMEOUT, 1000 * KEEPALIVE_TIMEOUT_S)
         self.socket = end
         self._seal: Seal | None = None
         self._unsent, self.buffered = bytearray(), bytearray()

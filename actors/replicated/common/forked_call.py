@@ -28,6 +28,7 @@ from typing import NoReturn
 
 from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.clusters.capacity import bytes_available
+from rayrdma.linux_constants import O_PATH
 
 FREE_MEMORY_FACTOR = 4
 """A process forks only if this multiple of its private memory is free. Several replicas may fork at once, and each
@@ -131,7 +132,7 @@ def _isolate(file: int, parent: int, timeout_s: float) -> None:
                 os._exit(0)
     descriptors = [int(name) for name in os.listdir("/proc/self/fd")]
     # Replace the descriptors instead of closing them, so that no file that the function opens gets one's number.
-    unusable, discarding = os.open(os.devnull, os.O_PATH), os.open(os.devnull, os.O_WRONLY)
+    unusable, discarding = os.open(os.devnull, O_PATH), os.open(os.devnull, os.O_WRONLY)
     for descriptor in {*descriptors} - {file, unusable, discarding}:
         os.dup2(discarding if descriptor in OUTPUT_DESCRIPTORS else unusable, descriptor)
 

@@ -19,6 +19,7 @@ from rayrdma.actors.replicated.common.background_failures import attempt
 from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.actors.replicated.node.dialing import LocalDialer
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
+from rayrdma.linux_constants import CLOCK_BOOTTIME
 from rayrdma.replication.consensus.log_clock import LogClock
 from rayrdma.replication.consensus.serving import LOG_TIME, ReadCall
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, unpack
@@ -27,7 +28,7 @@ SYNC_JOB, SAVE_JOB = "clock synchronization", "saving the log time"
 SYNC_TIMEOUT_S = 30.0
 SYNC_RETRY_DELAY_S = 1.0
 
-elapsed_ns = partial(time.clock_gettime_ns, time.CLOCK_BOOTTIME)
+elapsed_ns = partial(time.clock_gettime_ns, CLOCK_BOOTTIME)
 """Return nanoseconds since boot. Unlike `time.monotonic_ns`, this clock keeps counting while the node is suspended."""
 
 

@@ -10,6 +10,7 @@ from itertools import count
 from random import Random
 from select import POLLERR, POLLHUP, POLLIN, POLLOUT
 
+from rayrdma.linux_constants import TCP_USER_TIMEOUT
 from rayrdma.testing.world.kernel import Kernel, Node, Process, Timer
 from rayrdma.testing.world.sockets import Socket
 from rayrdma.testing.world.volatile_disk import os_error
@@ -174,7 +175,7 @@ class TcpSocket(Socket):
         if self._stalled_at_ns is None:
             self._stalled_at_ns = self.kernel.now_ns
         stalled_s = (self.kernel.now_ns - self._stalled_at_ns) / 1e9
-        timeout_ms = self.options.get((socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT))
+        timeout_ms = self.options.get((socket.IPPROTO_TCP, TCP_USER_TIMEOUT))
         remaining_s = (timeout_ms / 1000 if isinstance(timeout_ms, int) else DEFAULT_TIMEOUT_S) - stalled_s
         if remaining_s > first_delay_s + stalled_s:
             self._schedule(first_delay_s + stalled_s, callback)
