@@ -10,7 +10,14 @@ from rayrdma.model.regions import Piece
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.event_loop.tasks import Task, state_of
 from rayrdma.replication.frames import layout, loading
-from rayrdma.replication.frames.pickler import EndOfState, FramePickler, as_wakeup, callbacks_of, live_frame
+from rayrdma.replication.frames.pickler import (
+    DeferredVariables,
+    EndOfState,
+    FramePickler,
+    as_wakeup,
+    callbacks_of,
+    live_frame,
+)
 from rayrdma.replication.frames.set_order import variable_names
 from rayrdma.replication.serde.awaitables import WithTasks, attributes_of
 from rayrdma.replication.serde.refusals import CannotKeep
@@ -34,7 +41,8 @@ class WithLoop(WithTasks):
         tasks = [(task, task.get_name(), _parts_of(task)) for task in loop.tasks.values()]
         ready = [as_wakeup(handle._callback) or handle for handle in loop.ready]  # type: ignore[attr-defined]
         parked = [*loop.parked.values()]
-        return loading.fill_loop, (self.value, EndOfState(), loop.semaphores, tasks, parked, loop.timers, ready)
+        markers = EndOfState(), DeferredVariables()
+        return loading.fill_loop, (self.value, markers, loop.semaphores, tasks, parked, loop.timers, ready)
 
 
 def _parts_of(task: Task) -> tuple[dict[str, Any], tuple[dict[str, Any], list[Any]]]:
@@ -56,7 +64,12 @@ def find_obstacles(value: Any, loop: ReplicatedLoop) -> dict[int, str]:
         return {}
     obstacles = {}
     for number, task in loop.tasks.items():
-        parts = (*_named_parts(task.coroutine, set()), (f"the task {task.label}", (task, _parts_of(task))))
+        parts = (
+            *_named_parts(task.coroutine, set()),
+            # The pickler may have seen the context itself in the instance, without its variables.
+            (f"the context of {task.label}", task.context.copy()),
+            (f"the task {task.label}", (task, _parts_of(task))),
+        )
         for name, part in parts:
             try:
                 dump(part)

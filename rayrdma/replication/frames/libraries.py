@@ -14,10 +14,15 @@ from rayrdma.replication.serde.refusals import CannotKeep
 
 
 @lru_cache(maxsize=1024)
-def library_reducer(kind: type) -> Callable[[Any], Any] | None:
-    """Return the function that replaces ``__reduce__`` for a type, or None if it needs no replacement."""
+def library_reducer(kind: type, is_strict: bool) -> Callable[[Any], Any] | None:
+    """Return the function that replaces ``__reduce__`` for a type, or None if it needs no replacement.
+
+    Args:
+        is_strict: whether only coroutines hold the value. A part of the actor's state is never refused here.
+    """
     names = (f"{base.__module__}.{base.__name__}" for base in kind.__mro__)
-    return next((_REDUCERS[name] for name in names if name in _REDUCERS), None)
+    reducer = next((_REDUCERS[name] for name in names if name in _REDUCERS), None)
+    return reducer if is_strict or reducer is not _refuse_recording else None
 
 
 def _reduce_retrying(retrying: Any) -> Any:

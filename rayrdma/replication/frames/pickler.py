@@ -36,6 +36,10 @@ class EndOfState:
     """Marks where the instance ends in a pickle. What follows belongs only to coroutines, and is subject to rule F3."""
 
 
+class DeferredVariables:
+    """Stands for the variables in the contexts of the instance's tasks and futures, which follow `EndOfState`."""
+
+
 class FramePickler(CloudPickler):
     """Pickles the content of one loop, whose actor has the class ``cls``. An unfinished task is only named."""
 
@@ -45,19 +49,22 @@ class FramePickler(CloudPickler):
         self._loop = loop
         self._definitions = Definitions(cls)
         self._is_strict = False
+        self._deferred_variables: list[Reduced] = []
         self._owners: dict[int, Any] = {}  # instances by the id of their __dict__; empty until a frame may hold one
 
     def reducer_override(self, part: Any) -> Any:
-        kind = type(part)
+        kind: type = type(part)
         if kind is EndOfState:
             self._is_strict = self.reducers.is_strict = True  # type: ignore[union-attr]
             return NoneType, ()
         if self._is_strict:
             _refuse_local_value(part)
-            if reduce := ITERATOR_REDUCERS.get(kind) or library_reducer(kind):
+            if reduce := ITERATOR_REDUCERS.get(kind):
                 return reduce(part)
             if kind is ContextVar:
                 return reduce_held_variable(part, self._actor_class)
+        if reduce := library_reducer(kind, self._is_strict):
+            return reduce(part)
         if issubclass(kind, Reference) and part.waiters:
             function, arguments = super().reducer_override(part)
             return _filled(function, arguments, {"waiters": part.waiters})
@@ -72,7 +79,9 @@ class FramePickler(CloudPickler):
         if kind is MethodType and type(part.__func__) is FunctionType and _is_overridden(part):
             return loading.new_method, (part.__func__, part.__self__)
         if kind is Context:
-            return _filled(loading.new_context, (), self._variables(part), loading.fill_context)
+            return self._reduce_context(part)
+        if kind is DeferredVariables:
+            return tuple, (self._deferred_variables,)
         if kind is Token:
             return _reduce_token(part)
         if issubclass(kind, BaseException):
@@ -119,6 +128,14 @@ class FramePickler(CloudPickler):
         if type(value) is BuiltinMethodType and id(value.__self__) in self._owners:
             return Reduced(getattr, self._attached(value.__self__), value.__name__)
         return Reduced(vars, self._owners[id(value)]) if id(value) in self._owners else value
+
+    def _reduce_context(self, context: Context) -> Any:
+        variables = self._variables(context)
+        if self._is_strict:
+            return _filled(loading.new_context, (), variables, loading.fill_context)
+        # The instance holds a task or a future, but the values belong to coroutines.
+        self._deferred_variables.append(Reduced(loading.fill_context, context, variables))
+        return loading.new_context, ()
 
     def _variables(self, context: Context) -> list[tuple[Any, Any]]:
         names = user_variables(context, self._loop.context)

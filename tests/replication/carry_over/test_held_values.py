@@ -26,6 +26,7 @@ class Shop:
         return [await asyncio.sleep(1, each) for each in zip(pairs, collections.deque("xy"))]
 
     async def greets(self):
+        self.task = asyncio.current_task()
         token = USER.set("ann")
         await asyncio.sleep(1)
         return USER.get(), USER.reset(token), USER.get()

@@ -67,6 +67,7 @@ class Holder:
         self.lock = asyncio.Lock()
 
     async def run(self, function, *args):
+        self.task = asyncio.current_task()  # a pickle then meets the task's context in the state
         return await function(self, *args)
 
     async def note(self, entry):

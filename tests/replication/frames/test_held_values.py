@@ -202,10 +202,11 @@ async def retries_with_tenacity(self, is_decorator):
         flaky = tenacity.retry(**options)(Holder.flaky)
         await flaky(self)
         return len(self.log), flaky.statistics["idle_for"]
-    async for attempt in (retrying := tenacity.AsyncRetrying(**options)):
+    self.retrying = tenacity.AsyncRetrying(**options)
+    async for attempt in self.retrying:
         with attempt:
             await self.flaky()
-    return len(self.log), retrying.statistics["idle_for"]
+    return len(self.log), self.retrying.statistics["idle_for"]
 
 
 @pytest.mark.parametrize("is_decorator", [True, False])
