@@ -17,6 +17,8 @@ from rayrdma.replication.state_machine.execution import Execution
 
 MAX_REFUSAL_BYTES = 1_000
 """The size limit of an exception in a refusal. If an exception is larger, only the start of its message is logged."""
+MAX_USAGE_REFUSAL_BYTES = 8_000
+"""That limit for a UsageError. Callers catch it by its class, and its remedy comes last, after the user's own names."""
 
 
 class CopyableMachine(StateMachine, Protocol):
@@ -33,7 +35,8 @@ class CopyableMachine(StateMachine, Protocol):
 
 def pack_refusal(error: BaseException) -> bytes:
     """Return a refusal: the arguments of a ``REFUSE`` command that returns ``error`` to the caller of a failed call."""
-    return pack((pack_exception(error, MAX_REFUSAL_BYTES),))
+    max_bytes = MAX_USAGE_REFUSAL_BYTES if isinstance(error, UsageError) else MAX_REFUSAL_BYTES
+    return pack((pack_exception(error, max_bytes),))
 
 
 def dry_run_read(machine: CopyableMachine, method: str, arguments: bytes) -> bytes:
