@@ -11,12 +11,14 @@ This module is shipped with the class, so it imports nothing else from the tests
 
 import ast
 import asyncio
+import hashlib
 import logging
 import random
 import time
 import uuid
 from collections import OrderedDict
 from functools import partial
+from types import FunctionType
 from zlib import crc32
 
 import numpy
@@ -32,6 +34,9 @@ TICKS = 3
 """A repeating timer cancels itself after this many occurrences."""
 STARTS_LOGGER = "starts of calls"
 """Tasks and plain actors report each execution to this logger, which all processes of a simulation share."""
+WORKFLOW_STEPS = ["started", "called", "locked", "unlocking", "finished"]
+VERSION = None
+"""The methods of `EditedLedger` have their own globals in each version of the class, in which this is its number."""
 
 
 def extend(checksum, entry):
@@ -252,12 +257,19 @@ for _method in "append", "append_and_raise", "send", "receive", "ring":
         _add_variant(_method, _source)
 
 
+async def _sleep_as_blocker(seconds):
+    checksum = hashlib.sha256()
+    await asyncio.sleep(seconds)
+    return checksum.digest()
+
+
 class WaitingLedger(Ledger):
     """A ledger with async methods. Each of their calls ends with one entry, which says how it has ended."""
 
     def __init__(self):
         super().__init__()
         self.gate, self.openings, self.tasks = asyncio.Event(), 0, set()
+        self.lock = asyncio.Lock()
         self.opener = asyncio.create_task(self._open_periodically())
 
     async def _open_periodically(self):
@@ -288,7 +300,7 @@ class WaitingLedger(Ledger):
         return await self._wait(call, asyncio.sleep(seconds), position)
 
     async def iterate_and_wait(self, call, seconds):
-        """Also keep an iterator that a pickle would detach from its dict, so that frames cannot be copied either."""
+        """Also keep an iterator that a pickle would detach from its dict."""
         position, _ = self._record("call", call)
         table = OrderedDict({call: None})
         values = iter(table.values())
@@ -299,6 +311,11 @@ class WaitingLedger(Ledger):
             raise
         table[call] = position
         return self._record("resumed", call, *values)
+
+    async def hash_and_wait(self, call, seconds):
+        """Also keep a value that cannot be copied, which makes the call a blocker."""
+        position, _ = self._record("call", call)
+        return await self._wait(call, _sleep_as_blocker(seconds), position)
 
     async def call_and_await(self, call, target, seconds):
         head = self.call_out(call, target, seconds)
@@ -311,23 +328,104 @@ class WaitingLedger(Ledger):
         await asyncio.sleep(seconds)
         return position
 
-    def spawn(self, call, seconds):
-        self.tasks.add(task := asyncio.create_task(self._wake_later(call, seconds)))
+    def _start(self, coroutine):
+        self.tasks.add(task := asyncio.create_task(coroutine))
         task.add_done_callback(self.tasks.discard)
+        return self.head()
+
+    def spawn(self, call, seconds):
+        self._start(self._wake_later(call, seconds))
         return self._record("call", call)
 
     async def _wake_later(self, call, seconds):
         await self._wait(call, asyncio.sleep(seconds))
 
+    def start_blocker(self, call, target, seconds):
+        return self._start(self._act_and_hash(call, target, seconds))
 
-def ledger_class(number, waits=False):
+    def start_blocker_effect(self, call, target, seconds):
+        return self._start(self._act_and_hash(call, None, seconds))
+
+    async def _act_and_hash(self, call, target, seconds):
+        """Call the target, or have an effect if there is none. Then become a blocker, for longer than a drain."""
+        position, _ = self.append_effect(call) if target is None else self.call_out(call, target, seconds)
+        await asyncio.sleep(0.01)  # the state must be copyable after the effect
+        await self._wait(call, _sleep_as_blocker(3.0), position)
+
+
+class EditedLedger:
+    """The methods that upgrades edit while they wait. `ledger_class` replaces the literal "EDITION" in their code."""
+
+    def _record_step(self, call, name, edition, version):
+        self._record("step", call, name, edition, version, "EDITION", self.version)
+
+    async def run_workflow(self, call, target, seconds):
+        """Wait for an outside call, for a lock, with the lock, and after it."""
+        head = self.call_out(call, target, seconds)
+        self._record_step(call, "started", "EDITION", VERSION)
+        try:
+            await asyncio.gather(self.references[call], return_exceptions=True)
+            self._record("settled", call, _outcome(self.references[call]))
+            self._record_step(call, "called", "EDITION", VERSION)
+            async with self.lock:
+                self._record_step(call, "locked", "EDITION", VERSION)
+                await asyncio.sleep(seconds / 2)
+                self._record_step(call, "unlocking", "EDITION", VERSION)
+            await asyncio.sleep(3 * seconds)
+        finally:
+            self._record_step(call, "finished", "EDITION", VERSION)
+        return head
+
+    def start_workflow(self, call, target, seconds):
+        return self._start(self.run_workflow(call, target, seconds))
+
+    def start_nap(self, call, seconds):
+        self._record_step(call, "started", "EDITION", VERSION)
+        self._start(self._nap(call, seconds))
+        return self._record("call", call)
+
+    async def _nap(self, call, seconds):
+        """Wait without a change before that, so that a snapshot or an upgrade could run the task again."""
+        await asyncio.sleep(seconds)
+        self._record_step(call, "finished", "EDITION", VERSION)
+
+    async def _open_periodically(self):
+        while True:
+            self.openings += 1
+            await asyncio.sleep(0.7)
+            self._open_gate("EDITION")
+
+    def _open_gate(self, edition):
+        if edition != edition_of(self.version):
+            self._record("outdated", None, edition, self.version)
+        self.gate.set()
+        self.gate.clear()
+
+
+def edition_of(version):
+    """Return a number that is equal for the versions that have the same code."""
+    return version // 2
+
+
+def _add_edited_methods(cls):
+    """Give a class the methods of `EditedLedger`, as if its own version of a script had defined them."""
+    namespace = globals() | {"VERSION": cls.version}
+    for name, method in vars(EditedLedger).items():
+        if isinstance(method, FunctionType):
+            constants = [edition_of(cls.version) if each == "EDITION" else each for each in method.__code__.co_consts]
+            code = method.__code__.replace(co_consts=tuple(constants), co_qualname=f"{cls.__qualname__}.{name}")
+            setattr(cls, name, FunctionType(code, namespace))
+
+
+def ledger_class(number, waits=False, has_workflows=False):
     """Return version ``number`` of the ledger's class. If it ``waits``, it is a `WaitingLedger`.
 
     Versions 0 and 1 differ only in a captured value, as do 2 and 3, and so on. From one such pair to the next, the
-    signature of the timers' method changes, so that upgrade must be refused while a timer waits.
+    signature of the timers' method changes, so that upgrade must be refused while a timer waits. If a waiting
+    ledger ``has_workflows``, that upgrade also edits the methods of `EditedLedger`.
     """
     base = WaitingLedger if waits else Ledger
-    if number // 2 % 2:
+    if edition_of(number) % 2:
 
         class Versioned(base):
             version = number
@@ -349,4 +447,6 @@ def ledger_class(number, waits=False):
             def fire(self, timer):
                 self._fire(tuple(timer))
 
+    if waits and has_workflows:
+        _add_edited_methods(Versioned)
     return Versioned

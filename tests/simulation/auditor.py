@@ -69,6 +69,7 @@ class Auditor(Client):
         self.history.unrepeatable.update(status.nondeterministic)
         self.waits_for = self.waits_for[0], status
         self.history.failed_messages[name] = status.messages.failures
+        self.history.failed_tasks[name] = status.tasks.failed
         if dict(self.configuration.ledgers).get(name) and not status.pool:
             self.history.moved.append(name)
         waits = self.configuration.waits(name)

@@ -26,7 +26,7 @@ CAUSED_BY_CLIENTS = "call", "sent", "scheduled", "repeating"
 """The kinds of entry that a client's operation appends itself. Messages and timers append the others."""
 READS = "read", "stale read"
 TRANSACTIONS = "transaction", "nested call"
-KEEPING_A_VARIABLE = "append_and_wait", "iterate_and_wait"
+KEEPING_A_VARIABLE = "append_and_wait", "iterate_and_wait", "hash_and_wait"
 CREATIONS = "create", "get or create", "rent"
 LEADER_LOSSES = "kill", "kill_client", "pause", "pause_client", "partition", "stalls", *LOSSES
 REPLICA_FAILURES = "full_shared_memory", "add_nodes", *LOSSES
@@ -55,6 +55,11 @@ class Violation(AssertionError):
 def require(condition, signature, *evidence):
     if not condition:
         raise Violation(signature, *evidence)
+
+
+def names_a_blocker(error):
+    """Return whether an error blames one of the ledger's coroutines that cannot be copied."""
+    return "hash_and_wait" in str(error) or "_act_and_hash" in str(error)
 
 
 def heads_of(entries):
@@ -302,8 +307,7 @@ def check_upgrades(history):
     """After ``upgrade`` has returned, the actor runs the new class."""
     for upgrade in history.of_kind("upgrade"):
         if upgrade.succeeded and not _may_be_rolled_back(history, upgrade):
-            wanted, running = upgrade.value
-            require(wanted == running, "an upgrade had no effect", upgrade)
+            require(upgrade.value.wanted == upgrade.value.running, "an upgrade had no effect", upgrade)
 
 
 def check_findings(history):
@@ -527,9 +531,9 @@ def _is_explained_by_faults(history, operation):
         if "stopped polling" in str(error):
             return bool(history.faults_during(LEADER_LOSSES, operation.start - WAITER_RESTART_S, operation.end))
         is_needed = "needs the actor's state" in str(error) and history.configuration.verified
-        return operation.kind == "iterate_and_wait" and (is_needed or "no snapshot" in str(error))
+        return operation.kind == "hash_and_wait" and (is_needed or "no snapshot" in str(error))
     if isinstance(error, StateNotCopyable):
-        return "iterate_and_wait" in str(error)
+        return names_a_blocker(error)
     if isinstance(error, rayrdma.UsageError) and "crashed its process twice" in str(error):
         # The framework cannot distinguish a kill during a call from a crash that the call has caused.
         return len(history.faults_during(("kill", "kill_client"), operation.start, operation.end)) >= 2

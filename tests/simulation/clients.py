@@ -17,7 +17,7 @@ from rayrdma.actors.replicated.spec.actor_spec import NotRestored
 from rayrdma.replication.executor.coroutines import MAX_TRIAL_TAIL_COMMANDS
 from tests.simulation.actors import LOGGED_SOURCES, Refused, ledger_class, variant
 from tests.simulation.configuration import POOL
-from tests.simulation.history import Watch, reports_divergence
+from tests.simulation.history import Upgrade, Watch, reports_divergence
 from tests.simulation.limits import ARRAY_BYTES, MAX_MEMBER_BYTES, MAX_OUTGROWN_BYTES
 from tests.simulation.sequences import CallSequence
 
@@ -130,8 +130,11 @@ class Client:
     def queue(self):
         return self.handle("queue", lambda: rayrdma.Queue(name="queue", pool=self.configuration.primitives_pool))
 
+    def class_of(self, name, version):
+        return ledger_class(version, self.configuration.waits(name), self.configuration.has_workflows)
+
     def new_ledger(self, **options):
-        cls = ledger_class(0, self.configuration.waits(options["name"]))
+        cls = self.class_of(options["name"], 0)
         is_atomic = options["name"] in self.configuration.atomic
         return rayrdma.replicated(atomic=is_atomic)(cls).options(**options).remote()
 
@@ -301,6 +304,7 @@ class Caller(Client):
         name, leads = self.pick_movable(), self.random.random() < 0.5
         handle, thread = self.handle(name), f"joined {len(self.history.operations)}"
         with self.operation("join", name, expected=(rayrdma.EnvironmentProblem,)) as join:  # as on another node
+            join.value = leads
             joined = handle.join(leads=leads)
         if not join.succeeded:
             return
@@ -362,17 +366,22 @@ class Caller(Client):
             self.history.watches.append(watch)
             watch.baseline = handle.head()
 
-    def upgrade(self):
-        name = self.pick()
+    def upgrade(self, name=None):
+        name = name or self.pick()
         if name in self.run.upgrading:
             return
         self.run.upgrading.add(name)  # stays set after an unknown outcome, because that upgrade may still happen
         handle = self.handle(name)
         refusal = (rayrdma.UsageError,) if "timers" in self.features or self.configuration.waits(name) else ()
         with self.operation("upgrade", name, expected=refusal) as upgrade:
-            wanted = handle.class_version() + self.random.randint(1, 2)
-            handle.upgrade(ledger_class(wanted, self.configuration.waits(name)))
-            upgrade.value = wanted, handle.class_version()
+            old = handle.class_version()
+            plan = upgrade.value = Upgrade(old, old + self.random.randint(1, 2), self.random.random() < 0.5)
+            options = {"let_finish": True} if plan.lets_finish else {}
+            edits_endless_task = plan.is_edit and self.configuration.waits(name) and self.configuration.has_workflows
+            if plan.lets_finish and edits_endless_task:
+                options["restart"] = ["_open_periodically"]
+            handle.upgrade(self.class_of(name, plan.wanted), **options)
+            plan.running = handle.class_version()
         if upgrade.succeeded or isinstance(upgrade.error, refusal):
             self.run.upgrading.remove(name)
 

@@ -75,6 +75,8 @@ class Configuration:
         limits: the other limits that differ from the shipped ones, as pairs of a name and a value.
         economical: whether the framework polls and digests less often, which saves CPU time.
         calls_out: whether the ledgers call tasks, plain actors and each other with ``.remote()``.
+        has_workflows: whether `WAITING_LEDGER` runs workflows, while a client keeps upgrading it.
+        has_blockers: whether some of that ledger's calls and tasks wait with a value that cannot be copied.
     """
 
     nodes: int = 1
@@ -99,6 +101,8 @@ class Configuration:
     limits: tuple[tuple[str, float], ...] = ()
     economical: bool = False
     calls_out: bool = False
+    has_workflows: bool = False
+    has_blockers: bool = False
 
     @property
     def is_single_node(self):
@@ -168,7 +172,11 @@ def _completed(configuration, rng):
     for add in _with_nondeterminism, _with_async_methods, _with_growth, _with_atomic_ledgers:
         configuration = add(configuration, rng)
     configuration = replace(configuration, limits=draw_limits(rng), economical=rng.random() < ECONOMICAL_SHARE)
-    return replace(configuration, calls_out=rng.random() < 0.5)
+    configuration = replace(configuration, calls_out=rng.random() < 0.5)
+    if not configuration.max_tail:
+        return configuration
+    has_workflows = configuration.calls_out and rng.random() < 0.8
+    return replace(configuration, has_workflows=has_workflows, has_blockers=rng.random() < 0.4)
 
 
 def draw(seed):

@@ -7,6 +7,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 import rayrdma
+from tests.simulation.actors import edition_of
 
 LOSSES = "power_loss", "take_over", "lose_node", "empty_shared_memory"
 """The faults after which a stored actor may have to be restored."""
@@ -79,6 +80,20 @@ class Fault:
 
 
 @dataclass
+class Upgrade:
+    """The value of an upgrade's operation: the versions before it, in its argument and after it, and its form."""
+
+    old: int
+    wanted: int
+    lets_finish: bool = False
+    running: int | None = None
+
+    @property
+    def is_edit(self):
+        return edition_of(self.old) != edition_of(self.wanted)
+
+
+@dataclass
 class Watch:
     """The heads that one watch received. ``baseline`` was read after the watch had started."""
 
@@ -100,6 +115,8 @@ class History:
         moved: the ledgers that have left their pool.
         closed_gates: the ledgers whose background task was cancelled at the size limit, so that their gate stays shut.
         failed_messages: the latest failures of each ledger's timers and callbacks, as its status describes them.
+        failed_tasks: how many of each ledger's background tasks have failed, according to its status.
+        challenges: the terms that replicas have started while another one led.
         unrepeatable: the methods that the ledgers' statuses report as nondeterministic.
         starts: the executions of the ledgers' calls to tasks and plain actors, in order.
         early_starts: the calls that have broken rule O1 or O4, each after the step that it has not waited for.
@@ -121,6 +138,8 @@ class History:
     after_restart: dict = field(default_factory=dict)
     moved: list = field(default_factory=list)
     failed_messages: dict = field(default_factory=dict)
+    failed_tasks: Counter = field(default_factory=Counter)
+    challenges: list = field(default_factory=list)
     closed_gates: set = field(default_factory=set)
     unrepeatable: set = field(default_factory=set)
     starts: list = field(default_factory=list)

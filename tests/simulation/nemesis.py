@@ -32,7 +32,9 @@ CUE_TIMEOUT_S = 0.4
 DEPOSE_CUE_TIMEOUT_S = 1.0
 DEPOSE_DURATIONS_S = 1.5, 1.5, 4.5
 """The durations of the faults that depose a leader. The other replicas need up to a second to notice."""
-LEDGER_WRITE = re.compile("append|send|receive|schedule|ring|fire|tick|spawn|pass_gate|call_|serve|event loop")
+LEDGER_WRITE = re.compile(
+    "append|send|receive|schedule|ring|fire|tick|spawn|pass_gate|call_|start_|run_|serve|event loop"
+)
 _STAMP = ReplicaState.stamp
 
 

@@ -13,8 +13,11 @@ from tests.simulation.actors import STARTS_LOGGER, TASKS, Server
 from tests.simulation.checks import LEADER_LOSSES, Violation, positions, require, surviving_heads
 from tests.simulation.clients import Client
 from tests.simulation.history import STORAGE_FAILURES
+from tests.simulation.workflows import BLOCKING_TASKS, WORKFLOWS
 
-KINDS = "call_out", "call_and_block", "call_and_await"
+NOT_WAITING = "call_out", "start_blocker"
+"""The methods that ignore the outcome of their call."""
+KINDS = *NOT_WAITING, "call_and_block", "call_and_await", *WORKFLOWS
 SERVER = "server"
 ACT_ON = "call_launcher.CallLauncher._act_on"
 LOST_PROCESS_ERRORS = "WorkerCrashedError", "ActorUnavailableError", "ActorDiedError"
@@ -63,7 +66,10 @@ class Delegator(Client):
     def step(self):
         name, pool = self.random.choice(self.configuration.ledgers)
         kinds = ["call_out"] + ["call_and_block"] * 2 * (not pool)
-        kinds += ["call_and_await"] * 3 * self.configuration.waits(name)
+        if self.configuration.waits(name):
+            kinds += ["call_and_await"] * 3
+            kinds += WORKFLOWS * 3 * self.configuration.has_workflows
+            kinds += BLOCKING_TASKS * self.configuration.has_blockers
         burst = ["call_out"] * self.random.choice([0, 2, 4])  # calls that arrive together share a batch
         self._call(name, burst + self.random.choices(kinds, k=self.random.choice([1, 3])))
 
@@ -121,15 +127,24 @@ def check_outside_calls(history):
 def _check_call(history, operation, results, seen):
     """Check a call, given the results of its executions and the outcomes that its method has seen."""
     outcome = history.outcomes[operation.id]
-    may_repeat = operation.value == "task" and _is_disturbed(history)
-    require(len(results) <= 1 or may_repeat, "a ledger's call executed twice", operation)
+    max_repeats = _max_repeats(history) if operation.value == "task" else 0
+    require(len(results) <= 1 + max_repeats, "a ledger's call executed twice", operation)
     if history.faults_during(("full_shared_memory",), 0.0, math.inf):  # the state may have had no room for the result
         return
     may_fail = operation.value in (*TASKS, SERVER) and _is_disturbed(history)
     is_right = outcome in results or (may_fail and outcome in LOST_PROCESS_ERRORS)
     require(is_right, "a reference has the wrong outcome", operation, outcome, results)
-    expected = [] if operation.kind == "call_out" else [outcome]
+    expected = [] if operation.kind in NOT_WAITING else [outcome]
     require(seen == expected, "a method did not finish what it had started", operation, seen, outcome)
+
+
+def _max_repeats(history):
+    """Return how often a task may be submitted again. On one node, each kill causes at most one failover (D1)."""
+    faults = history.faults_during(DISTURBANCES, 0.0, math.inf)
+    has_only_kills = all(fault.kind in ("kill", "kill_client", "power_loss") for fault in faults)
+    if not faults or (has_only_kills and history.configuration.is_single_node):
+        return len(faults)
+    return math.inf
 
 
 def _is_disturbed(history):

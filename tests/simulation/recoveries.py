@@ -67,6 +67,7 @@ PATHS = {
     "the outcome of an earlier leader's call is unknown": RecoveryPath("submission.unknown_outcome"),
     # Execution
     "a coroutine is loaded from its frame": RecoveryPath("loading.fill_frame"),
+    "an upgrade carries over the frame of an edited function": RecoveryPath("older_code.marked"),
     DIVERGENCE: RecoveryPath("verifier.Verifier._add", lambda verifier, text, slot, actors, *_: actors),
     "a replica adopts the leader's state": RecoveryPath("follower.Follower._adopt"),
     "a diverged state is accepted": RecoveryPath("auditor.Auditor._accept_state"),

@@ -24,6 +24,7 @@ from tests.simulation.configuration import draw, draw_dense
 from tests.simulation.duplicates import LateDuplicates
 from tests.simulation.firewall import install_firewall
 from tests.simulation.history import History
+from tests.simulation.leadership import check_leadership, record_challenges
 from tests.simulation.limits import apply_limits
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.outside_calls import Delegator, check_outside_calls, record_early_starts, record_starts
@@ -31,6 +32,7 @@ from tests.simulation.primitive_clients import Holder, Tenant, Worker
 from tests.simulation.prober import Prober
 from tests.simulation.recoveries import count_recoveries
 from tests.simulation.waiting_clients import Waiter
+from tests.simulation.workflows import WORKFLOW_CHECKS, Deployer
 
 RECOVERY_S = 120.0
 """The virtual time within which each phase must finish without faults. Ray needs a minute to notice a lost node."""
@@ -96,6 +98,7 @@ class Run:
         self.history.recoveries = count_recoveries(self.world)
         record_starts(self.world, self.history)
         record_early_starts(self.world, self.history)
+        record_challenges(self)
         self.finish([self.start_client(Founder)], "creating the actors")
         if not self.configuration.verified:  # those calls wait for a follower's next poll
             self.finish([prober := self.start_client(Prober)], "probing the actors")
@@ -108,6 +111,7 @@ class Run:
         roles += [Holder] * (self.configuration.permits + 1) * self._has("leases") + [Worker] * 2 * self._has("queue")
         roles += [Waiter] * 3 * bool(self.configuration.max_tail)
         roles += [Delegator] * 2 * self.configuration.calls_out
+        roles += [Deployer] * self.configuration.has_workflows
         for role in roles:
             self.start_client(role)
         nemesis = Nemesis(self)
@@ -116,7 +120,7 @@ class Run:
         self.prompt.wake_all()
         self.finish(self.working, "a client")
         self.finish([self.start_client(Auditor)], "the audit")
-        for check in (*CHECKS, check_outside_calls):
+        for check in (*WORKFLOW_CHECKS, *CHECKS, check_leadership, check_outside_calls):
             check(self.history)
         self._compare_replicas()
         if self._random.random() < RESTART_SHARE:
@@ -137,7 +141,7 @@ class Run:
         client = role(self, f"{role.__name__.lower()} {len(self.clients)}")
         client.process = self.world.start_client(node or self._random.choice(self.nodes), client.name, client.main)
         self.clients[client.process] = client
-        if role in (Caller, Streamer, Witness, Tenant, Holder, Worker, Waiter, Delegator):
+        if role in (Caller, Streamer, Witness, Tenant, Holder, Worker, Waiter, Delegator, Deployer):
             self.working.append(client)
         return client
 

@@ -11,7 +11,7 @@ from rayrdma.testing.world.clock import START_OF_TIME_NS
 from tests.simulation import checks
 from tests.simulation.actors import BUSY_S, Refused
 from tests.simulation.configuration import ENDLESS_LEASE_S, Configuration
-from tests.simulation.history import Fault, History, Operation, Watch
+from tests.simulation.history import Fault, History, Operation, Upgrade, Watch
 from tests.simulation.recoveries import DIVERGENCE
 
 START_S = START_OF_TIME_NS / 1e9
@@ -225,7 +225,7 @@ def test_a_watch_that_missed_the_latest_value():
 
 def test_an_upgrade_without_effect():
     story = Story()
-    story.add("upgrade", "a", value=(1, 0))
+    story.add("upgrade", "a", value=Upgrade(0, 1, running=0))
     story.rejected("had no effect")
 
 

@@ -27,6 +27,24 @@ def test_every_guarantee_holds(seed):
         pytest.fail(report, pytrace=False)  # an assertion would show only its first lines
 
 
+def test_workflows_finish_across_upgrades_a_kill_and_a_restore():
+    configuration = Configuration(
+        stored=True,
+        faults=("kill", "power_loss"),
+        fault_count=2,
+        seconds=2.0,
+        think_seconds=0.4,
+        max_tail=40,
+        economical=True,
+        calls_out=True,
+        has_workflows=True,
+    )
+    outcome = run_seed(0, configuration=configuration)
+    if outcome.report:
+        pytest.fail(outcome.report, pytrace=False)
+    assert outcome.recoveries["an upgrade carries over the frame of an edited function"]
+
+
 def test_the_fixed_seeds_use_every_feature():
     assert {feature for seed in SEEDS for feature in draw(seed).features} == {*CALLER_FEATURES, *INDEPENDENT_FEATURES}
     assert {source for seed in SEEDS for source in draw(seed).sources} == {*SOURCES}

@@ -15,9 +15,8 @@ class Waiter(Client):
 
     def step(self):
         handle = self.handle(WAITING_LEDGER)
-        kind = self.random.choice(
-            ["pass_gate", "append_and_wait"] * 2 + ["spawn", "hang"] + ["iterate_and_wait"] * (self.run.seed % 3 == 0)
-        )
+        kinds = ["pass_gate", "append_and_wait"] * 2 + ["spawn", "hang", "iterate_and_wait"]
+        kind = self.random.choice(kinds + ["hash_and_wait"] * self.configuration.has_blockers)
         seconds = self.random.choice([0.0, 0.02, 0.3, 1.0, 3.0])
         patience = self.moment() if kind == "hang" or self.random.random() < 0.3 else None
         call = self.random.choice([self.block, self.call_from_task, self.call_remotely])
