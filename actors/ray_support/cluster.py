@@ -20,11 +20,11 @@ from pathlib import Path
 from typing import Any
 
 import ray
-from ray.exceptions import RayError
+from ray.exceptions import RayError, RuntimeEnvSetupError
 
 from rayrdma.actors.ray_support import fork_server, ray_private
 from rayrdma.actors.ray_support.fork_server import ForkServer
-from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.errors import EnvironmentProblem, UsageError
 
 OBJECT_STORE_BYTES = 128 * 2**20
 FAST_RETRY_ENVIRONMENT = {
@@ -120,7 +120,9 @@ class Reaper:
 
 
 @contextlib.contextmanager
-def ray_session(address: str | None = None, object_store_bytes: int = 0) -> Iterator[bool]:
+def ray_session(
+    address: str | None = None, object_store_bytes: int = 0, runtime_env: dict[str, Any] | None = None
+) -> Iterator[bool]:
     """Provide a Ray connection for the duration of the ``with`` block.
 
     Use the current connection if Ray is initialised. Otherwise join the cluster at ``address`` or RAY_ADDRESS, or start
@@ -130,6 +132,7 @@ def ray_session(address: str | None = None, object_store_bytes: int = 0) -> Iter
         address: the address of the cluster to join.
         object_store_bytes: the peak amount of data that the caller will keep in Ray's object store. A private Ray gets
             a larger store if necessary.
+        runtime_env: that of the job with which a cluster is joined.
 
     Yields:
         True if this function started a private Ray.
@@ -141,18 +144,21 @@ def ray_session(address: str | None = None, object_store_bytes: int = 0) -> Iter
         yield False
         return
     # Stop Ray from printing actor deaths on standard output, where a program may expect JSON. We report them ourselves.
-    with ray_private.replaced({ray_private.PRINTS_DEATHS: False}), _connected(address, object_store_bytes) as own:
+    with (
+        ray_private.replaced({ray_private.PRINTS_DEATHS: False}),
+        _connected(address, object_store_bytes, runtime_env) as own,
+    ):
         yield own
 
 
 @contextlib.contextmanager
-def _connected(address: str | None, object_store_bytes: int) -> Iterator[bool]:
+def _connected(address: str | None, object_store_bytes: int, runtime_env: dict[str, Any] | None) -> Iterator[bool]:
     address = address or os.environ.get("RAY_ADDRESS")
     if address:
         try:
             check_listening(found := _current_cluster() if address == AUTO_ADDRESS else address)
             with ray_private.replaced({ray_private.CONNECTION_TRIES: MAX_CONNECTION_ATTEMPTS}):
-                _connect(address=found)
+                _join(found, runtime_env)
         except (OSError, RuntimeError, ValueError, RayError) as error:
             if "AuthenticationError" in f"{type(error)} {error.__cause__}":
                 where = "on this host" if address == AUTO_ADDRESS else f"at {address}"
@@ -180,6 +186,17 @@ def _connected(address: str | None, object_store_bytes: int) -> Iterator[bool]:
         except _StartTimedOut:  # a second start is faster, because the first has compiled and cached Ray's modules
             stack.enter_context(start())
         yield True
+
+
+def _join(address: str, runtime_env: dict[str, Any] | None) -> None:
+    if not runtime_env:
+        return _connect(address=address)
+    try:
+        return _connect(address=address, runtime_env=runtime_env)
+    except (TypeError, ValueError, RuntimeEnvSetupError) as error:
+        ray.shutdown()
+        reason = str(error).strip().rpartition("\n")[2].rstrip(".")
+        raise UsageError(f"Ray cannot use this runtime environment: {reason}; correct it") from error
 
 
 def _current_cluster() -> str:

@@ -15,7 +15,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from functools import cache, partial
-from types import FunctionType
+from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 import ray
@@ -65,6 +65,10 @@ KILL = "ray._private.worker.kill"
 """If Ray lacks this name, ``ray.kill`` rejects a replicated actor's handle, and ends only the proxy of a named one."""
 HAS_WARNED_OF_BLOCKING = "ray._private.worker.blocking_get_inside_async_warned"
 """If Ray lacks this name, it warns once that a proxy blocks its event loop, when another thread waits."""
+EXPORT_SETUP_HOOK = "ray._private.runtime_env.setup_hook.export_setup_func_callable"
+RUN_SETUP_HOOK = "ray._private.runtime_env.setup_hook.load_and_execute_setup_hook"
+SETUP_HOOK_VARIABLE = "ray._private.ray_constants.WORKER_PROCESS_SETUP_HOOK_ENV_VAR"
+"""If Ray lacks these names, `export_setup_hook` raises, and so do the tasks of an actor that has shipped modules."""
 
 _in_background = ContextVar("whether this thread or task must not start a Ray", default=False)
 
@@ -253,6 +257,24 @@ def actor_entry(actor: Any) -> dict[str, Any]:
             "install an older Ray"
         )
     return dict(table(identifier.hex()))
+
+
+def export_setup_hook(hook: Callable[[], None], by_value: Iterable[ModuleType]) -> dict[str, str]:
+    """Store a function in the cluster, and return the environment variable that makes a new worker call it.
+
+    Args:
+        by_value: the modules that the worker need not be able to import.
+    Raises:
+        EnvironmentProblem: the installed Ray lacks the private API for this.
+    """
+    if None in map(find, (EXPORT_SETUP_HOOK, RUN_SETUP_HOOK, SETUP_HOOK_VARIABLE, GLOBAL_WORKER)):
+        raise EnvironmentProblem(
+            f"this version of rayrdma cannot ship modules to the workers of Ray {ray.__version__}; upgrade rayrdma, or "
+            "install an older Ray"
+        )
+    for module in by_value:
+        ray.cloudpickle.register_pickle_by_value(module)
+    return dict(find(EXPORT_SETUP_HOOK)({}, hook, _global_worker())["env_vars"])
 
 
 class MethodFacts(NamedTuple):

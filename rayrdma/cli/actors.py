@@ -17,6 +17,7 @@ from rich.console import Console
 from rayrdma.cli.codes import BLOCKED
 from rayrdma.cli.options import AsJson
 from rayrdma.cli.output import print_command_result
+from rayrdma.cli.runtime_env import RuntimeEnvFile, RuntimeEnvJson, WorkingDir, read_runtime_env
 from rayrdma.cli.storage import STORAGE_PATH_ENV
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.executor.commands import describe_copying
@@ -96,6 +97,9 @@ def resume(
             "--take-over", help="Take the actors over even if another Ray cluster, such as an older version, runs them."
         ),
     ] = False,
+    working_dir: WorkingDir = None,
+    runtime_env: RuntimeEnvFile = None,
+    runtime_env_json: RuntimeEnvJson = None,
 ) -> int:
     """Start every stored actor, and its timers, on a Ray cluster without waiting for its first call."""
     from rayrdma.actors.ray_support.cluster import AUTO_ADDRESS, ray_session  # imported late: imports Ray
@@ -103,11 +107,12 @@ def resume(
     from rayrdma.actors.replicated.directory import recovery
     from rayrdma.storage.paths import display_path, list_actor_paths, normalize_storage_path
 
+    environment = read_runtime_env(runtime_env, runtime_env_json, working_dir)
     if not list_actor_paths(path := normalize_storage_path(path)):
         print(f"no actor is stored in {display_path(path)}")
         return 0
     failed = 0
-    with ray_session(address or AUTO_ADDRESS):
+    with ray_session(address or AUTO_ADDRESS, runtime_env=environment):
         if (node_count := len(addresses())) < machines:
             print(f"the Ray cluster has {node_count} of {machines} nodes; waiting for the rest", flush=True)
         while len(addresses()) < machines:

@@ -30,7 +30,9 @@ import msgspec
 
 from rayrdma.actors.replicated.code.captured_values import captured_digest, dumps_current, with_content_class_id
 from rayrdma.actors.replicated.code.class_inspection import Returns, async_methods_of, returns_of
+from rayrdma.actors.replicated.code.data_files import DataFile, are_replaced, find_data_files
 from rayrdma.actors.replicated.code.packages import bundled_package, find_spec, is_user_module, package_of
+from rayrdma.actors.replicated.code.shipped_modules import Source
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.interface import CodeUnavailable
@@ -72,6 +74,7 @@ class ClassCode(Record, frozen=True):
         migrates: whether the upgrade to this version calls ``migrate``, which converts the previous version's state.
         returns: the members that handles treat specially.
         waits: the names of the async methods.
+        data_files: the files that the modules name, which come from a job.
     """
 
     version: str
@@ -83,11 +86,17 @@ class ClassCode(Record, frozen=True):
     migrates: bool = True
     returns: Returns = ()
     waits: tuple[str, ...] = ()
+    data_files: tuple[DataFile, ...] = ()
 
     @property
     def modules(self) -> dict[str, ModuleSource]:
         """The bundled modules, by name."""
         return _read_modules(zlib.decompress(self.packed))
+
+    @property
+    def sources(self) -> dict[str, Source]:
+        """The bundled modules as `ShippedModules` takes them."""
+        return {name: (each.text, each.file, each.folders) for name, each in self.modules.items()}
 
 
 _AST_DUMP_OPTIONS: dict[str, Any] = {"show_empty": True} if sys.version_info >= (3, 13) else {}
@@ -129,7 +138,8 @@ def bundle_class(
     if value is None:
         packed = with_content_class_id(cls, packed, sources)
     migration, returns, waits = _migration_digest(cls), returns_of(cls), async_methods_of(cls)
-    return ClassCode(version, packed, dict(methods), sources, captured, migration, True, returns, waits)
+    code = ClassCode(version, packed, dict(methods), sources, captured, migration, True, returns, waits)
+    return msgspec.structs.replace(code, data_files=find_data_files(code.sources))
 
 
 def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) -> ClassCode | None:
@@ -152,7 +162,8 @@ def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) ->
     if code.version != before.version or before.migration not in (None, code.migration):
         return code
     texts = [(old[name].text, source.text) for name, source in code.modules.items() if name in old]
-    if code.captured == before.captured and all(
+    has_same_values = code.captured == before.captured and not are_replaced(before.data_files, code.data_files)
+    if has_same_values and all(
         _ast_digest(_parse_without_docstrings(a)) == _ast_digest(_parse_without_docstrings(b)) for a, b in texts
     ):
         return None

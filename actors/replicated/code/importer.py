@@ -8,38 +8,24 @@ switch between several bundles.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from functools import lru_cache
-from importlib.abc import MetaPathFinder
-from importlib.machinery import ModuleSpec, SourceFileLoader
-from importlib.util import spec_from_file_location
-from types import CodeType, ModuleType
+from types import ModuleType
 
 import cloudpickle
 
-from rayrdma.actors.replicated.code.bundle import ClassCode, ModuleSource, check_same_modules, read_code
+from rayrdma.actors.replicated.code.bundle import ClassCode, check_same_modules, read_code
 from rayrdma.actors.replicated.code.ray_guard import install_ray_guard
+from rayrdma.actors.replicated.code.shipped_modules import ShippedModules, Source
 from rayrdma.actors.replicated.determinism.install import install
 from rayrdma.actors.replicated.determinism.torch_generator import dedicate_process
+from rayrdma.model.regions import ENCODE
 from rayrdma.replication.pools.members import ClassLoader
 from rayrdma.replication.serde.conversion import set_migrates
+from rayrdma.replication.state_machine.earlier_code import ShippedVersions
 
 MAX_CACHED_CLASSES = 1_024
 """The number of a pool's classes that are cached after being loaded."""
-
-
-class SourceLoader(SourceFileLoader):
-    """A loader that executes a module's bundled source text, regardless of what its file contains now."""
-
-    def __init__(self, name: str, source: ModuleSource) -> None:
-        super().__init__(name, source.file)
-        self._text = source.text
-
-    def get_source(self, fullname: str) -> str:
-        return self._text
-
-    def get_code(self, fullname: str) -> CodeType:
-        return compile(self._text, self.path, "exec", dont_inherit=True)
 
 
 class ModuleSet:
@@ -51,15 +37,16 @@ class ModuleSet:
             class's modules are in use.
     """
 
-    def __init__(self, sources: Mapping[str, ModuleSource]) -> None:
+    def __init__(self, sources: Mapping[str, Source]) -> None:
         self.sources = sources
         self.set_aside: dict[str, ModuleType] = {}
 
 
-class BundleImporter(MetaPathFinder):
+class BundleImporter(ShippedModules):
     """An import hook that serves the bundled modules of one actor or one pool, in a process that runs nothing else."""
 
     def __init__(self) -> None:
+        super().__init__({})
         self._sets: dict[bytes, ModuleSet] = {}
         self._owners: dict[str, ModuleSet] = {}  # the `ModuleSet` that currently provides each module name
         self._last: ModuleSet | None = None
@@ -70,12 +57,11 @@ class BundleImporter(MetaPathFinder):
         Args:
             alone: whether to unload the modules of all other classes. Otherwise they stay unless their names clash.
         """
-        used = self._sets.get(code.packed) or self._sets.setdefault(code.packed, ModuleSet(code.modules))
+        used = self._sets.get(code.packed) or self._sets.setdefault(code.packed, ModuleSet(code.sources))
         if used is self._last and not alone:
             return
         dedicate_process()
-        if self not in sys.meta_path:
-            sys.meta_path.insert(0, self)
+        self.install()
         for name in {*used.sources, *(self._owners if alone else ())}:
             if (
                 (owner := self._owners.pop(name, None)) is not used
@@ -85,20 +71,11 @@ class BundleImporter(MetaPathFinder):
                 owner.set_aside[name] = module
             if name in used.sources:
                 self._owners[name] = used
+        if alone:
+            self.shipped_sources.clear()
+        self.shipped_sources.update(used.sources)
         sys.modules.update(used.set_aside)
         used.set_aside, self._last = {}, used
-
-    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
-        if (owner := self._owners.get(name)) is None:
-            return None
-        source = owner.sources[name]
-        if not source.file:
-            spec = ModuleSpec(name, None, is_package=True)
-            spec.submodule_search_locations = list(source.folders or ())
-            return spec
-        folders = None if source.folders is None else list(source.folders)
-        loader = SourceLoader(name, source)
-        return spec_from_file_location(name, source.file, loader=loader, submodule_search_locations=folders)
 
 
 class UserProcessModules:
@@ -133,7 +110,7 @@ def make_class_loader(modules: Modules, first: ClassCode) -> Callable[[bytes], t
         set_migrates(cls, code.migrates)
         return cls
 
-    return load
+    return ShippedVersions(load, ENCODE(first))
 
 
 def make_pool_class_loader(modules: BundleImporter) -> ClassLoader:

@@ -11,6 +11,8 @@ from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec, PathFinder
 from pkgutil import get_importer
 from types import FunctionType, ModuleType
 
+from rayrdma.actors.replicated.code.shipped_modules import finder_of
+
 INSTALL_DIRECTORIES = "site-packages", "dist-packages"
 
 
@@ -97,6 +99,9 @@ def find_spec(name: str) -> ModuleSpec | None:
     """Return a module's import spec without importing anything, or None if the module cannot be found."""
     if (module := sys.modules.get(name)) is not None:
         return getattr(module, "__spec__", None)
+    if (finder := finder_of(name)) is not None:  # an actor's task passes its own version on, and not the job's
+        shipped: ModuleSpec = finder.find_spec(name, None)
+        return shipped
     parent = name.rpartition(".")[0]
     if not parent:
         return PathFinder.find_spec(name)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import time
 import uuid
 from dataclasses import replace
@@ -41,10 +42,11 @@ from rayrdma.actors.replicated.hosting.reservation import (
 )
 from rayrdma.actors.replicated.node.port_check import PORT_CONNECT_TIMEOUT_S, check_ports_reachable
 from rayrdma.actors.replicated.node.transport import VERBS
-from rayrdma.actors.replicated.persistence.records import stored_hash_seed
+from rayrdma.actors.replicated.persistence.records import read_intact_description
 from rayrdma.actors.replicated.persistence.storage_config import warn_if_storage_differs, warn_not_stored
 from rayrdma.actors.replicated.replica.directory_protocol import Directory
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, NotRestored
+from rayrdma.actors.replicated.spec.job_environment import NO_ENVIRONMENT, missing_variables_warning, names_in
 from rayrdma.actors.replicated.spec.names import full_name
 from rayrdma.actors.replicated.spec.spec_store import delete_spec, store_spec
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -54,6 +56,8 @@ CREATION_ATTEMPTS = 3
 """How often a creation is attempted if the manager that has the name exits each time before it responds."""
 NAME_RELEASE_TIMEOUT_S, NAME_RELEASE_POLL_S = 3 * SHUTDOWN_TIMEOUT_S, 0.05
 """How long a creator waits for a manager that has given up to clean up and exit, and the interval between checks."""
+
+logger = logging.getLogger(__name__)
 
 
 def create_actor(
@@ -81,7 +85,7 @@ def create_actor(
     is_new = name not in running
     if is_new and get_if_exists and (existing := find_global_actor(short_name, running)) is not None:
         return require_class(existing, spec.kind)
-    spec = _with_hash_seed(spec, is_new)
+    spec = _with_environment(spec, is_new)
     if is_new:
         spec = replace(spec, machines=nodes_with_free_resources(spec))
     for attempts_left in reversed(range(CREATION_ATTEMPTS)):
@@ -119,14 +123,16 @@ def create_actor(
     if spec.storage is not None:
         warn_if_storage_differs(name, ref.spec.storage, spec.storage)
         snapshot_at_exit(name)
+        if ref.spec.missing.variables:
+            logger.warning("%s", missing_variables_warning(name, ref.spec.missing))
     # An unnamed actor (namespace None) gets no notice, because nobody expects to find it in a later cluster.
     elif is_new and spec.namespace is not None and not meant_to_end:
         warn_not_stored(name)
     return ref
 
 
-def _with_hash_seed(spec: ActorSpec, is_new: bool) -> ActorSpec:
-    """Return the spec with the actor's hash seed: the stored one, else its former pool's, else the default.
+def _with_environment(spec: ActorSpec, is_new: bool) -> ActorSpec:
+    """Return the spec with the actor's hash seed and environment: those stored, else its former pool's or the job's.
 
     Raises:
         NotRestored: the actor is not running, and its storage cannot be read. Another seed might change its behaviour.
@@ -134,12 +140,18 @@ def _with_hash_seed(spec: ActorSpec, is_new: bool) -> ActorSpec:
     if not spec.replicas:  # the replicas of a group run in the user's processes
         return spec
     try:
-        stored = "" if spec.storage is None else stored_hash_seed(spec.storage.place)
+        stored = None if spec.storage is None else read_intact_description(spec.storage.place)
     except EnvironmentProblem as error:
         if is_new:
             raise NotRestored(str(error)) from error
-        stored = ""
-    return replace(spec, hash_seed=stored or spec.hash_seed or default_hash_seed(spec.ray.env_vars))
+        stored = None
+    hash_seed = (stored and stored.hash_seed) or spec.hash_seed or default_hash_seed(spec.ray.env_vars)
+    of_job = names_in(ray.get_runtime_context().runtime_env)
+    if stored is not None and stored.environment is not None:
+        environment = stored.environment
+    else:
+        environment = of_job if spec.environment == NO_ENVIRONMENT else spec.environment
+    return replace(spec, hash_seed=hash_seed, environment=environment, missing=environment.without(of_job))
 
 
 def _check_no_firewall(ref: ActorRef) -> None:

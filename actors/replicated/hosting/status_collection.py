@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Collection, Iterable
 from typing import Any
 
@@ -16,6 +17,7 @@ from rayrdma.actors.replicated.node.port_check import probe_port
 from rayrdma.actors.replicated.node.transport import VERBS
 from rayrdma.actors.replicated.replica.wal_writer import WAL_JOB
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.actors.replicated.spec.job_environment import missing_variables_warning
 from rayrdma.actors.replicated.spec.status import (
     ALL_MEMBERS,
     MAX_LISTED_LEADERS,
@@ -58,6 +60,8 @@ def collect_status(name: str, spec: ActorSpec, log_directory: LogDirectory, memb
     failures = _failures_of(name, spec, {actor for actor, reported in responses.items() if reported is not None})
     if log_directory.segments.transport != VERBS:  # after a fallback, a broken device no longer affects the actor
         failures = tuple(failure for failure in failures if not failure.job.startswith(RDMA_JOB))
+    if spec.missing.variables:
+        failures += (Failure("restoring the environment", missing_variables_warning(name, spec.missing), os.getpid()),)
     is_healthy = (
         all_hosting
         and has_leader

@@ -14,12 +14,14 @@ import msgspec
 import ray
 from ray.actor import ActorHandle
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
+from ray.runtime_env import RuntimeEnv
 
 from rayrdma.actors.ray_support.nodes import NAMESPACE, actors_of
 from rayrdma.actors.replicated.outside import blocking
 from rayrdma.actors.replicated.outside.calls import add_call
 from rayrdma.actors.replicated.outside.context import begin_effect, outside_method, running_machine, writing_machine
 from rayrdma.actors.replicated.outside.handles import DurableHandle, call_to, durable_handle
+from rayrdma.actors.replicated.outside.options import environment_option
 from rayrdma.actors.replicated.outside.references import DurableRef
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
@@ -30,6 +32,7 @@ from rayrdma.replication.serde.inputs import with_inputs
 from rayrdma.replication.serde.references import noting_pending
 from rayrdma.replication.serde.values import dump, load_received
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.execution import Launcher
 from rayrdma.replication.state_machine.outbox_records import OutsideCall
 
 KILL = "ray.kill"
@@ -47,7 +50,10 @@ def create_actor(cls: Any, args: Any = None, kwargs: Any = None, **options: Any)
     arguments, pending = noting_pending(pack, args or (), kwargs)
     blocking.wait([*pending.values()], num_returns=len(pending))
     arguments = with_inputs(arguments, {name: ref.answer for name, ref in pending.items()})
-    creator = _begin(machine, "creates a Ray actor")
+    launcher = _begin(machine, "creates a Ray actor")
+    creator = launcher.actor_name
+    options |= environment_option(options, outside_method(launcher.code.variables, machine.actor_id))
+    options["namespace"] = options.get("namespace") or launcher.code.namespace(machine.actor_id)
     machine.outbox.calls.created_actors += 1
     described = type(cls).__name__, options.get("name"), args, kwargs
     derived = f"{creator}/child-{machine.outbox.calls.created_actors}-{_content_hash(described):x}"
@@ -69,6 +75,8 @@ def _create(cls: Any, arguments: bytes, options: dict[str, Any], creator: str, d
     args, kwargs = load_received(arguments)
     is_owned = options.get("lifetime") != "detached"
     options = options | {"lifetime": "detached"}
+    if options.get("runtime_env"):  # unlike ``options()``, ``_remote`` takes no plain dict
+        options["runtime_env"] = RuntimeEnv(**options["runtime_env"])
     name = options.get("name")
     if name is None:
         options |= {"name": derived + "-detached" * (not is_owned), "namespace": NAMESPACE, "get_if_exists": True}
@@ -117,19 +125,22 @@ def end_children(creator: str) -> None:
 
 def get_actor(name: str, namespace: str | None = None) -> DurableHandle:
     """Implement ``ray.get_actor``."""
-    _begin(running_machine(), "looks up a Ray actor")
+    machine = running_machine()
+    launcher = _begin(machine, "looks up a Ray actor")
+    if namespace is None:
+        namespace = launcher.code.namespace(machine.actor_id)
     return durable_handle(outside_method(ray.get_actor, name, namespace=namespace))
 
 
-def _begin(machine: ActorMachine, effect: str) -> str:
-    """Begin an effect that depends on Ray's names, and return the full name of the method's actor."""
+def _begin(machine: ActorMachine, effect: str) -> Launcher:
+    """Begin an effect that depends on Ray's names, and return the replica's launcher."""
     begin_effect(machine, effect)
     calls = (*machine.outgoing, *machine.outbox.calls.pending.values())
     is_killing = any(isinstance(each, OutsideCall) and each.method == KILL for each in calls)
     if is_killing and machine.moment is not READ_MOMENT:  # that frees a name
         blocking.start_calls(machine)
     assert machine.execution.launcher is not None
-    return machine.execution.launcher.actor_name
+    return machine.execution.launcher
 
 
 def kill(actor: Any, *, no_restart: bool = True) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any
 
@@ -12,6 +12,7 @@ from ray.exceptions import ActorUnavailableError, WorkerCrashedError
 from rayrdma.actors.replicated.outside.actors import KILL
 from rayrdma.actors.replicated.outside.answers import failure
 from rayrdma.actors.replicated.outside.handles import real_handle
+from rayrdma.actors.replicated.outside.options import Variables, environment_option
 from rayrdma.process_state import per_process
 from rayrdma.replication.serde.references import INPUTS
 from rayrdma.replication.serde.values import dump, load, load_received
@@ -20,8 +21,9 @@ from rayrdma.replication.state_machine.outbox_records import OutsideCall
 NO_RESULT = dump(None, "the result")
 
 
-def _load_function(callee: bytes) -> Any:
+def _load_function(callee: bytes, variables: Variables) -> Any:
     function, options = load_received(callee)
+    options |= environment_option(options, variables)
     return ray.remote(**options)(function) if options else ray.remote(function)
 
 
@@ -29,18 +31,26 @@ def _load_function(callee: bytes) -> Any:
 _function_of = per_process(lambda: lru_cache(maxsize=256)(_load_function))
 
 
-def submit(call: OutsideCall, inputs: Mapping[str, Any]) -> bytes | list[ray.ObjectRef]:
+def submit(
+    call: OutsideCall, inputs: Mapping[str, Any], variables: Callable[[], Variables]
+) -> bytes | list[ray.ObjectRef]:
     """Start a call to a task or a plain actor. Return its ObjectRefs, or its answer if that is already known.
 
     Args:
         inputs: for each reference that was pending in the arguments, what this function has returned for its call.
+        variables: returns what selects the code of a task's worker. If that fails, so does the call.
     """
     try:
         options = load(call.options) if call.options else {}
         if call.method == KILL:
             ray.kill(real_handle(call.callee), **options)
             return NO_RESULT
-        target = getattr(real_handle(call.callee), call.method) if call.method else _function_of(call.callee)
+        if call.method:
+            target = getattr(real_handle(call.callee), call.method)
+        else:
+            target = _function_of(call.callee, variables())
+            if "runtime_env" in options:  # it replaces the function's
+                options |= environment_option(options, variables())
         token = INPUTS.set(inputs)
         try:
             args, kwargs = load_received(call.arguments)

@@ -241,7 +241,10 @@ def _pooled_backup(storage_path: str, name: str, at: float | None) -> Backup | N
             # A stopped actor's record is obsolete only if it is frozen, which takes a second replay to find out.
             is_stopped = was_stopped(actor_path_of(storage_path, name), found[1].origin)
             if not is_stopped or name in read_current_members(path, stored, member_classes, verify=False):
-                return Backup(msgspec.structs.replace(found[0], hash_seed=description.hash_seed), 0, found[1])
+                about = msgspec.structs.replace(
+                    found[0], hash_seed=description.hash_seed, environment=description.environment
+                )
+                return Backup(about, 0, found[1])
     return None
 
 

@@ -14,6 +14,7 @@ from dataclasses import replace
 
 import msgspec
 
+from rayrdma.actors.replicated.code.data_files import first_unreachable
 from rayrdma.actors.replicated.persistence.interrupted_moves import reconcile_members, was_stopped
 from rayrdma.actors.replicated.persistence.pool_replay import replay_in_subprocess
 from rayrdma.actors.replicated.persistence.records import (
@@ -26,6 +27,7 @@ from rayrdma.actors.replicated.persistence.records import (
     read_snapshot,
 )
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
+from rayrdma.actors.replicated.spec.job_environment import RESTORE_REMEDY, JobEnvironment
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.blobs.blob import blob_in_heap
@@ -67,6 +69,8 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> Actor
         UsageError: an actor of another class is stored under that name.
     """
     storage, files = _with_stored_retention(storage), open_storage_files(storage.place)
+    # A variable may also come from the node, as in a pod with a secret.
+    spec = replace(spec, missing=spec.missing.without(JobEnvironment(tuple(os.environ))))
     epochs = sorted(files.execute(Epochs()), reverse=True)
     if again and not epochs:
         raise EnvironmentProblem(_not_shared_message(storage))
@@ -113,7 +117,8 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> Actor
 
 
 def _new_claim(spec: ActorSpec, storage: Storage) -> Claim:
-    return Claim(time.time(), ENCODE(Description(storage.name, spec.kind, storage.settings, spec.hash_seed)))
+    description = Description(storage.name, spec.kind, storage.settings, spec.hash_seed, spec.environment)
+    return Claim(time.time(), ENCODE(description))
 
 
 def write_first_heartbeat(spec: ActorSpec) -> None:
@@ -193,7 +198,17 @@ def _restore(spec: ActorSpec, storage: Storage, stored: StoredState) -> Snapshot
             f"{storage.name!r} is stored in {storage.display_path} as a {snapshot.kind}, not a {spec.kind}; "
             "use another name"
         )
-    replayed = replay_in_subprocess(storage.name, storage.place, stored)
+    try:
+        replayed = replay_in_subprocess(storage.name, storage.place, stored)
+    except EnvironmentProblem as error:
+        # Imports and replayed methods may have needed these.
+        missing = (*spec.missing.variables, *spec.missing.fields, first_unreachable(snapshot.code.data_files))
+        if not any(missing):
+            raise
+        names = ", ".join(filter(None, missing))
+        raise EnvironmentProblem(f"{error}; this job lacks the actor's {names}, so first {RESTORE_REMEDY}") from error
+    if path := first_unreachable(replayed.code.data_files):  # a waiting workflow would fail for good
+        raise EnvironmentProblem(f"{storage.name!r} needs the file {path}, which this job lacks; {RESTORE_REMEDY}")
     if spec.is_pool:
         return msgspec.structs.replace(replayed, first=reconcile_members(storage.place, replayed.first))
     return replayed

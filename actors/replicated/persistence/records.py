@@ -18,6 +18,7 @@ import msgspec
 from rayrdma.actors.process.omega import is_process_dead, pid_namespace
 from rayrdma.actors.replicated.code.bundle import ClassCode
 from rayrdma.actors.replicated.spec.actor_spec import OwnedElsewhere
+from rayrdma.actors.replicated.spec.job_environment import JobEnvironment
 from rayrdma.actors.replicated.spec.settings import Settings
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Record
@@ -45,12 +46,14 @@ class Description(Record, frozen=True):
         kind: the name of the actor's class.
         settings: the options that the actor was created with; None if it cannot be recreated from its name alone.
         hash_seed: the PYTHONHASHSEED with which to restore the actor; empty if it has none yet.
+        environment: that of the job which created the actor; None if a release up to 0.3.0 has stored it.
     """
 
     name: str
     kind: str
     settings: Settings | None
     hash_seed: str = ""
+    environment: JobEnvironment | None = None
 
 
 class Snapshot(Record, frozen=True):
@@ -128,10 +131,10 @@ def read_description(path: str) -> Description | None:
     return None if claim is None else _decode_description(claim.about)
 
 
-def stored_hash_seed(path: str) -> str:
-    """Return the hash seed of the actor that is stored at a path; empty if there is none, or its claim is damaged."""
+def read_intact_description(path: str) -> Description | None:
+    """Do what `read_description` does, but return None if the claim is damaged."""
     claim = run_storage_steps(open_storage_files(path), read_latest_claim())
-    return "" if claim is None or claim == NO_CLAIM else _decode_description(claim.about).hash_seed
+    return None if claim is None or claim == NO_CLAIM else _decode_description(claim.about)
 
 
 def similar_stored_names(path: str) -> list[str]:

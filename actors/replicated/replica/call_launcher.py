@@ -9,6 +9,7 @@ import math
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple, TypeAlias
 
 import ray
@@ -17,6 +18,7 @@ from ray.exceptions import TaskCancelledError
 from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.actors.replicated.outside.answers import failure
 from rayrdma.actors.replicated.outside.submission import submit, unknown_outcome
+from rayrdma.actors.replicated.replica.call_code import CallCode
 from rayrdma.actors.replicated.replica.call_settler import CallKey, CallSettler, Flight
 from rayrdma.actors.replicated.replica.directory_protocol import Directory
 from rayrdma.actors.replicated.replica.election import HANDOVER_S
@@ -25,7 +27,6 @@ from rayrdma.actors.replicated.replica.local_calls import LocalCalls
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.coroutines.protocol import CallCancelled
-from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.serde.calls import raised_in
 from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver
 from rayrdma.steady_clock import monotonic
@@ -61,10 +62,11 @@ class CallLauncher:
     """
 
     def __init__(
-        self, name: str, supervisor: ReplicaSupervisor, calls: LocalCalls, directory: Directory | None
+        self, name: str, supervisor: ReplicaSupervisor, calls: LocalCalls, directory: Directory | None, code: CallCode
     ) -> None:
         self.actor_name = name
-        self.settler = CallSettler(supervisor, calls)
+        self.code = code
+        self.settler = CallSettler(supervisor, calls, code)
         self._supervisor = supervisor
         self._holders = HolderWatch(supervisor, self.settler, directory)
         self._queue: deque[Due] = deque()
@@ -224,11 +226,10 @@ class CallLauncher:
                 self._orphans_by_route.setdefault((due.sender, call.receiver), set()).add(key)
 
     def _start(self, key: CallKey, call: OutsideCall) -> None:
-        machine = self._supervisor.incarnation.machine
-        if isinstance(machine, Pool):  # the arguments need the modules of the member's class
-            machine.load(machine.classes[machine.records[key[0]].key].code, False)
         inputs = {name: answer or self._outcome((key[0], name)) for name, answer in call.inputs.items()}
-        self.settler.add(key, submit(call, inputs), call)
+        with self.code.importing(*key):
+            outcome = submit(call, inputs, partial(self.code.variables, *key))
+        self.settler.add(key, outcome, call)
 
     def _give_up(self, key: CallKey) -> None:
         del self._orphans[key]

@@ -4,7 +4,7 @@ It continues when its replica no longer leads, because only this process can get
 The exception is a call that the next leader repeats, which is cancelled here (rule D1).
 
 Threads and locks: Ray's threads only append to a deque. A background job does the rest, and takes the replica's lock
-while it reads the state.
+while it reads the state or loads a result.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 import ray
+from ray.exceptions import TaskCancelledError
 
 from rayrdma.actors.replicated.caller.sessions.blocking import result
 from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
@@ -24,12 +25,13 @@ from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.actors.replicated.node.dialing import LocalDialer
 from rayrdma.actors.replicated.node.errors import ActorStopped
 from rayrdma.actors.replicated.outside.answers import NotReady, failure, fetch_answer
+from rayrdma.actors.replicated.replica.call_code import CallCode
 from rayrdma.actors.replicated.replica.local_calls import LocalCalls
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
-from rayrdma.model.errors import UsageError
+from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.consensus.interface import SETTLE
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.serde.calls import error_in, pack
 from rayrdma.replication.state_machine.outbox_records import OutsideCall
 from rayrdma.steady_clock import monotonic
 
@@ -66,11 +68,13 @@ class CallSettler:
         may_have_repeatable: whether a call that allows retries has started since `abandon_repeated`.
     """
 
-    def __init__(self, supervisor: ReplicaSupervisor, calls: LocalCalls) -> None:
+    def __init__(self, supervisor: ReplicaSupervisor, calls: LocalCalls, code: CallCode) -> None:
         self.flights: dict[CallKey, Flight] = {}
         self.may_have_repeatable = False
         self._supervisor = supervisor
         self._calls = calls
+        self._code = code
+        self._waiting: dict[CallKey, str] = {}  # why each of these failed tasks stays pending until a restore
         self._sessions: SessionPool | None = None
         self._arrived: deque[CallKey] = deque()
         self._job = Job(supervisor.spec.origin, "logging the results of calls", self._run, SETTLE_RETRY_S)
@@ -128,6 +132,7 @@ class CallSettler:
     def _run(self) -> float:
         supervisor = self._supervisor
         with supervisor.lock:
+            self._release_waiting()
             keys = [self._arrived.popleft() for _ in range(len(self._arrived))]
             for key in keys if supervisor.is_leader else ():
                 if self.find(key) is None:  # a blocking wait has settled it, or its command was rolled back
@@ -142,7 +147,29 @@ class CallSettler:
             self._arrived.extend(key for key in unsettled if key in self.flights)
         if errors:
             raise errors[0]
+        if self._waiting:  # the status shows this, and the job runs again
+            raise EnvironmentProblem(next(iter(self._waiting.values())))
         return NEVER
+
+    def _release_waiting(self) -> None:
+        """Forget the waiting tasks that another leader repeats, and settle those that were cancelled."""
+        for key in [*self._waiting]:
+            call = self.find(key)
+            if call is None or not self._supervisor.is_leader:
+                del self._waiting[key]
+                self.flights.pop(key, None)
+            elif call.is_cancelled:
+                del self._waiting[key]
+                self.add(key, failure(TaskCancelledError()))
+
+    def _fetch(self, key: CallKey, flight: Flight) -> None:
+        """Get a flight's answer, and decide whether it has to wait. Raise NotReady as `fetch_answer` does."""
+        with self._supervisor.lock, self._code.importing(key[0]):
+            flight.answer = flight.answer or fetch_answer(flight.refs, timeout=0)
+            call = self.find(key)
+            may_wait = call is not None and not call.method and call.is_retried and not call.is_cancelled
+            if may_wait and (reason := self._code.reason_to_wait(*key, error_in(flight.answer))):
+                self._waiting[key] = reason
 
     def _batches(self, keys: dict[CallKey, None]) -> Iterator[dict[CallKey, bytes]]:
         """Yield the answers of some calls, one sender's at a time. Remove the keys of those that have none yet."""
@@ -153,12 +180,15 @@ class CallSettler:
             if flight is None:
                 continue
             try:
-                flight.answer = flight.answer or fetch_answer(flight.refs, timeout=0)
+                self._fetch(key, flight)
             except NotReady as missing:
                 del keys[key]
                 self._wait_for(missing.ref, key)
                 continue
             if self.flights.get(key) is not flight:  # it was abandoned meanwhile, so this may be its cancellation
+                continue
+            if key in self._waiting:
+                del keys[key]
                 continue
             if batch and (
                 len(batch) >= MAX_SETTLED_CALLS or size >= MAX_SETTLED_BYTES or key[0] != next(iter(batch))[0]

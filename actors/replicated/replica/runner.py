@@ -19,6 +19,7 @@ from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Module
 from rayrdma.actors.replicated.node.heartbeats import Priority
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.membership import ReplicaId
+from rayrdma.actors.replicated.replica.call_code import CallCode
 from rayrdma.actors.replicated.replica.call_launcher import CallLauncher
 from rayrdma.actors.replicated.replica.directory_protocol import Directory, Dispatcher
 from rayrdma.actors.replicated.replica.election import HANDOVER_S
@@ -68,7 +69,8 @@ class LocalReplica:
         )
         self.calls = LocalCalls(self._supervisor)
         self.reporter = StatusReporter(self._supervisor, self._delivery_error)
-        self._launcher = CallLauncher(name, self._supervisor, self.calls, directory)
+        code = CallCode(name, self._supervisor, modules)
+        self._launcher = CallLauncher(name, self._supervisor, self.calls, directory, code)
         self._supervisor.start(self._launcher, lambda: bool(self._launcher.settler.flights))
 
     @property
@@ -137,7 +139,10 @@ class LocalReplica:
             if machine.outboxes:
                 supervisor = self._supervisor
                 self._dispatcher = self._dispatcher or self._directory.start_dispatcher(
-                    OutboxView(supervisor, self._name), self.calls, supervisor.log_dir, supervisor.spec
+                    OutboxView(supervisor, self._name, self._launcher.code),
+                    self.calls,
+                    supervisor.log_dir,
+                    supervisor.spec,
                 )
                 self._dispatcher.wake()
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Generator, Sequence
-from functools import partial
 from typing import Any, TypeAlias
 
 import msgspec
@@ -136,7 +135,7 @@ class Delivery:
         if isinstance(target, Exception):
             return [failure_receipt(message, target) for message in command.messages]
         if target is None:
-            return [deliver_to_ray(first, partial(self._outboxes.is_cancelled, *self.route, first.number))]
+            return [deliver_to_ray(first, self._outboxes, *self.route)]
         if any(message.call or message.method == WITHDRAW for message in command.messages):
             command = replace(command, addresses=(self._outboxes.address(self.route[0]), target.address))
         try:
@@ -164,7 +163,8 @@ class Delivery:
         """Return the receipt, or a failure receipt if its result cannot be stored in the sender's state."""
         try:
             if message.then and may_import(receipt.answer):
-                load(receipt.answer)
+                with self._outboxes.importing(self.route[0]):
+                    load(receipt.answer)
         except Exception as error:
             return failure_receipt(
                 message, UsageError(f"the message was executed, but its result cannot be stored: {error}")

@@ -83,7 +83,12 @@ def _build_spec(directory: Directory, pool: PoolRef, export: bytes, first: bytes
         storage = replace(storage.for_sibling(record.name, settings), take_over=storage.take_over)
     spec = directory.build_spec(record.kind, first, read_code(pooled.code), settings, storage, record.namespace)
     return replace(
-        spec, origin=record.origin, moved=record.leaves, first_time_ns=record.used, hash_seed=pool.ref.spec.hash_seed
+        spec,
+        origin=record.origin,
+        moved=record.leaves,
+        first_time_ns=record.used,
+        hash_seed=pool.ref.spec.hash_seed,
+        environment=pool.ref.spec.environment,
     )
 
 

@@ -1,13 +1,14 @@
 """Delivers a message to a plain Ray task or Ray actor, which runs it at least once.
 
-The functions run on a worker that serves only this route, and block it until the call ends. They take no locks.
+The functions run on a worker that serves only this route, and block it until the call ends. They take the replica's
+lock while they load the user's values.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 
 import cloudpickle
@@ -27,12 +28,17 @@ from ray.exceptions import (
 )
 
 from rayrdma.actors.ray_support.ray_private import actor_entry
+from rayrdma.actors.replicated.outside.answers import fetch_answer
 from rayrdma.actors.replicated.outside.handles import DurableHandle, real_handle
+from rayrdma.actors.replicated.outside.options import Variables, environment_option
+from rayrdma.actors.replicated.replica.outbox_view import OutboxView
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.process_state import per_process
 from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS
+from rayrdma.replication.serde.inputs import with_inputs
+from rayrdma.replication.serde.references import noting_pending
 from rayrdma.replication.serde.values import dump, load_received
-from rayrdma.replication.state_machine.outbox_records import Message, Receipt, failure_receipt
+from rayrdma.replication.state_machine.outbox_records import Message, Receipt, Receiver, failure_receipt
 from rayrdma.steady_clock import monotonic
 
 CANCEL_POLL_INTERVAL_S = 0.5
@@ -41,15 +47,16 @@ CANCEL_GRACE_S = 5.0
 DEATH_NOTICE_TIMEOUT_S, DEATH_POLL_INTERVAL_S = 2.0, 0.05
 """After a call has lost its connection: how long, and at what interval, to poll Ray for the Ray actor's death."""
 
-# Cached, because Ray would treat each unpickled copy as a new function and export it again.
-_load_callee = per_process(lambda: lru_cache(maxsize=256)(cloudpickle.loads))
+# Cached, because Ray would treat each unpickled copy as a new function and export it again. The variables are part of
+# the key, because equal pickles refer to other modules in another version.
+_load_callee = per_process(lambda: lru_cache(maxsize=256)(lambda callee, variables: cloudpickle.loads(callee)))
 
 
 class Undelivered(EnvironmentProblem):
     """A delivery attempt has failed, and that attempt has definitely not completed the message and never will."""
 
 
-def deliver_to_ray(message: Message, is_cancelled: Callable[[], bool]) -> Receipt:
+def deliver_to_ray(message: Message, outboxes: OutboxView, sender: str, receiver: Receiver) -> Receipt:
     """Call a message's Ray task or Ray actor, and return the receipt. An exception from the callee becomes the result.
 
     Raises:
@@ -58,7 +65,9 @@ def deliver_to_ray(message: Message, is_cancelled: Callable[[], bool]) -> Receip
     """
     if message.cancelled:
         return failure_receipt(message, TaskCancelledError())
-    callee = _load_callee(message.callee)
+    with outboxes.importing(sender, message.number) as worker_variables:
+        variables = () if message.method else worker_variables()
+        callee = _load_callee(message.callee, variables)
     try:
         callee = real_handle(callee._rayrdma_record) if type(callee) is DurableHandle else callee
     except ActorDiedError as error:
@@ -67,20 +76,29 @@ def deliver_to_ray(message: Message, is_cancelled: Callable[[], bool]) -> Receip
     if before.get("State") == "RESTARTING":
         raise Undelivered("the actor is restarting")
     try:
-        args, kwargs = load_received(message.arguments)
-        target, is_limited = _with_retries(callee, message.method)
-        result_ref = target.remote(*args, **kwargs, number=message.number)
+        with outboxes.importing(sender, message.number):
+            args, kwargs = load_received(message.arguments)
+            target, is_limited = _with_options(callee, message.method, variables)
+            result_ref = target.remote(*args, **kwargs, number=message.number)
     # The arguments cannot be loaded, or do not match the callee.
     except (TypeError, AttributeError, ImportError) as error:
         return failure_receipt(message, error)
+    is_cancelled = partial(outboxes.is_cancelled, sender, receiver, message.number)
     if not _wait(
         result_ref[0] if isinstance(result_ref, list) else result_ref, is_cancelled, is_task=not message.method
     ):
         return failure_receipt(message, TaskCancelledError())
     try:
-        value = ray.get(result_ref)
-        return Receipt(message.number, dump(value, "the answer", reducers=RESULT_REDUCERS) if message.then else b"")
+        with outboxes.importing(sender):
+            value = ray.get(result_ref)
+            if not message.then:
+                return Receipt(message.number)
+            answer, nested = noting_pending(dump, value, "the answer", False, RESULT_REDUCERS)
+        # The values of ObjectRefs in the result may take long, so the lock is free meanwhile.
+        return Receipt(message.number, with_inputs(answer, {name: fetch_answer([ref]) for name, ref in nested.items()}))
     except RayTaskError as error:
+        if not (message.method or is_limited) and (reason := outboxes.reason_to_wait(sender, str(error))):
+            raise Undelivered(reason) from error
         if isinstance(error.cause, RaySystemError) or "failed to import on the worker" in str(error.cause):
             # The call never started, so it is safe to retry until the workers have the missing modules.
             cause = str(error.cause).strip().splitlines()[-1]
@@ -115,7 +133,7 @@ def _entry_after_death(actor: Any, before: dict[str, Any]) -> dict[str, Any] | N
     return None
 
 
-def _with_retries(callee: Any, method: str) -> tuple[Any, bool]:
+def _with_options(callee: Any, method: str, variables: Variables) -> tuple[Any, bool]:
     """Return the Ray function or method to call, and whether the user has limited its retries.
 
     With a limit, a crash that Ray reports is final, and the dispatcher does not retry it.
@@ -125,10 +143,12 @@ def _with_retries(callee: Any, method: str) -> tuple[Any, bool]:
         # Ray does not distinguish an explicit ``max_task_retries=0`` from the default, so 0 does not count as a limit.
         return target, getattr(target, "_max_task_retries", 0) > 0
     options = getattr(callee, "_default_options", {})
-    if options.get("max_retries") is not None:
-        return callee, options["max_retries"] >= 0
+    changed = environment_option(options, variables)
+    max_retries = options.get("max_retries")
     # Turn off Ray's retries. The dispatcher retries instead, with pauses in which the message can be cancelled.
-    return callee if options.get("retry_exceptions") else callee.options(max_retries=0), False
+    if max_retries is None and not options.get("retry_exceptions"):
+        changed["max_retries"] = 0
+    return callee.options(**changed), max_retries is not None and max_retries >= 0
 
 
 def _wait(call: Any, is_cancelled: Callable[[], bool], is_task: bool) -> bool:

@@ -14,6 +14,7 @@ from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode, read_code
 from rayrdma.actors.replicated.code.class_inspection import GENERATOR, PROPERTY, Returns
 from rayrdma.actors.replicated.node.transport import AUTO, VERBS
 from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
+from rayrdma.actors.replicated.spec.job_environment import NO_ENVIRONMENT, JobEnvironment
 from rayrdma.actors.replicated.spec.settings import NO_RAY_SETTINGS, POOL_KIND, RaySettings, Settings
 from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -126,6 +127,8 @@ class ActorSpec:
         transport: the option of that name.
         may_spread: whether the actor moves from one node to several when the cluster grows.
         leader_node: the node that the user has named in ``scheduling_strategy``; empty if there is none.
+        environment: that of the job which first created the actor.
+        missing: the part of ``environment`` that the actor's processes lack, because another job has restored it.
     """
 
     kind: str
@@ -158,6 +161,8 @@ class ActorSpec:
     transport: str = AUTO
     may_spread: bool = False
     leader_node: str = ""
+    environment: JobEnvironment = NO_ENVIRONMENT
+    missing: JobEnvironment = NO_ENVIRONMENT
 
     @property
     def has_memory_actors(self) -> bool:

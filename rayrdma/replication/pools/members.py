@@ -105,6 +105,9 @@ class Member(ExecutionUnit):
     def _load_version(self, version: bytes) -> type:
         return self.group.load((read_class(version) if version else self.pooled).code, True)
 
+    def _encoded_code(self) -> bytes:
+        return self.pooled.code
+
     def use_modules(self) -> type:
         """Make this process import the modules of the member's class version from now on, and return the class."""
         return self.group.load(self.pooled.code, False)

@@ -62,6 +62,7 @@ from rayrdma.replication.serde.values import (
 from rayrdma.replication.state_machine.background_copy import Fork
 from rayrdma.replication.state_machine.context import enter_context, forbidden_call_error, leave_context
 from rayrdma.replication.state_machine.dry_run import dry_run_read, pack_refusal
+from rayrdma.replication.state_machine.earlier_code import JOB_CODE, ShippedVersions
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.interruption import find_interruption
 from rayrdma.replication.state_machine.methods import check_read_only, find_method, is_marked_read_only
@@ -428,7 +429,7 @@ class ActorMachine:
 
     def _bind_method(self, method: str) -> Callable[..., Any]:
         if method in (UPGRADE, REFUSE, CLASS_VERSION):
-            return self._upgrade if method == UPGRADE else unpack if method == REFUSE else lambda: self.version
+            return self._execute_upgrade if method == UPGRADE else unpack if method == REFUSE else lambda: self.version
         if method in (SETTLE, WITHDRAW):
             return self._settle if method == SETTLE else self._withdraw
         # Look the method up on the class, not on the instance. Methods are cached, so if the instance shadowed one
@@ -472,6 +473,15 @@ class ActorMachine:
             return pack_refusal(error)
         finally:
             leave_context(token)
+
+    def _execute_upgrade(self, *args: Any, **kwargs: Any) -> None:
+        # This comes first, because an upgrade may copy the outbox. If it fails, the kept code is the present one.
+        self.outbox.keep_code(self._encoded_code())
+        self._upgrade(*args, **kwargs)
+
+    def _encoded_code(self) -> bytes:
+        loader = self._version_loader
+        return self.version or (loader.first if isinstance(loader, ShippedVersions) else JOB_CODE)
 
     def _upgrade(self, version: bytes) -> None:
         tried_version, value = self._prepared_upgrade or (None, None)

@@ -12,6 +12,16 @@ from rayrdma.replication.serde.digest import WorkMeter
 from rayrdma.replication.state_machine.outside_calls import CallNews
 
 
+class CallContext(Protocol):
+    """What an actor passes on to Ray's workers. A *sender* is a pooled actor's id, or empty for a stand-alone actor."""
+
+    def namespace(self, sender: str) -> str | None:
+        """Return a sender's Ray namespace; None if it has none, and so uses that of its job."""
+
+    def variables(self, sender: str, name: str = "") -> tuple[tuple[str, str], ...]:
+        """Return the environment variables for the worker of a pending call, or without a name, of a new call."""
+
+
 class Launcher(Protocol):
     """The part of a replica that starts its calls to Ray. The replica's lock is held in each of these methods.
 
@@ -20,6 +30,10 @@ class Launcher(Protocol):
     """
 
     actor_name: str
+
+    @property
+    def code(self) -> CallContext:
+        """The code and the namespace of the calls."""
 
     def start_after_commit(self) -> None:
         """Take `Execution.call_news`, and act on it when the batch that has just been executed is stored (O1)."""

@@ -43,6 +43,7 @@ import msgspec
 from msgspec.structs import replace
 
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.state_machine.earlier_code import JOB_CODE, EarlierCode, NamesByCode
 from rayrdma.replication.state_machine.inbox import Inbox
 from rayrdma.replication.state_machine.outbox_records import (
     ITSELF,
@@ -98,6 +99,7 @@ class Outbox:
         due: the due messages for each receiver, in delivery order.
         timers: the messages that are not due yet, by name.
         calls: the ``.remote()`` calls. The messages that carry them are not counted again.
+        earlier_code: the code of the calls and messages to Ray that were made before an upgrade.
         pending_count: the total number of due messages, timers and calls.
         failed: the number of messages that raised an exception and had no ``then`` callback to receive it.
         failures: the error texts of the most recent of those failures.
@@ -138,6 +140,28 @@ class Outbox:
         self._executing_number = 0  # the number of the message to the actor itself that is executing now; 0 if none is
         self._staged = _Staged()
         self._rebuild_timer_heap()
+        self.earlier_code = EarlierCode(state.earlier_code or {})
+        if state.earlier_code is None:
+            self.keep_code(JOB_CODE)
+
+    def keep_code(self, code: bytes) -> None:
+        """Record that the pending calls and messages to Ray need this encoded code, unless they need an earlier one."""
+        names = [name for name, call in self.calls.pending.items() if call.receiver.plain]
+        names += [name for name, timer in self.timers.items() if timer.receiver.plain]
+        names += [name for name, (receiver, _) in self._due_by_name.items() if receiver.plain]
+        self.earlier_code.assign(names, code)
+
+    def calls_by_code(self) -> dict[bytes, int]:
+        """Return how many calls and messages to Ray are pending from before an upgrade, by their encoded code."""
+        stored = self.earlier_code.stored(self._is_pending)
+        return {code: len(names) for code, names in stored.items() if code != JOB_CODE}
+
+    def _is_pending(self, name: str) -> bool:
+        return name in self.calls.pending or name in self.timers or name in self._due_by_name
+
+    def name_of(self, number: int) -> str:
+        """Return the name of a due message; empty if it is no longer due."""
+        return self._names.get(number, "")
 
     def _index_due_message(self, name: str, receiver: Receiver, number: int) -> None:
         self._names[number] = name
@@ -385,6 +409,7 @@ class Outbox:
         state.pinned = [*self._inbox.pinned]
         state.idle = [*self._inbox.idle]
         state.calls = self.calls.stored()
+        state.earlier_code = self.earlier_code.stored(self._is_pending)
         return ENCODE(state)
 
     def digest(self) -> int:
@@ -450,6 +475,7 @@ class _Snapshot(msgspec.Struct, array_like=True):
         names: the name of each due message, by message number.
         pinned: the senders that this actor can never forget, because a duplicate may still arrive.
         idle: the stored senders that this actor may forget, oldest first.
+        earlier_code: None in the snapshots of releases up to 0.3.0.
     """
 
     last: int = 0
@@ -464,6 +490,7 @@ class _Snapshot(msgspec.Struct, array_like=True):
     pinned: list[str] = []
     idle: list[str] = []
     calls: StoredCalls | None = None
+    earlier_code: NamesByCode | None = None
 
 
 _NUMBER = attrgetter("number")

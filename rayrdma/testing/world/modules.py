@@ -21,7 +21,8 @@ import ray.cloudpickle
 
 from rayrdma.actors.replicated.code import bundle
 from rayrdma.actors.replicated.code.bundle import ClassCode, ModuleSource
-from rayrdma.actors.replicated.code.importer import BundleImporter, SourceLoader
+from rayrdma.actors.replicated.code.importer import BundleImporter
+from rayrdma.actors.replicated.code.shipped_modules import SourceLoader
 from rayrdma.testing.world.kernel import Kernel, Process
 from rayrdma.testing.world.linker import Linker
 
@@ -105,7 +106,9 @@ class Modules:
             use(importer, code, alone)
 
         linker.patch(BundleImporter, "use", use_in_view)
-        linker.patch(SourceLoader, "get_code", lambda loader, name: _compile(loader.get_source(name), loader.path))
+        linker.patch(
+            SourceLoader, "get_code", lambda loader, name: _compile(loader.get_source(name), loader.shipped_path)
+        )
         linker.substitute(bundle._process_start_time, lambda: _STARTED_AT)
         linker.substitute(bundle._read_source, _read_source)
         linker.substitute(bundle._imports, _imports)

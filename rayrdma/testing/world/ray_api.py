@@ -24,6 +24,7 @@ from rayrdma.actors.ray_support.hash_seed import read_worker_seed
 from rayrdma.actors.ray_support.nodes import run_on_nodes
 from rayrdma.actors.replicated.caller.remote import ray_hooks, waiting, without_hooks
 from rayrdma.actors.replicated.code.ray_guard import install_ray_guard, redirected, replacement_for
+from rayrdma.actors.replicated.code.worker_setup import export_worker_setup
 from rayrdma.actors.replicated.common.threads import prepare_for_shutdown
 from rayrdma.actors.replicated.directory.ray_proxy import (
     check_ray_name_is_free,
@@ -36,7 +37,7 @@ from rayrdma.actors.replicated.outside.aliases import alias_of
 from rayrdma.clusters.needs import NODE_ID_LABEL
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.state_machine.context import in_replicated_method
-from rayrdma.testing.world import ray_handles, ray_objects, ray_user_code
+from rayrdma.testing.world import ray_handles, ray_objects, ray_user_code, ray_worker_setup
 from rayrdma.testing.world.kernel import Kernel
 from rayrdma.testing.world.linker import Linker, framework_modules
 from rayrdma.testing.world.ray_actors import Actor
@@ -150,6 +151,7 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
         ray_private.REMOTE_DECORATOR: ray_private.find(ray_private.REMOTE_DECORATOR),
     }
     linker.substitute(ray_private.find, private_names.get)
+    linker.substitute(export_worker_setup, partial(ray_worker_setup.export_worker_setup, kernel))
     linker.substitute(alias_of, ray_objects.SimulatedObjectRef.alias)
     linker.substitute(ray_private.actor_facts, ray_user_code.actor_facts)
     linker.substitute(ray_private.actor_entry, ray_user_code.actor_entry)

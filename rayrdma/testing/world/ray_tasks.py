@@ -19,6 +19,7 @@ from rayrdma.actors.replicated.caller.remote.object_ref import task_argument
 from rayrdma.replication.state_machine.methods import RAY_METHODS
 from rayrdma.testing.world.kernel import Kernel, Process, WaitQueue
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef, check_simulated
+from rayrdma.testing.world.ray_worker_setup import set_up_worker
 
 DEFAULT_GROUP = "default"
 
@@ -116,6 +117,7 @@ class Executor:
     def run(self, cls: type, arguments: Arguments, created: Callable[[RayTaskError | None], object]) -> None:
         """Create the instance, report the outcome to `created`, and then serve the default group. Call on a fiber."""
         try:
+            set_up_worker(self._kernel)
             self._instance = arguments.call(cls)
         except Exception as error:
             created(self._wrap(f"{cls.__name__}.__init__", error))

@@ -31,7 +31,8 @@ def submit_task(kernel: Kernel, function: Any, args: Any = None, kwargs: Any = N
     if function._is_generator:
         raise UsageError("a generator task cannot be used in a simulated cluster; run the test on a real cluster")
     retries = options.get("max_retries", DEFAULT_MAX_RETRIES)
-    worker = SimulatedActorClass(kernel, TaskWorker, {"max_restarts": retries}).remote()
+    worker_options = {"max_restarts": retries, "runtime_env": options.get("runtime_env") or {}}
+    worker = SimulatedActorClass(kernel, TaskWorker, worker_options).remote()
     run = worker.run.options(max_task_retries=retries, retry_exceptions=options.get("retry_exceptions"))
     attempt = run.remote(function._function, *args or (), **kwargs or {})
     result = SimulatedObjectRef(kernel, function._function.__name__)

@@ -1,0 +1,93 @@
+"""Finds the data files that shipped modules name, and checks that a job has them. Their contents are never shipped."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+from typing import NamedTuple
+from zlib import crc32
+
+from rayrdma.actors.replicated.code.shipped_modules import Source, import_root, local_root
+
+MAX_COMPARED_BYTES = 1 << 24
+"""How much of a file its checksum covers, besides its size."""
+LOCATORS = "__file__", "__path__", "importlib", "pkgutil"
+"""Code that has none of these words does not look for files beside its modules."""
+
+
+class DataFile(NamedTuple):
+    """A file whose name is in the source of ``module``. Its ``path`` is relative to that module's `import_root`."""
+
+    module: str
+    module_file: str
+    path: str
+    checksum: int
+
+    @property
+    def local_root(self) -> str | None:
+        """The directory below which this process looks for the file; None if it lacks the module's package."""
+        return local_root(self.module, self.module_file)
+
+
+def find_data_files(sources: Mapping[str, Source]) -> tuple[DataFile, ...]:
+    """Return the files that string literals name, starting from each module's directory and those of its parents."""
+    if not any(word in text for text, _, _ in sources.values() for word in LOCATORS):
+        return ()
+    found: dict[Path, DataFile] = {}
+    for module, (text, file, _) in sorted(sources.items()):
+        root = Path(import_root(module, file))
+        for folder in (each for each in Path(file).parents if each.is_relative_to(root)):
+            for path in _named_files(folder, _path_parts(text)):
+                if path not in found and (checksum := _checksum(path)) is not None:
+                    found[path] = DataFile(module, file, str(path.relative_to(root)), checksum)
+    return tuple(found.values())
+
+
+@lru_cache(maxsize=1024)
+def _path_parts(text: str) -> frozenset[str]:
+    values = (node.value for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Constant))
+    return frozenset(part for value in values if isinstance(value, str) for part in value.split("/"))
+
+
+def _named_files(folder: Path, names: frozenset[str]) -> Iterator[Path]:
+    with suppress(OSError):  # the folder may be in an archive
+        for path in sorted(each for each in folder.iterdir() if each.name in names):
+            if path.is_dir():
+                yield from _named_files(path, names - {path.name})  # a link may form a cycle
+            elif path.is_file() and path.suffix != ".py":
+                yield path
+
+
+def _checksum(path: Path) -> int | None:
+    with suppress(OSError), path.open("rb") as file:
+        return crc32(file.read(MAX_COMPARED_BYTES), path.stat().st_size)
+    return None
+
+
+def first_unreachable(files: Iterable[DataFile]) -> str:
+    """Return the path of a file whose whole package this process lacks, or an empty string.
+
+    A single missing file does not count: Ray leaves out what Git ignores, so no job could supply it.
+    """
+    return next((each.path for each in files if each.local_root is None), "")
+
+
+def first_outdated(files: Iterable[DataFile]) -> str:
+    """Return the path of a file in whose place this process would read a job's different copy, or an empty string."""
+    for each in files:
+        root = each.local_root
+        if root is None or root == import_root(each.module, each.module_file):
+            continue
+        if _checksum(Path(root, each.path)) not in (None, each.checksum):
+            return each.path
+    return ""
+
+
+def are_replaced(old: Iterable[DataFile], new: Iterable[DataFile]) -> bool:
+    """Return whether a release has another version of a file. One that was edited in place needs no upgrade."""
+    before = {each.path: each for each in old}
+    pairs = ((before[each.path], each) for each in new if each.path in before)
+    return any(a.checksum != b.checksum and a.module_file != b.module_file for a, b in pairs)

@@ -1,0 +1,141 @@
+"""Imports modules from the source text that is shipped with an actor, and finds the files beside them.
+
+Only the text is shipped. A module's directory is the one that it was shipped from, if this node has that. Otherwise it
+is the same package in the process's Ray job.
+
+This module imports only the standard library, and is pickled by value for workers, whose environment may lack rayrdma.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping, Sequence
+from functools import wraps
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.util import spec_from_file_location
+from os.path import abspath, exists
+from pathlib import PurePath
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, TypeAlias
+
+Source: TypeAlias = tuple[str, str, Sequence[str] | None]
+"""The text, file and folders of a `ModuleSource`."""
+PICKLERS = "cloudpickle.cloudpickle", "ray.cloudpickle.cloudpickle"
+
+
+def import_root(name: str, path: str) -> str:
+    """Return the entry of `sys.path` below which a module has this file or folder."""
+    return path.removesuffix("/__init__.py").rsplit("/", name.count(".") + 1)[0]
+
+
+def local_root(name: str, path: str) -> str | None:
+    """Return the directory that takes the place of `import_root` here, or None if this process lacks the package."""
+    root = import_root(name, path)
+    # A later version may have added the module, so its package is enough.
+    signs = path.removeprefix(root), f"/{name.partition('.')[0]}/__init__.py"
+    candidates = root, *map(abspath, sys.path)
+    return next((each for each in candidates if any(exists(each + sign) for sign in signs)), None)
+
+
+def _moved(value: Any, roots: Mapping[str, str]) -> Any:
+    """Return a path below the new place of its root. Return any other value unchanged."""
+    if type(value) is str or issubclass(type(value), PurePath):
+        for old, new in roots.items():
+            if f"{value}/".startswith(f"{old}/"):
+                return type(value)(new + str(value).removeprefix(old))
+    return value
+
+
+class SourceLoader(SourceFileLoader):
+    """A loader that executes a module's shipped text, regardless of what its file contains now.
+
+    Attributes:
+        shipped_path: the file name in the compiled code, which is thus equal on all nodes.
+    """
+
+    def __init__(self, name: str, path: str, text: str, shipped_path: str) -> None:
+        super().__init__(name, path)
+        self.shipped_path = shipped_path
+        self._text = text
+
+    def get_source(self, fullname: str) -> str:
+        return self._text
+
+    def get_code(self, fullname: str) -> CodeType:
+        return compile(self._text, self.shipped_path, "exec", dont_inherit=True)
+
+
+class ShippedModules:
+    """An import hook that serves the modules in ``shipped_sources``."""
+
+    def __init__(self, sources: dict[str, Source]) -> None:
+        self.shipped_sources = sources
+        self._moved_roots: dict[str, str] = {}
+
+    def install(self) -> None:
+        """Put this hook ahead of all others."""
+        if self not in sys.meta_path:
+            sys.meta_path.insert(0, self)
+        for pickler in filter(None, map(sys.modules.get, PICKLERS)):
+            _relocate_loaded_functions(pickler)
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        if name not in self.shipped_sources:
+            return None
+        text, file, shipped_folders = self.shipped_sources[name]
+        roots: dict[str, str] = {}
+        for each in [file] if file else shipped_folders or ():
+            roots |= self._find_move(name, each)
+        folders = None if shipped_folders is None else [_moved(each, roots) for each in shipped_folders]
+        if not file:
+            spec = ModuleSpec(name, None, is_package=True)
+            spec.submodule_search_locations = folders or []
+            return spec
+        loader = SourceLoader(name, _moved(file, roots), text, file)
+        return spec_from_file_location(name, loader.path, loader=loader, submodule_search_locations=folders)
+
+    def _find_move(self, name: str, path: str) -> dict[str, str]:
+        """Map the root of a module's path to its place in this process, if the two differ."""
+        old = import_root(name, path)
+        new = local_root(name, path)
+        return {old: new} if old and new and new != old else {}
+
+    def relocate(self, function: FunctionType, captured: Sequence[str]) -> None:
+        """Correct the paths among the defaults and the ``captured`` globals of a function that was loaded by value."""
+        namespace = function.__globals__
+        # The functions of one pickle share their globals, so only the first still sees the original file.
+        move = self._find_move(namespace["__name__"], namespace["__file__"])
+        self._moved_roots = self._moved_roots | move
+        namespace["__file__"] = _moved(namespace["__file__"], move)
+        for name in captured:
+            namespace[name] = self._local_value(namespace[name])
+        if function.__defaults__:
+            function.__defaults__ = tuple(map(self._local_value, function.__defaults__))
+
+    def _local_value(self, value: Any) -> Any:
+        moved = _moved(value, self._moved_roots)
+        # The old root may still exist without the package, and hold files that have nothing to do with the job.
+        return moved if moved is not value and exists(moved) and not exists(value) else value
+
+
+def finder_of(name: object) -> Any:
+    """Return the `ShippedModules` that serves a module, or None. In a worker, its class is a copy."""
+    return next((each for each in sys.meta_path if name in getattr(each, "shipped_sources", ())), None)
+
+
+def _relocate_loaded_functions(pickler: Any) -> None:
+    """Patch cloudpickle once. Tasks and decorated classes are pickled with their globals, including ``__file__``."""
+    set_state = pickler._function_setstate
+    if hasattr(set_state, "relocates"):
+        return
+
+    @wraps(set_state)  # pickles refer to this function by name
+    def set_state_and_relocate(function: FunctionType, state: Any) -> None:
+        captured = [*state[1]["__globals__"]]
+        set_state(function, state)
+        finder = finder_of(function.__globals__.get("__name__"))
+        if finder is not None and function.__globals__.get("__file__"):
+            finder.relocate(function, captured)
+
+    vars(set_state_and_relocate)["relocates"] = True
+    pickler._function_setstate = set_state_and_relocate

@@ -1,0 +1,103 @@
+"""Selects the code and the namespace of an actor's calls to Ray.
+
+Rule:
+    D2  A call imports the shipped modules of the actor's version that made it, and everything else from the job. It
+        uses the actor's namespace. Its result is loaded with the actor's present version.
+
+A *sender* is the id of a pooled actor, or empty for a stand-alone one.
+
+Threads and locks: the caller holds the replica's lock, because all threads share `sys.modules`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import lru_cache
+
+import ray
+
+from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode, read_code
+from rayrdma.actors.replicated.code.importer import MAX_CACHED_CLASSES, BundleImporter, Modules
+from rayrdma.actors.replicated.code.worker_setup import export_worker_setup
+from rayrdma.actors.replicated.outside.options import Variables
+from rayrdma.actors.replicated.replica.missing_environment import find_missing
+from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
+from rayrdma.actors.replicated.spec.job_environment import RESTART_REMEDY
+from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR
+from rayrdma.replication.consensus.interface import NO_STATE
+from rayrdma.replication.pools.pool_machine import Pool
+from rayrdma.replication.state_machine.earlier_code import JOB_CODE
+
+
+class CallCode:
+    """The `CallContext` of a replica, across its incarnations."""
+
+    def __init__(self, name: str, supervisor: ReplicaSupervisor, modules: Modules) -> None:
+        self._name = name
+        self._supervisor = supervisor
+        self._modules = modules
+        self._read_code = lru_cache(maxsize=MAX_CACHED_CLASSES)(read_code)
+        self._exported: dict[tuple[bytes, str | None], Variables] = {}
+
+    def namespace(self, sender: str) -> str | None:
+        machine = self._supervisor.incarnation.machine
+        if isinstance(machine, Pool):
+            record = machine.records[sender]
+            name, namespace = record.name, record.namespace
+        else:
+            name, namespace = self._name, self._supervisor.spec.namespace
+        # An actor that was restored by its full name has its namespace only there.
+        return namespace or name.rpartition(NAMESPACE_SEPARATOR)[0] or None
+
+    def variables(self, sender: str, name: str = "") -> Variables:
+        if self._earlier_code(sender, name) == JOB_CODE:
+            return ()
+        code = self._code_of(sender, name)
+        namespace = self.namespace(sender)
+        if (code.packed, namespace) not in self._exported:
+            self._exported[code.packed, namespace] = _export(code, namespace)
+        return self._exported[code.packed, namespace]
+
+    @contextmanager
+    def importing(self, sender: str, name: str = "") -> Iterator[None]:
+        """Import the modules of a pending call or message in the block. Without a name, import the sender's."""
+        if not isinstance(self._modules, BundleImporter):  # a process that has joined keeps its own
+            yield
+            return
+        present = self._code_of(sender, "")
+        code = self._code_of(sender, name)
+        self._modules.use(code, alone=False)
+        try:
+            yield
+        finally:
+            if code is not present:  # a method must not find a module that the upgrade has removed
+                self._modules.use(present, alone=not sender)
+
+    def reason_to_wait(self, sender: str, name: str, error: str) -> str:
+        """Return why a task that has failed with this error must stay pending; empty if the error is its result."""
+        spec = self._supervisor.spec
+        if not error or spec.storage is None:  # only a restore can supply what is missing
+            return ""
+        missing = find_missing(error, spec.missing, self._code_of(sender, name))
+        return missing and f"a task waits for {missing}, which the actor's job lacks; {RESTART_REMEDY}"
+
+    def _earlier_code(self, sender: str, name: str) -> bytes | None:
+        outbox = self._supervisor.incarnation.machine.outboxes.get(sender)
+        return None if outbox is None else outbox.earlier_code.find(name)
+
+    def _code_of(self, sender: str, name: str) -> ClassCode:
+        if earlier := self._earlier_code(sender, name):
+            return self._read_code(earlier)
+        machine = self._supervisor.incarnation.machine
+        if isinstance(machine, Pool):
+            record = machine.records.get(sender)  # a result may arrive after its sender has left
+            return NO_CODE if record is None else self._read_code(machine.classes[record.key].code)
+        return self._supervisor.spec.code if machine.version in (b"", NO_STATE) else self._read_code(machine.version)
+
+
+def _export(code: ClassCode, namespace: str | None) -> Variables:
+    of_job = ray.get_runtime_context().namespace
+    if not code.modules and namespace in (None, of_job):  # as for a script, whose tasks can share the job's workers
+        return ()
+    return tuple(export_worker_setup(code, namespace or of_job).items())

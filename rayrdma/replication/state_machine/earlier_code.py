@@ -1,0 +1,50 @@
+"""The part of an outbox that keeps an earlier version's code while its calls and messages to Ray are pending.
+
+A call has no record of its version, and belongs to the present one unless an upgrade has listed it here. So only
+upgrades cost anything.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import NamedTuple, TypeAlias
+
+JOB_CODE = b""
+"""Stands for the modules of the Ray job, which the calls in the snapshots of releases up to 0.3.0 import."""
+
+NamesByCode: TypeAlias = dict[bytes, list[str]]
+
+
+class ShippedVersions(NamedTuple):
+    """A `VersionLoader` that also has the encoded code for which the empty version stands until the next restore."""
+
+    load: Callable[[bytes], type]
+    first: bytes
+
+    def __call__(self, version: bytes) -> type:
+        return self.load(version)
+
+
+class EarlierCode:
+    """The encoded code of each call or message that was pending during an upgrade, by its name."""
+
+    __slots__ = ("_by_name",)
+
+    def __init__(self, stored: NamesByCode) -> None:
+        self._by_name = {name: code for code, names in stored.items() for name in names}
+
+    def find(self, name: str) -> bytes | None:
+        """Return the code of a pending call or message, or None if that is the actor's present code."""
+        return self._by_name.get(name)
+
+    def assign(self, pending: Iterable[str], code: bytes) -> None:
+        """Assign code to those of the pending names that have none yet, and forget all other names."""
+        self._by_name = {name: self._by_name.get(name, code) for name in pending}
+
+    def stored(self, is_pending: Callable[[str], bool]) -> NamesByCode:
+        """Forget the names that are no longer pending, and return the others. Each version occurs once."""
+        self._by_name = {name: code for name, code in self._by_name.items() if is_pending(name)}
+        grouped: NamesByCode = {}
+        for name, code in self._by_name.items():
+            grouped.setdefault(code, []).append(name)
+        return grouped

@@ -1,0 +1,116 @@
+"""Rule D2 on a real Ray, where jobs with different runtime environments create, upgrade and restore an actor."""
+
+import json
+import shutil
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+from rayrdma.model.errors import EnvironmentProblem
+from tests.actors.heads import head
+from tests.actors.replicated.outside.releases import write_release
+
+pytestmark = [pytest.mark.live, pytest.mark.slow]
+
+PROLOGUE = """
+import os, time, ray, rayrdma
+ray.init(namespace="sales", runtime_env={environment!r}, log_to_driver=False, logging_level="error")
+
+def until(function):
+    while not (value := function()):
+        time.sleep(0.2)
+    return value
+
+def failing():
+    return " ".join(each.cause for each in orders.status().failures)
+"""
+
+
+@pytest.fixture
+def cluster(authenticated, monkeypatch):
+    with head(authenticated, "--include-dashboard=false") as address:
+        monkeypatch.setenv("RAY_ADDRESS", address)
+        yield
+
+
+def run(folder, *arguments, code=0):
+    command = [sys.executable, *map(str, arguments)]
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=400, check=False)
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def job(folder, source, **environment):
+    return run(folder, "-c", PROLOGUE.format(environment=environment) + textwrap.dedent(source))
+
+
+@pytest.mark.versions
+def test_a_fix_reaches_the_tasks(cluster, tmp_path):
+    first = write_release(tmp_path / "first", 1)
+    (first / "hooks.py").write_text("import os\ndef set_up(): os.environ['HOOKED'] = 'yes'")
+    deploy = f"""
+        from bazaar.orders import Orders
+        orders = Orders.options(name="orders").remote()
+        orders.start_charge("old", {str(tmp_path / "gate")!r})
+    """
+    job(first, deploy, working_dir=".", worker_process_setup_hook="hooks.set_up")
+    fix = f"""
+        from bazaar.orders import Orders
+        orders = rayrdma.get_actor("orders")
+        orders.upgrade(Orders)
+        os.kill(orders.status().leader.pid, 9)
+        open({str(tmp_path / "gate")!r}, "w").close()
+        orders.start_charge("new", "/")
+        orders.send()
+        assert [until(lambda: orders.result(key)) for key in ("old", "new")] == [10, 20]
+        assert until(orders.received) == [20]
+        assert orders.block("nested") == orders.hire("clerk") == 20
+        assert orders.block("setting", "HOOKED") == ("yes", 20)
+        assert orders.block("setting", "OWN") == ("default", 20)
+        assert orders.block("setting", "OWN", runtime_env=dict(env_vars=dict(OWN="given"))) == ("given", 20)
+        assert orders.block("found_branch") == (2, 20)
+        orders.stop()
+    """
+    job(write_release(tmp_path / "second", 2), fix, working_dir=".")
+
+
+def test_a_restore_by_an_unrelated_job_loses_no_call(cluster, tmp_path):
+    storage = tmp_path / "storage"
+    deploy = f"""
+        from bazaar.orders import Orders
+        orders = Orders.options(name="orders", storage_path={str(storage)!r}).remote()
+        orders.start("data", "read", {str(tmp_path / "gate")!r})
+        orders.start_charge("code", {str(tmp_path / "gate")!r})
+        ray.kill(orders)
+    """
+    job(write_release(tmp_path / "first", 1, "pens"), deploy, working_dir=".", env_vars={"DATABASE": "top secret"})
+    assert not any(b"top secret" in file.read_bytes() for file in storage.rglob("*") if file.is_file())
+    shutil.rmtree(tmp_path / "first")
+    (tmp_path / "gate").touch()
+
+    resume = "-m", "rayrdma", "resume", storage
+    assert "needs the file bazaar/catalog.txt" in run(tmp_path, *resume, code=EnvironmentProblem.exit_code)
+    resume += "--working-dir", write_release(tmp_path / "other", 9, "inks")
+    assert "without the env_vars DATABASE" in run(tmp_path, *resume)
+    without_variable = """
+        orders = rayrdma.get_actor("orders")
+        assert "without the env_vars DATABASE" in failing()
+        assert [until(lambda: orders.result(key)) for key in ("data", "code")] == [["inks"] * 3, 10]
+        assert orders.hire("clerk") == orders.block("ask", "clerk") == 10
+        assert ray.util.list_named_actors().count("clerk") == 1
+        orders.start("variable", "setting", "DATABASE")
+        until(lambda: "a task waits for the variable DATABASE" in failing())
+        ray.kill(orders)
+    """
+    job(tmp_path, without_variable)
+
+    assert "DATABASE" not in run(tmp_path, *resume, "--runtime-env-json", json.dumps({"env_vars": {"DATABASE": "new"}}))
+    complete = """
+        orders = rayrdma.get_actor("orders")
+        assert until(lambda: orders.result("variable")) == ("new", 10)
+        assert not failing()
+        orders.stop()
+    """
+    job(tmp_path, complete)

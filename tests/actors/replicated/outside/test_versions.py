@@ -1,0 +1,144 @@
+"""Tasks and created actors run the modules of the version that has called them (rule D2), in the simulator."""
+
+import importlib
+import shutil
+import sys
+
+import msgspec
+import pytest
+import ray
+
+import rayrdma
+from rayrdma.actors.replicated.code.bundle import bundle_class
+from rayrdma.actors.replicated.code.data_files import first_outdated
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.state_machine.earlier_code import JOB_CODE
+from rayrdma.replication.state_machine.outbox import Outbox
+from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver, Settlement
+from rayrdma.testing import SimulatedCluster
+from tests.actors.replicated.outside.releases import write_release
+
+
+def unload():
+    for name in [name for name in sys.modules if name.partition(".")[0] == "bazaar"]:
+        del sys.modules[name]
+
+
+@pytest.fixture
+def release(tmp_path, monkeypatch):
+    """A function that makes a new release the test's own, and returns its class."""
+
+    def load(number, folder=None, **options):
+        unload()
+        monkeypatch.syspath_prepend(write_release(tmp_path / str(folder or number), number, **options))
+        return importlib.import_module("bazaar.orders").Orders
+
+    yield load
+    unload()
+
+
+def result(cluster, orders, key):
+    cluster.advance(5)
+    return orders.result(key)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("pool", [None, "market"])
+def test_pending_calls_keep_their_version_through_upgrades_a_failover_and_a_restore(release, tmp_path, pool):
+    gate = tmp_path / "gate"
+    with SimulatedCluster() as cluster:
+        orders = release(1).options(name="orders", pool=pool).remote()
+        orders.start_charge(1, str(gate))
+        orders.send(after=600)
+        orders.upgrade(release(2))
+        orders.start_charge(2, str(gate))
+        orders.upgrade(release(3))
+        orders.start_charge(3, str(gate))
+        orders.send(after=600)
+        release(9)
+        cluster.kill_leader(orders)
+        assert result(cluster, orders, 1) is None
+        for _ in range(2):  # the second restore no longer replays the upgrades
+            cluster.restart()
+        gate.touch()
+        cluster.advance(700)
+        assert [orders.result(key) for key in (1, 2, 3)] == [10, 20, 30]
+        assert orders.received() == [10, 30]
+
+
+def test_blocking_calls_nested_tasks_and_created_actors_have_the_actors_code_and_namespace(release):
+    with SimulatedCluster() as cluster:
+        orders = release(1).options(name="orders", namespace="sales").remote()
+        orders.upgrade(release(2))
+        release(9)
+        cluster.restart()
+        assert [orders.block("total"), orders.block("nested"), orders.hire("clerk")] == [20, 20, 20]
+        assert ray.get(ray.get_actor("clerk", namespace="sales").total.remote()) == 20
+        assert orders.block("ask", "clerk") == 20
+        orders.find("clerk")
+        assert result(cluster, orders, "clerk") == 20
+
+
+def test_the_members_of_one_pool_run_their_own_versions(release):
+    with SimulatedCluster() as cluster:
+        members = [release(number).options(name=f"orders-{number}", pool="market").remote() for number in (1, 2)]
+        for orders in members:
+            orders.start_charge("first", "/")
+            orders.send()
+        assert [(result(cluster, each, "first"), each.received()) for each in members] == [(10, [10]), (20, [20])]
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("at_import", ["", "TEXT = CATALOG.read_text()"])
+def test_a_restore_needs_a_job_with_the_data_files(release, tmp_path, at_import):
+    gate = tmp_path / "gate"
+    with SimulatedCluster() as cluster:
+        orders = release(1, catalog="pens", more_steps=at_import).options(name="orders").remote()
+        orders.start("waiting", "read", str(gate))
+        ray.kill(orders)
+        ray.kill(rayrdma.get_actor("orders"))  # now a snapshot has the call, with the paths of the first job
+        shutil.rmtree(tmp_path / "1")
+        with pytest.raises(EnvironmentProblem, match=r"^.*bazaar/catalog.txt.*rayrdma resume --working-dir.*$"):
+            rayrdma.get_actor("orders")
+        release(9, catalog="inks")
+        gate.touch()
+        assert result(cluster, rayrdma.get_actor("orders"), "waiting") == ["inks"] * 3
+
+
+def test_an_upgrade_of_only_a_data_file_takes_effect(release):
+    with SimulatedCluster():
+        orders = release(1, catalog="pens").remote()
+        orders.upgrade(release(1, folder="next", catalog="inks"))
+        release(9)
+        assert orders.block("read") == ["inks"] * 3
+
+
+def test_a_node_notices_that_it_has_the_data_of_another_release(release, tmp_path):
+    release(1, catalog="pens")
+    files = bundle_class(release(2, catalog="inks")._kind, {}).data_files
+    assert not first_outdated(files)
+    shutil.rmtree(tmp_path / "2")
+    assert first_outdated(files) == "bazaar/catalog.txt"
+
+
+def outbox_with(*names):
+    outbox = Outbox()
+    outbox.post([OutsideCall(Receiver("task", plain=True), name=name) for name in names], 1)
+    return outbox
+
+
+def test_earlier_code_is_stored_once_and_only_while_it_is_needed():
+    outbox = outbox_with("a", "b")
+    outbox.keep_code(b"first version")
+    outbox.keep_code(b"second version")
+    assert outbox.snapshot().count(b" version") == 1
+    assert Outbox(outbox.snapshot()).calls_by_code() == {b"first version": 2}
+    outbox.post([Settlement("a", b"1"), Settlement("b", b"2")], 2)
+    assert b" version" not in outbox.snapshot()
+
+
+def test_the_calls_in_the_snapshot_of_an_older_release_keep_the_modules_of_the_job():
+    fields = msgspec.msgpack.decode(outbox_with("a").snapshot())
+    outbox = Outbox(msgspec.msgpack.encode(fields[:12]))
+    outbox.keep_code(b"first version")
+    assert Outbox(outbox.snapshot()).earlier_code.find("a") == JOB_CODE
