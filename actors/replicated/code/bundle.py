@@ -75,6 +75,7 @@ class ClassCode(Record, frozen=True):
         returns: the members that handles treat specially.
         waits: the names of the async methods.
         data_files: the files that the modules name, which come from a job.
+        removed: the modules that only earlier versions had. The actor's job may still have their files.
     """
 
     version: str
@@ -87,6 +88,7 @@ class ClassCode(Record, frozen=True):
     returns: Returns = ()
     waits: tuple[str, ...] = ()
     data_files: tuple[DataFile, ...] = ()
+    removed: tuple[str, ...] = ()
 
     @property
     def modules(self) -> dict[str, ModuleSource]:
@@ -154,6 +156,8 @@ def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) ->
     """
     old = before.modules
     code = bundle_class(cls, methods, others=old, current=True)
+    removed = sorted(name for name in {*old, *before.removed} if name not in sys.modules and find_spec(name) is None)
+    code = msgspec.structs.replace(code, removed=tuple(removed))
     if not bundled_package(cls, old) and code.kind == before.kind and code.version != before.version:
         raise UsageError(
             f"{cls.__name__} is part of the library {package_of(cls.__module__)}, which is not shipped with an actor; "
@@ -188,10 +192,20 @@ def _migration_digest(cls: type) -> bytes:
 
 def user_modules_in(pickled: bytes, cls: type) -> tuple[str, ...]:
     """Return the names of the user's modules that may be needed to load a pickle in an actor of the given class."""
+    named = words_in(pickled) & sys.modules.keys()
+    return tuple(sorted(name for name in named if is_user_module(name, bundled_package(cls))))
+
+
+def words_in(pickled: bytes) -> set[str]:
+    """Return the words in a pickle, which include the names of all modules, classes and globals that it refers to."""
     words = set(re.findall(rb"[\w.]+", pickled))
     # In a pickle, the byte before a name holds its length and may look like a letter, so also try without it.
-    named = {name.decode() for word in words for name in (word, word[1:])} & sys.modules.keys()
-    return tuple(sorted(name for name in named if is_user_module(name, bundled_package(cls))))
+    return {name.decode() for word in words for name in (word, word[1:])}
+
+
+def definitions_in(text: str) -> Iterator[tuple[str, ast.stmt]]:
+    """Yield each name that a module's source binds at its top level, with the statement that does so."""
+    return ((name, statement) for statement in _parse_without_docstrings(text).body for name in _bound_names(statement))
 
 
 def check_same_modules(code: ClassCode) -> None:

@@ -16,6 +16,7 @@ import cloudpickle
 
 from rayrdma.actors.replicated.code.bundle import ClassCode, check_same_modules, read_code
 from rayrdma.actors.replicated.code.ray_guard import install_ray_guard
+from rayrdma.actors.replicated.code.result_check import check_results
 from rayrdma.actors.replicated.code.shipped_modules import ShippedModules, Source
 from rayrdma.actors.replicated.determinism.install import install
 from rayrdma.actors.replicated.determinism.torch_generator import dedicate_process
@@ -58,6 +59,7 @@ class BundleImporter(ShippedModules):
             alone: whether to unload the modules of all other classes. Otherwise they stay unless their names clash.
         """
         used = self._sets.get(code.packed) or self._sets.setdefault(code.packed, ModuleSet(code.sources))
+        self.removed = code.removed
         if used is self._last and not alone:
             return
         dedicate_process()
@@ -110,7 +112,7 @@ def make_class_loader(modules: Modules, first: ClassCode) -> Callable[[bytes], t
         set_migrates(cls, code.migrates)
         return cls
 
-    return ShippedVersions(load, ENCODE(first))
+    return ShippedVersions(load, check_results, ENCODE(first))
 
 
 def make_pool_class_loader(modules: BundleImporter) -> ClassLoader:
@@ -127,4 +129,4 @@ def make_pool_class_loader(modules: BundleImporter) -> ClassLoader:
             set_migrates(cls, code_of(code).migrates)
         return cls
 
-    return load
+    return ShippedVersions(load, check_results)

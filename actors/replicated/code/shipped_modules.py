@@ -66,9 +66,10 @@ class SourceLoader(SourceFileLoader):
 
 
 class ShippedModules:
-    """An import hook that serves the modules in ``shipped_sources``."""
+    """An import hook that serves the modules in ``shipped_sources``, and hides the ``removed`` ones."""
 
-    def __init__(self, sources: dict[str, Source]) -> None:
+    def __init__(self, sources: dict[str, Source], removed: Sequence[str] = ()) -> None:
+        self.removed = removed
         self.shipped_sources = sources
         self._moved_roots: dict[str, str] = {}
 
@@ -80,6 +81,8 @@ class ShippedModules:
             _relocate_loaded_functions(pickler)
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        if name in self.removed:
+            raise ModuleNotFoundError(f"an upgrade has removed the module {name!r}", name=name)
         if name not in self.shipped_sources:
             return None
         text, file, shipped_folders = self.shipped_sources[name]
@@ -120,7 +123,8 @@ class ShippedModules:
 
 def finder_of(name: object) -> Any:
     """Return the `ShippedModules` that serves a module, or None. In a worker, its class is a copy."""
-    return next((each for each in sys.meta_path if name in getattr(each, "shipped_sources", ())), None)
+    finders: list[Any] = [each for each in sys.meta_path if name in getattr(each, "shipped_sources", ())]
+    return next((each for each in finders if name not in each.removed), None)
 
 
 def _relocate_loaded_functions(pickler: Any) -> None:

@@ -31,9 +31,10 @@ USER_HOOK_VARIABLE = "RAYRDMA_USER_SETUP_HOOK"
 def export_worker_setup(code: ClassCode, namespace: str) -> dict[str, str]:
     """Store a setup in the cluster, and return the environment variables that make a worker run it."""
     sources = code.sources
+    removed = code.removed
 
     def set_up_worker() -> None:
-        _use_modules(sources)
+        _use_modules(sources, removed)
         _use_namespace(namespace)
         user_hook = os.environ.get(USER_HOOK_VARIABLE)
         if user_hook and (error := resolve_name(RUN_SETUP_HOOK)(user_hook)):
@@ -46,10 +47,10 @@ def export_worker_setup(code: ClassCode, namespace: str) -> dict[str, str]:
     return variables | {USER_HOOK_VARIABLE: user_hook}
 
 
-def _use_modules(sources: dict[str, Source]) -> None:
+def _use_modules(sources: dict[str, Source], removed: tuple[str, ...]) -> None:
     for name in sources:  # Ray may have preloaded the job's version
         sys.modules.pop(name, None)
-    ShippedModules(sources).install()
+    ShippedModules(sources, removed).install()
 
 
 def _use_namespace(default: str) -> None:

@@ -38,7 +38,7 @@ class CallCode:
         self._supervisor = supervisor
         self._modules = modules
         self._read_code = lru_cache(maxsize=MAX_CACHED_CLASSES)(read_code)
-        self._exported: dict[tuple[bytes, str | None], Variables] = {}
+        self._exported: dict[object, Variables] = {}
 
     def namespace(self, sender: str) -> str | None:
         machine = self._supervisor.incarnation.machine
@@ -55,9 +55,10 @@ class CallCode:
             return ()
         code = self._code_of(sender, name)
         namespace = self.namespace(sender)
-        if (code.packed, namespace) not in self._exported:
-            self._exported[code.packed, namespace] = _export(code, namespace)
-        return self._exported[code.packed, namespace]
+        key = code.packed, code.removed, namespace
+        if key not in self._exported:
+            self._exported[key] = _export(code, namespace)
+        return self._exported[key]
 
     @contextmanager
     def importing(self, sender: str, name: str = "") -> Iterator[None]:
@@ -98,6 +99,9 @@ class CallCode:
 
 def _export(code: ClassCode, namespace: str | None) -> Variables:
     of_job = ray.get_runtime_context().namespace
-    if not code.modules and namespace in (None, of_job):  # as for a script, whose tasks can share the job's workers
+    if not (code.modules or code.removed) and namespace in (
+        None,
+        of_job,
+    ):  # as for a script, whose tasks can share the job's workers
         return ()
     return tuple(export_worker_setup(code, namespace or of_job).items())

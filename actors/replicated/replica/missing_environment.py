@@ -16,19 +16,19 @@ RAY_PACKAGES = "/runtime_resources/"
 """Occurs in the path of every file that Ray has unpacked for a job."""
 
 
-def find_missing(error: str, missing: JobEnvironment, code: ClassCode) -> str:
+def find_missing(error: BaseException | str, missing: JobEnvironment, code: ClassCode) -> str:
     """Return what the job lacks according to a task's error, or an empty string if the task is at fault.
 
     Args:
-        error: the text with the traceback, which is all that Ray keeps of an error during an import.
+        error: Ray's error, or its text. Ray keeps only the text of one that occurs during an import.
         missing: what the creating job had, and the restoring job did not.
     """
     for name in missing.variables:
-        if re.search(rf"\b{re.escape(name)}\b", error):
+        if re.search(rf"\b{re.escape(name)}\b", str(error)):
             return f"the variable {name}"
-    if missing.fields and (module := re.search(r"No module named '(.*?)'", error)):
+    if missing.fields and (module := re.search(r"No module named '(.*?)'", str(error))):
         return f"the module {module[1]}"
-    if (file := re.search(r"No such file or directory: '(.*?)'", error)) and _is_of_job(file[1], missing, code):
+    if (file := re.search(r"No such file or directory: '(.*?)'", str(error))) and _is_of_job(file[1], missing, code):
         return f"the file {file[1].rpartition('/')[2]}"
     return ""
 

@@ -17,6 +17,8 @@ from threading import Thread
 from traceback import walk_stack
 from types import FrameType
 
+from msgspec.structs import replace
+
 from rayrdma.actors.replicated.code.bundle import ClassCode, read_code
 from rayrdma.actors.replicated.spec.status import ALL_MEMBERS, MailStatus, MemberStatus, PoolStatus, TaskStatus
 from rayrdma.replication.carry_over.older_code import frames_in, older_version
@@ -70,6 +72,16 @@ def _older_code(tasks: list[Task]) -> dict[str, dict[str, int]]:
     return older
 
 
+def with_older_calls(status: TaskStatus, outbox: Outbox | None, present: str) -> TaskStatus:
+    """Add the calls to Ray that other versions than ``present`` have made to `TaskStatus.older_code`."""
+    calls: collections.Counter[str] = collections.Counter()
+    for code, count in ({} if outbox is None else outbox.calls_by_code()).items():
+        calls[read_code(code).version] += count
+    del calls[present]  # as after an upgrade back to it
+    older = {version: status.older_code.get(version, {}) | {".remote()": count} for version, count in calls.items()}
+    return replace(status, older_code=status.older_code | older)
+
+
 def code_version(machine: ActorMachine | Pool, first: ClassCode) -> str:
     """Return the value of `Status.version` for an actor that was created with the code ``first``."""
     if isinstance(machine, Pool) or machine.version == NO_STATE:
@@ -107,19 +119,15 @@ def pool_status(pool: Pool, members: str, delivery_error: DeliveryErrorLookup) -
             moved[record.name] = f"{record.leaves}; {record.trouble or 'it is being moved'}"
     selected = records.values() if members == ALL_MEMBERS else [records[members]] if members in records else []
     outboxes, no_messages = pool.outboxes.copy(), MailStatus()
-    statuses = [
-        MemberStatus(
-            member.name,
-            member.kind,
-            member.size,
-            member.state_bytes,
-            outbox_status({member.origin: outboxes[member.origin]}, delivery_error)
-            if member.origin in outboxes
-            else no_messages,
-            pooled.version if (pooled := pool.classes.get(member.key)) else "",  # it may just have been upgraded
+    statuses = []
+    for member in selected:
+        outbox = outboxes.get(member.origin)
+        messages = no_messages if outbox is None else outbox_status({member.origin: outbox}, delivery_error)
+        version = pooled.version if (pooled := pool.classes.get(member.key)) else ""  # it may just have been upgraded
+        tasks = with_older_calls(TaskStatus(), outbox, version)
+        statuses.append(
+            MemberStatus(member.name, member.kind, member.size, member.state_bytes, messages, version, tasks)
         )
-        for member in selected
-    ]
     return PoolStatus(dict(collections.Counter(record.kind for record in records.values())), moved, statuses)
 
 

@@ -21,6 +21,7 @@ from rayrdma.actors.replicated.replica.status_parts import (
     outbox_status,
     pool_status,
     task_status,
+    with_older_calls,
 )
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.actors.replicated.spec.status import ALL_MEMBERS, NOT_PARTICIPATING, Failure, ReplicaStatus, local_failures
@@ -94,6 +95,7 @@ class StatusReporter:
         covered = max(base, state.snapshots.covered(memories), applied - state.shape.ring) if memories else applied
         leader = incarnation.replica.leader
         divergence = _describe_divergence(incarnation.executor, members, leader is not None)
+        version = code_version(machine, supervisor.spec.code)
         return ReplicaStatus(
             incarnation.replica_id.process,
             os.getpid(),
@@ -114,9 +116,9 @@ class StatusReporter:
             pool_status(machine, members, self._delivery_error) if isinstance(machine, Pool) else None,
             nondeterministic=incarnation.executor.findings.copy(),
             has_diverged=bool(divergence),
-            tasks=task_status(machine),
+            tasks=with_older_calls(task_status(machine), machine.outboxes.get(""), version),
             copied_bytes=incarnation.executor.copied_bytes.copy(),
-            version=code_version(machine, supervisor.spec.code),
+            version=version,
         )
 
     def member_failures(self) -> list[Failure]:

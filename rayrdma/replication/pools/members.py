@@ -105,7 +105,10 @@ class Member(ExecutionUnit):
     def _load_version(self, version: bytes) -> type:
         return self.group.load((read_class(version) if version else self.pooled).code, True)
 
-    def _encoded_code(self) -> bytes:
+    def _loader(self) -> object:
+        return self.group.load
+
+    def encoded_code(self) -> bytes:
         return self.pooled.code
 
     def use_modules(self) -> type:

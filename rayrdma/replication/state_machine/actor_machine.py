@@ -48,6 +48,7 @@ from rayrdma.replication.serde.decimal_settings import ActorDecimals
 from rayrdma.replication.serde.digest import WorkMeter, cached_property_names, decompose_part, digest
 from rayrdma.replication.serde.inputs import FailedInput, dump_result
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES, mentions
+from rayrdma.replication.serde.references import Reference
 from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, MissingMember
 from rayrdma.replication.serde.values import (
     MSGPACK_TYPES,
@@ -82,7 +83,7 @@ from rayrdma.replication.state_machine.outbox_records import (
     read_command,
 )
 from rayrdma.replication.state_machine.outbox_upgrade import for_current_version
-from rayrdma.replication.state_machine.reference_table import ReferenceTable
+from rayrdma.replication.state_machine.reference_table import ReferenceTable, find_references
 from rayrdma.replication.state_machine.snapshot_format import (
     join_snapshot,
     split_snapshot,
@@ -476,12 +477,25 @@ class ActorMachine:
 
     def _execute_upgrade(self, *args: Any, **kwargs: Any) -> None:
         # This comes first, because an upgrade may copy the outbox. If it fails, the kept code is the present one.
-        self.outbox.keep_code(self._encoded_code())
+        self.outbox.keep_code(self.encoded_code())
         self._upgrade(*args, **kwargs)
 
-    def _encoded_code(self) -> bytes:
-        loader = self._version_loader
+    def _loader(self) -> object:
+        return self._version_loader
+
+    def encoded_code(self) -> bytes:
+        """Return the present version of the class with its modules."""
+        loader = self._loader()
         return self.version or (loader.first if isinstance(loader, ShippedVersions) else JOB_CODE)
+
+    def check_results(self, use_new: Callable[[], object], use_old: Callable[[], object]) -> None:
+        """Raise UsageError if a new version could not load the result of a call that has been made."""
+        if isinstance(loader := self._loader(), ShippedVersions):
+            loader.check_results(self, use_new, use_old)
+
+    def all_references(self) -> Iterator[Reference]:
+        """Search the whole state for references, pending or settled."""
+        return find_references(self._reference_roots())
 
     def _upgrade(self, version: bytes) -> None:
         tried_version, value = self._prepared_upgrade or (None, None)

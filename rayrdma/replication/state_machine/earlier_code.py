@@ -7,7 +7,7 @@ upgrades cost anything.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 JOB_CODE = b""
 """Stands for the modules of the Ray job, which the calls in the snapshots of releases up to 0.3.0 import."""
@@ -16,13 +16,19 @@ NamesByCode: TypeAlias = dict[bytes, list[str]]
 
 
 class ShippedVersions(NamedTuple):
-    """A `VersionLoader` that also has the encoded code for which the empty version stands until the next restore."""
+    """A `VersionLoader`, or a pool's `ClassLoader`, whose versions have shipped modules.
 
-    load: Callable[[bytes], type]
-    first: bytes
+    Attributes:
+        check_results: implements `ActorMachine.check_results`, which needs the modules' source.
+        first: the encoded code for which a stand-alone actor's empty version stands until the next restore.
+    """
 
-    def __call__(self, version: bytes) -> type:
-        return self.load(version)
+    load: Callable[..., type]
+    check_results: Callable[..., None]
+    first: bytes = JOB_CODE
+
+    def __call__(self, *arguments: Any) -> type:
+        return self.load(*arguments)
 
 
 class EarlierCode:
@@ -41,9 +47,12 @@ class EarlierCode:
         """Assign code to those of the pending names that have none yet, and forget all other names."""
         self._by_name = {name: self._by_name.get(name, code) for name in pending}
 
-    def stored(self, is_pending: Callable[[str], bool]) -> NamesByCode:
-        """Forget the names that are no longer pending, and return the others. Each version occurs once."""
+    def forget_finished(self, is_pending: Callable[[str], bool]) -> None:
+        """Forget the names that are no longer pending, and with the last one its code."""
         self._by_name = {name: code for name, code in self._by_name.items() if is_pending(name)}
+
+    def grouped(self) -> NamesByCode:
+        """Return the names by their code. Any thread may call this, because a change replaces the table."""
         grouped: NamesByCode = {}
         for name, code in self._by_name.items():
             grouped.setdefault(code, []).append(name)

@@ -153,8 +153,23 @@ class Outbox:
 
     def calls_by_code(self) -> dict[bytes, int]:
         """Return how many calls and messages to Ray are pending from before an upgrade, by their encoded code."""
-        stored = self.earlier_code.stored(self._is_pending)
-        return {code: len(names) for code, names in stored.items() if code != JOB_CODE}
+        counts = {code: sum(map(self._is_pending, names)) for code, names in self.earlier_code.grouped().items()}
+        return {code: count for code, count in counts.items() if count and code != JOB_CODE}
+
+    def awaited_from_ray(self) -> Iterator[tuple[str, str, bytes, bytes]]:
+        """Yield the name, receiver's name, callee and arguments of each call or message that gets a result from Ray."""
+        for name, call in self.calls.pending.items():
+            if call.receiver.plain:
+                yield name, call.receiver.name, call.callee, call.arguments
+        for name, receiver, message in self._waiting_messages():
+            if receiver.plain and message.then:
+                yield name, receiver.name, message.callee, message.arguments
+
+    def _waiting_messages(self) -> Iterator[tuple[str, Receiver, Message]]:
+        for receiver, messages in self.due.items():
+            yield from ((self.name_of(message.number), receiver, message) for message in messages)
+        for name, timer in self.timers.items():
+            yield name, timer.receiver, replace(timer.message, number=0)
 
     def _is_pending(self, name: str) -> bool:
         return name in self.calls.pending or name in self.timers or name in self._due_by_name
@@ -288,13 +303,12 @@ class Outbox:
         return first.number == number and first.cancelled
 
     def pending_calls(self) -> Iterator[tuple[Receiver, Message]]:
-        """Yield every call that is yet to be made, with its receiver. A callback is a message to the actor itself."""
+        """Yield every message that an upgrade may break, with its receiver. A callback is one to the actor itself."""
         receipts = self._inbox.receipts.get("", [])
         answers = {receipt.number: receipt.answer for receipt in receipts}
-        waiting = [(receiver, message) for receiver, messages in self.due.items() for message in messages]
-        waiting += [(timer.receiver, replace(timer.message, number=0)) for timer in self.timers.values()]
-        for receiver, message in waiting:
-            if message.number not in answers and not message.cancelled:
+        for name, receiver, message in self._waiting_messages():
+            keeps_code = receiver.plain and name and self.earlier_code.find(name) != JOB_CODE
+            if message.number not in answers and not message.cancelled and not keeps_code:
                 yield receiver, message
             if message.then is not None:
                 yield ITSELF, Message(*message.then, answer=answers.get(message.number) or _UNKNOWN_RESULT)
@@ -409,7 +423,8 @@ class Outbox:
         state.pinned = [*self._inbox.pinned]
         state.idle = [*self._inbox.idle]
         state.calls = self.calls.stored()
-        state.earlier_code = self.earlier_code.stored(self._is_pending)
+        self.earlier_code.forget_finished(self._is_pending)
+        state.earlier_code = self.earlier_code.grouped()
         return ENCODE(state)
 
     def digest(self) -> int:

@@ -16,6 +16,7 @@ from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
 from rayrdma.replication.serde.calls import Raised, may_import
 from rayrdma.replication.serde.conversion import missing_field_error, with_classes_of
 from rayrdma.replication.serde.values import dump, load
+from rayrdma.replication.state_machine.context import current_context
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import ITSELF, Message, Receiver
 
@@ -27,7 +28,7 @@ _CLASS_BY_VALUE = b"_make_skeleton_"
 def check_pending_messages(
     outbox: Outbox, value: Any, use_new: Callable[[], object], use_old: Callable[[], object]
 ) -> None:
-    """Check that every pending message, timer and callback still works after an upgrade.
+    """Check that every pending message, timer, callback and result still works after an upgrade.
 
     A message that the old version cannot load either is ignored. So are messages to other replicated actors: their
     receivers load them, so the sender's version does not matter.
@@ -40,6 +41,8 @@ def check_pending_messages(
         UsageError: a pending call would fail with the new version.
     """
     use_new()
+    upgraded: Any = current_context()
+    upgraded.check_results(use_new, use_old)
     for receiver, message in _distinct_pending_calls(outbox):
         if not (reason := _incompatibility(receiver, message, value)):
             continue

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import gc
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from types import FrameType, FunctionType
 from typing import Any
@@ -51,11 +51,19 @@ class ReferenceTable:
 def pending_references(roots: list[Any]) -> dict[str, list[Reference]]:
     """Return the pending references that some objects lead to, by name, in the order of their call's results."""
     references: dict[str, list[Reference]] = {}
+    for reference in find_references(roots):
+        if not reference.answer:
+            references.setdefault(reference.name, []).append(reference)
+    return {name: sorted(group, key=lambda each: each.index) for name, group in references.items()}
+
+
+def find_references(roots: list[Any]) -> Iterator[Reference]:
+    """Yield all references that some objects lead to."""
     seen = {id(roots)}
     found: list[Any] = [roots]
     for part in found:  # the loop appends to the list
-        if issubclass(type(part), Reference) and not part.answer:
-            references.setdefault(part.name, []).append(part)
+        if issubclass(type(part), Reference):
+            yield part
         functions = (each for each in gc.get_referents(part) if type(each) is FunctionType)
         captured = (inner for each in functions for inner in (each.__closure__, each.__defaults__, each.__kwdefaults__))
         for inner in (*inner_parts(part), *captured):
@@ -63,7 +71,6 @@ def pending_references(roots: list[Any]) -> dict[str, list[Reference]]:
             if id(inner) not in seen and not _leads_outside(kind):
                 seen.add(id(inner))
                 found.append(inner)
-    return {name: sorted(group, key=lambda each: each.index) for name, group in references.items()}
 
 
 @lru_cache(maxsize=1024)

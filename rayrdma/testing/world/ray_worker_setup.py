@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from zlib import crc32
 
-import msgspec
-
-from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode, check_same_modules
+from rayrdma.actors.replicated.code.bundle import ClassCode, check_same_modules, read_code
 from rayrdma.actors.replicated.code.importer import BundleImporter
+from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import CodeUnavailable
 from rayrdma.testing.world.kernel import Kernel
 from rayrdma.testing.world.ray_control_store import current_worker
@@ -19,7 +18,7 @@ def export_worker_setup(kernel: Kernel, code: ClassCode, namespace: str) -> dict
     """Simulate the function of this name."""
     values = current_worker(kernel).store.values
     key = f"{code.version}-{crc32(code.packed)} {namespace}"
-    values[SETUP_VARIABLE.encode(), key.encode()] = code.packed
+    values[SETUP_VARIABLE.encode(), key.encode()] = ENCODE(code)
     return {SETUP_VARIABLE: key}
 
 
@@ -30,8 +29,7 @@ def set_up_worker(kernel: Kernel) -> None:
         return
     worker = current_worker(kernel)
     worker.job = worker.job._replace(namespace=key.partition(" ")[2])
-    packed = worker.store.values[SETUP_VARIABLE.encode(), key.encode()]
-    code = msgspec.structs.replace(NO_CODE, packed=packed)
+    code = read_code(worker.store.values[SETUP_VARIABLE.encode(), key.encode()])
     try:
         check_same_modules(code)  # equal modules stay the test's own, so that its tasks see what it has patched there
     except CodeUnavailable:

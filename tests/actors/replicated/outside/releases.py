@@ -72,6 +72,13 @@ def setting(name):
     return os.environ[name], prices.total(10)
 
 @ray.remote(num_cpus=0)
+def can_import(name):
+    try:
+        return bool(__import__(name))
+    except ModuleNotFoundError:
+        return False
+
+@ray.remote(num_cpus=0)
 def ask(name):
     return ray.get(ray.get_actor(name).total.remote())
 
@@ -109,7 +116,7 @@ def read(gate="/"):
 """
 
 
-def write_release(folder, number, catalog=None, more_steps=""):
+def write_release(folder, number, catalog=None, more_steps="", renamed=("", "")):
     """Write a release, which has one module that no other has, and return its directory."""
     package = folder / "bazaar"
     package.mkdir(parents=True)
@@ -118,7 +125,7 @@ def write_release(folder, number, catalog=None, more_steps=""):
     modules["prices"] = f"def total(amount): return amount * {number}"
     modules["lazy"] = modules[f"tariff_{number}"] = f"FACTOR = {number}"
     for name, text in modules.items():
-        (package / f"{name}.py").write_text(text)
+        (package / f"{name.replace(*renamed)}.py").write_text(text.replace(*renamed))
     if catalog:
         (package / "catalog.txt").write_text(catalog)
     return folder

@@ -15,7 +15,7 @@ from tests.actors.replicated.outside.releases import write_release
 pytestmark = [pytest.mark.live, pytest.mark.slow]
 
 PROLOGUE = """
-import os, time, ray, rayrdma
+import os, shutil, time, ray, rayrdma
 ray.init(namespace="sales", runtime_env={environment!r}, log_to_driver=False, logging_level="error")
 
 def until(function):
@@ -60,6 +60,7 @@ def test_a_fix_reaches_the_tasks(cluster, tmp_path):
         from bazaar.orders import Orders
         orders = rayrdma.get_actor("orders")
         orders.upgrade(Orders)
+        shutil.rmtree("bazaar")  # as on another node, only the first job's files remain
         os.kill(orders.status().leader.pid, 9)
         open({str(tmp_path / "gate")!r}, "w").close()
         orders.start_charge("new", "/")
@@ -70,6 +71,7 @@ def test_a_fix_reaches_the_tasks(cluster, tmp_path):
         assert orders.block("setting", "HOOKED") == ("yes", 20)
         assert orders.block("setting", "OWN") == ("default", 20)
         assert orders.block("setting", "OWN", runtime_env=dict(env_vars=dict(OWN="given"))) == ("given", 20)
+        assert orders.block("can_import", "hooks") and not orders.block("can_import", "bazaar.tariff_1")
         assert orders.block("found_branch") == (2, 20)
         orders.stop()
     """

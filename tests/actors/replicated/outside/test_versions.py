@@ -11,7 +11,7 @@ import ray
 import rayrdma
 from rayrdma.actors.replicated.code.bundle import bundle_class
 from rayrdma.actors.replicated.code.data_files import first_outdated
-from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.state_machine.earlier_code import JOB_CODE
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver, Settlement
@@ -50,7 +50,9 @@ def test_pending_calls_keep_their_version_through_upgrades_a_failover_and_a_rest
         orders = release(1).options(name="orders", pool=pool).remote()
         orders.start_charge(1, str(gate))
         orders.send(after=600)
+        older = {orders.status().version: {".remote()": 2}}
         orders.upgrade(release(2))
+        assert orders.status().tasks.older_code == older
         orders.start_charge(2, str(gate))
         orders.upgrade(release(3))
         orders.start_charge(3, str(gate))
@@ -64,6 +66,7 @@ def test_pending_calls_keep_their_version_through_upgrades_a_failover_and_a_rest
         cluster.advance(700)
         assert [orders.result(key) for key in (1, 2, 3)] == [10, 20, 30]
         assert orders.received() == [10, 30]
+        assert orders.status().tasks.older_code == {}
 
 
 def test_blocking_calls_nested_tasks_and_created_actors_have_the_actors_code_and_namespace(release):
@@ -119,6 +122,27 @@ def test_a_node_notices_that_it_has_the_data_of_another_release(release, tmp_pat
     assert not first_outdated(files)
     shutil.rmtree(tmp_path / "2")
     assert first_outdated(files) == "bazaar/catalog.txt"
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("pool", [None, "market"])
+def test_an_upgrade_must_keep_the_class_of_a_result(release, tmp_path, pool):
+    gate = tmp_path / "gate"
+    with SimulatedCluster() as cluster:
+        orders = release(1).options(name="orders", pool=pool).remote()
+        orders.start_charge("first", str(gate))
+        orders.upgrade(release(2, renamed=("Clerk", "Teller")))  # the task has nothing to do with that class
+        renamed = release(3, renamed=("models", "schema"))
+        with pytest.raises(UsageError, match=r"call of charge may return a bazaar\.models\.Order, .* alias"):
+            orders.upgrade(renamed)
+        gate.touch()
+        cluster.advance(5)
+        with pytest.raises(UsageError, match=r"holds a result of charge .*removed the module 'bazaar\.models'.* alias"):
+            orders.upgrade(renamed)
+        (tmp_path / "3/bazaar/models.py").write_text("from bazaar.schema import Order")
+        importlib.invalidate_caches()
+        orders.upgrade(renamed)
+        assert orders.result("first") == 10
 
 
 def outbox_with(*names):

@@ -1,0 +1,106 @@
+"""Refuses an upgrade that removes the class of a result which the new version would still have to load.
+
+What a pending call returns is unknown, so every class counts that its function or arguments lead to by name.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Callable, Iterable, Iterator
+from pkgutil import resolve_name
+
+from rayrdma.actors.replicated.code.bundle import ClassCode, definitions_in, read_code, words_in
+from rayrdma.actors.replicated.code.shipped_modules import finder_of
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.blobs.pickles import without_buffers
+from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, may_import
+from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+
+
+def check_results(machine: ActorMachine, use_new: Callable[[], object], use_old: Callable[[], object]) -> None:
+    """Raise UsageError if the new version, whose modules must be in use, cannot load the result of an earlier call."""
+    present = machine.encoded_code()
+    pickles: dict[tuple[bytes, str], set[bytes]] = {}
+    for name, target, callee, arguments in machine.outbox.awaited_from_ray():
+        code = machine.outbox.earlier_code.find(name) or present
+        pickles.setdefault((code, target), set()).update((callee, arguments if may_import(arguments) else b""))
+    for (code, target), group in pickles.items():
+        if lost := _lost_class(read_code(code), group):
+            raise UsageError(
+                f"nothing was upgraded: a pending call of {target} may return a {lost}, which the new version lacks; "
+                "keep that name as an alias until the call has finished"
+            )
+    if any(_lost_definitions(read_code(present))):  # otherwise save the search of the whole state
+        _check_kept_results(machine, use_new, use_old)
+
+
+def _check_kept_results(machine: ActorMachine, use_new: Callable[[], object], use_old: Callable[[], object]) -> None:
+    for reference in machine.all_references():
+        if not (error := _load_error(reference.answer)):
+            continue
+        use_old()
+        was_loadable = not _load_error(reference.answer)
+        use_new()
+        if was_loadable:
+            raise UsageError(
+                f"nothing was upgraded: the actor holds a result of {reference.target} that the new version cannot "
+                f"load ({error}); keep that name as an alias until the actor has dropped the reference"
+            )
+
+
+def _load_error(answer: bytes) -> Exception | None:
+    try:
+        if may_import(answer):
+            load(answer)
+    except Exception as error:
+        return error
+    return None
+
+
+def _lost_definitions(code: ClassCode) -> Iterator[tuple[str, str, ast.stmt]]:
+    """Yield the module, the name and the statement of each definition in a bundle that cannot be imported any more."""
+    for module, source in code.modules.items():
+        finder = finder_of(module)
+        # Compare the texts first, because an import may be slow.
+        new_text = "" if finder is None else finder.shipped_sources[module][0]
+        if new_text == source.text:
+            continue
+        kept = dict(definitions_in(new_text))
+        for name, statement in definitions_in(source.text):
+            if name not in kept and not _is_importable(module, name):
+                yield module, name, statement
+
+
+def _is_importable(module: str, name: str) -> bool:
+    try:
+        resolve_name(f"{module}:{name}")
+    except MISSING_CODE_ERRORS:
+        return False
+    return True
+
+
+def _lost_class(code: ClassCode, pickles: Iterable[bytes]) -> str:
+    """Return a class that some calls may use and that the new version lacks, or an empty string."""
+    lost = [(module, name) for module, name, each in _lost_definitions(code) if isinstance(each, ast.ClassDef)]
+    if not lost:
+        return ""
+    uses: dict[str, list[str]] = {}
+    for source in code.modules.values():
+        for name, statement in definitions_in(source.text):
+            uses.setdefault(name, []).extend(_names_used(name, statement))
+    reached = [word for each in pickles for word in words_in(without_buffers(each)) if word in uses]
+    for name in reached:  # the loop appends to the list
+        reached += uses.pop(name, ())
+    return next((f"{module}.{name}" for module, name in lost if name in reached), "")
+
+
+def _names_used(name: str, statement: ast.stmt) -> Iterator[str]:
+    for node in ast.walk(statement):
+        if isinstance(node, ast.Name):
+            yield node.id
+        elif isinstance(node, ast.Attribute):
+            yield node.attr
+        # The names of one import statement have nothing to do with each other.
+        elif isinstance(node, ast.alias) and (node.asname == name or not isinstance(statement, ast.ImportFrom)):
+            yield node.name
