@@ -32,7 +32,7 @@ spec:
               #storage - {name: RAYRDMA_STORAGE_PATH, value: /storage}
             #storage lifecycle:  # Restore stored actors and their timers as soon as all nodes have joined.
             #storage   postStart:
-            #storage     exec:
+            #storage     exec:  # If your job has a working directory or env_vars, add --working-dir or --runtime-env.
             #storage       command: [sh, -c, "(for _ in `seq 30`; do rayrdma resume --machines 3 && break; sleep 10; done) >/tmp/resume.log 2>&1 &"]
             resources:
               limits: {cpu: "2", memory: 8Gi}

@@ -75,14 +75,18 @@ def first_unreachable(files: Iterable[DataFile]) -> str:
     return next((each.path for each in files if each.local_root is None), "")
 
 
-def first_outdated(files: Iterable[DataFile]) -> str:
-    """Return the path of a file in whose place this process would read a job's different copy, or an empty string."""
-    for each in files:
+def upgrade_problem(old: Iterable[DataFile], new: Iterable[DataFile]) -> str:
+    """Return why this node lacks a file that an upgrade adds or changes, or an empty string if it has them all."""
+    unchanged = {(each.path, each.checksum) for each in old}
+    for each in new:
         root = each.local_root
-        if root is None or root == import_root(each.module, each.module_file):
+        if (each.path, each.checksum) in unchanged or root == import_root(each.module, each.module_file):
             continue
-        if _checksum(Path(root, each.path)) not in (None, each.checksum):
-            return each.path
+        if root is None or _checksum(Path(root, each.path)) != each.checksum:
+            return (
+                f"its node lacks this release's {each.path}; put the release in the same directory on all nodes, as "
+                "`ray job submit --working-dir` does"
+            )
     return ""
 
 

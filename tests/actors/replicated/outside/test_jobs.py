@@ -9,7 +9,6 @@ import textwrap
 import pytest
 
 from rayrdma.model.errors import EnvironmentProblem
-from tests.actors.heads import head
 from tests.actors.replicated.outside.releases import write_release
 
 pytestmark = [pytest.mark.live, pytest.mark.slow]
@@ -28,13 +27,6 @@ def failing():
 """
 
 
-@pytest.fixture
-def cluster(authenticated, monkeypatch):
-    with head(authenticated, "--include-dashboard=false") as address:
-        monkeypatch.setenv("RAY_ADDRESS", address)
-        yield
-
-
 def run(folder, *arguments, code=0):
     command = [sys.executable, *map(str, arguments)]
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=400, check=False)
@@ -43,11 +35,13 @@ def run(folder, *arguments, code=0):
 
 
 def job(folder, source, **environment):
+    # The shared Ray forks its workers, which then ignore a working directory, unless they need another hash seed.
+    environment["env_vars"] = environment.get("env_vars", {}) | {"PYTHONHASHSEED": "7"}
     return run(folder, "-c", PROLOGUE.format(environment=environment) + textwrap.dedent(source))
 
 
 @pytest.mark.versions
-def test_a_fix_reaches_the_tasks(cluster, tmp_path):
+def test_a_fix_reaches_the_tasks(on_ray, tmp_path):
     first = write_release(tmp_path / "first", 1)
     (first / "hooks.py").write_text("import os\ndef set_up(): os.environ['HOOKED'] = 'yes'")
     deploy = f"""
@@ -78,7 +72,7 @@ def test_a_fix_reaches_the_tasks(cluster, tmp_path):
     job(write_release(tmp_path / "second", 2), fix, working_dir=".")
 
 
-def test_a_restore_by_an_unrelated_job_loses_no_call(cluster, tmp_path):
+def test_a_restore_by_an_unrelated_job_loses_no_call(on_ray, tmp_path):
     storage = tmp_path / "storage"
     deploy = f"""
         from bazaar.orders import Orders

@@ -10,7 +10,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.replicated.code.bundle import bundle_class
-from rayrdma.actors.replicated.code.data_files import first_outdated
+from rayrdma.actors.replicated.code.data_files import upgrade_problem
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.state_machine.earlier_code import JOB_CODE
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -117,11 +117,11 @@ def test_an_upgrade_of_only_a_data_file_takes_effect(release):
 
 
 def test_a_node_notices_that_it_has_the_data_of_another_release(release, tmp_path):
-    release(1, catalog="pens")
-    files = bundle_class(release(2, catalog="inks")._kind, {}).data_files
-    assert not first_outdated(files)
+    old = bundle_class(release(1, catalog="pens")._kind, {}).data_files
+    new = bundle_class(release(2, catalog="inks")._kind, {}).data_files
+    assert not upgrade_problem(old, new)
     shutil.rmtree(tmp_path / "2")
-    assert first_outdated(files) == "bazaar/catalog.txt"
+    assert "lacks this release's bazaar/catalog.txt" in upgrade_problem(old, new)
 
 
 @pytest.mark.sampled
