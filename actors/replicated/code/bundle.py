@@ -33,6 +33,7 @@ from rayrdma.actors.replicated.code.class_inspection import Returns, async_metho
 from rayrdma.actors.replicated.code.data_files import DataFile, are_replaced, find_data_files
 from rayrdma.actors.replicated.code.packages import bundled_package, find_spec, is_user_module, package_of
 from rayrdma.actors.replicated.code.shipped_modules import Source
+from rayrdma.linux_constants import CLOCK_BOOTTIME
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.interface import CodeUnavailable
@@ -338,7 +339,7 @@ def _process_start_time() -> float:
     """Return the time at which this process started, in seconds since 1970."""
     with open("/proc/self/stat") as stat:
         ticks = int(stat.read().rpartition(")")[2].split()[19])
-    return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + ticks / os.sysconf("SC_CLK_TCK")
+    return time.time() - time.clock_gettime(CLOCK_BOOTTIME) + ticks / os.sysconf("SC_CLK_TCK")
 
 
 def _functions(module: ModuleType) -> Iterator[FunctionType]:
