@@ -7,10 +7,14 @@ import sys
 import msgspec
 import pytest
 import ray
+from ray.exceptions import TaskCancelledError
 
 import rayrdma
-from rayrdma.actors.replicated.code.bundle import bundle_class
+from rayrdma.actors.replicated.code.bundle import NO_CODE, bundle_class
 from rayrdma.actors.replicated.code.data_files import upgrade_problem
+from rayrdma.actors.replicated.hosting import creation
+from rayrdma.actors.replicated.replica.missing_environment import find_missing
+from rayrdma.actors.replicated.spec.job_environment import NO_ENVIRONMENT, JobEnvironment
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.state_machine.earlier_code import JOB_CODE
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -143,6 +147,47 @@ def test_an_upgrade_must_keep_the_class_of_a_result(release, tmp_path, pool):
         importlib.invalidate_caches()
         orders.upgrade(renamed)
         assert orders.result("first") == 10
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("pool", [None, "market"])
+def test_a_task_waits_for_a_restore_that_has_its_variable(release, monkeypatch, pool):
+    complete = job = JobEnvironment(("BAZAAR_URL",))
+    monkeypatch.setattr(creation, "names_in", lambda _: job)  # a simulated job has no runtime_env
+    with SimulatedCluster() as cluster:
+        orders = release(1).options(name="orders", pool=pool).remote()
+        job = NO_ENVIRONMENT
+        cluster.restart()
+        for key, name in ("kept", "BAZAAR_URL"), ("cancelled", "BAZAAR_URL"), ("wrong", "MISSPELT"):
+            orders.start(key, "setting", name)
+        assert result(cluster, orders, "kept") is None
+        assert "without the env_vars BAZAAR_URL" in str(orders.status().failures)
+        assert "a task waits for the variable BAZAAR_URL" in str(orders.status().failures)
+        with pytest.raises(KeyError):
+            orders.result("wrong")
+        orders.cancel("cancelled")
+        with pytest.raises(TaskCancelledError):
+            result(cluster, orders, "cancelled")
+
+        ray.kill(rayrdma.get_actor(orders.status().pool) if pool else orders)
+        job = complete
+        monkeypatch.setenv("BAZAAR_URL", "set")
+        orders = rayrdma.get_actor("orders")
+        assert (result(cluster, orders, "kept"), orders.status().failures) == (("set", 10), ())
+
+
+@pytest.mark.parametrize(
+    ("error", "missing"),
+    [
+        (ModuleNotFoundError("No module named 'stripe'"), "the module stripe"),
+        (FileNotFoundError(2, "No such file or directory", "config/rates.json"), "the file rates.json"),
+        (FileNotFoundError(2, "No such file or directory", "/uploads/17"), ""),
+        (ValueError("declined"), ""),
+    ],
+)
+def test_only_errors_that_an_incomplete_restore_explains_make_a_task_wait(error, missing):
+    assert find_missing(error, JobEnvironment(fields=("working_dir",)), NO_CODE) == missing
+    assert find_missing(error, NO_ENVIRONMENT, NO_CODE) == ""
 
 
 def outbox_with(*names):
