@@ -153,7 +153,7 @@ def test_a_refusal_names_the_library_and_a_command_that_works(python, tmp_path):
 
 
 @pytest.mark.versions
-@pytest.mark.parametrize("methods", [(), ("export",), ("remind",)])
+@pytest.mark.parametrize("methods", [(), ("export",), ("approve", "remind", "export")])
 def test_another_python_runs_no_stored_bytecode_unless_it_is_its_own(python, methods):
     other = os.environ.get(OTHER_PYTHON, sys.executable)
     python("-c", STORE, *methods, executable=other)
