@@ -140,7 +140,8 @@ def _drop_coroutines(machine: DroppingMachine, name: str, time_ns: int) -> None:
     try:
         actions = machine.drop_coroutines(_new_moment(time_ns))
     except UsageError as error:
-        raise SystemExit(f"{str(error).partition('; ')[0]}; {DROP_THERE}") from error
+        problem = found.cause if (found := find_copy_problem(machine.value)) else str(error)
+        raise SystemExit(f"{problem}; {DROP_THERE}") from error
     for action in actions:
         logger.warning("%r: %s", name, action)
 

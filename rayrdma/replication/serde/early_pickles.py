@@ -33,7 +33,7 @@ def as_imitated(part: Any, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
     """Return what the imitated Python would reduce a value to, given what this Python has reduced it to."""
     if _imitated is None:
         return reduced
-    cls = type(part)
+    cls: Any = type(part)
     if cls is IPv6Address:
         return cls, (int(part) if "IPv6Address" in _imitated else str(part),)
     # An enum with a reducer of its own is pickled alike everywhere.

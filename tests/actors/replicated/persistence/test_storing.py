@@ -263,7 +263,7 @@ def as_another_python(spec: ActorSpec) -> None:
     assert spec.storage is not None
     files, name = open_storage_files(spec.storage.place), snapshot_name(spec.storage.epoch, 0)
     (state,) = files.execute(Get(name))
-    files.execute(Put(name, ENCODE(msgspec.structs.replace(read_snapshot(state), python="3.0"))))
+    files.execute(Put(name, ENCODE(msgspec.structs.replace(read_snapshot(state), python="3.0", python_release=""))))
 
 
 @pytest.mark.slow
