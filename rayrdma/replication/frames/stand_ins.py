@@ -187,6 +187,14 @@ def _generator_step(stand_ins: StandIns, resume: Callable[..., Any], generator: 
     return generator if isinstance(generator, StandIn) else resume(generator, *args)
 
 
+def _fill_context(stand_ins: StandIns, fill: Callable[..., None], context: Any, variables: list[Any]) -> None:
+    fill(context, [(variable, value) for variable, value in variables if not isinstance(variable, StandIn)])
+
+
+def _new_token(stand_ins: StandIns, create: Callable[..., Any], context: Any, variable: Any, *args: Any) -> Any:
+    return variable if isinstance(variable, StandIn) else create(context, variable, *args)
+
+
 def _look_up(stand_ins: StandIns, look_up: Callable[..., Any], *args: Any) -> Any:
     """Import a module, or get an attribute such as a bound method."""
     try:
@@ -205,6 +213,8 @@ _WRAPPERS: dict[Any, Callable[..., Any]] = {
     loading.fill_frame: _fill_frame,
     loading.set_attributes: _set_attributes,
     loading.resume_generator_step: _generator_step,
+    loading.fill_context: _fill_context,
+    loading.new_token: _new_token,
     getattr: _look_up,
     subimport: _look_up,
 }

@@ -10,8 +10,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from contextvars import Context, ContextVar
-from functools import lru_cache
-from operator import attrgetter
+from functools import lru_cache, reduce
 from types import ModuleType
 from typing import Any
 
@@ -33,7 +32,7 @@ def reduce_variable(variable: ContextVar[Any], cls: type = object) -> Any:
     if variable not in _SCRIPT_KEYS:
         module, path = _location(variable, cls)
         if module is not None and not _is_script(module):
-            return attrgetter(path), (module,)
+            return reduce, (getattr, path.split("."), module)
         key = _SCRIPT_KEYS[variable] = path, digest((variable.name, _options(variable)))
         _SCRIPT_VARIABLES.setdefault(key, variable)
     return script_variable, (_SCRIPT_KEYS[variable], variable.name, _options(variable))

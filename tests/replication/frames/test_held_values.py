@@ -14,7 +14,10 @@ from types import MappingProxyType, ModuleType
 import pytest
 
 import rayrdma
+from rayrdma.replication.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.frames.stand_ins import StandIns
 from rayrdma.replication.serde import context_variables
+from rayrdma.replication.serde.awaitables import loading_into
 from tests.replication.coroutines.driver import Driven
 from tests.replication.frames import held_values
 from tests.replication.frames.held_values import Holder, pause
@@ -131,10 +134,10 @@ EXPECTED = {
 }
 
 
-def load_module(monkeypatch, name, default="nobody"):
+def load_module(monkeypatch, name):
     module = ModuleType(name)
     monkeypatch.setitem(sys.modules, name, module)
-    exec(Path(held_values.__file__).read_text().replace("nobody", default), vars(module))
+    exec(Path(held_values.__file__).read_text(), vars(module))
     return module
 
 
@@ -168,6 +171,17 @@ def test_the_values_of_a_script_are_copied_to_a_process_without_it(monkeypatch, 
     with monkeypatch.context() as patched:
         actor = Driven(load_module(patched, "__main__").Holder)
     assert finish(actor, actor.start(method), restore_elsewhere) == EXPECTED[method]
+
+
+def test_frames_whose_variable_is_gone_load_so_that_they_can_be_dropped(monkeypatch):
+    actor = Driven(Holder)
+    actor.start("sets_variables")
+    assert not actor.blockers()
+    monkeypatch.delattr(held_values, "TRACING")
+    stand_ins = StandIns(replaces_all=True)
+    with loading_into(ReplicatedLoop()):
+        stand_ins.load(actor.machine.image().state)
+    assert "Holder.sets_variables" in [frame.name for frame in stand_ins.frames]
 
 
 def test_the_variable_of_a_local_class_is_copied():
