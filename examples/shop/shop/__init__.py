@@ -1,0 +1,1 @@
+"""A shop whose orders survive upgrades, crashes and restarts of the cluster."""

@@ -1,0 +1,68 @@
+"""Test the shop on a simulated cluster, without Ray: pytest examples/shop"""
+
+import pytest
+from shop import providers
+from shop.catalog import load_catalog
+from shop.models import Cart, Stage
+from shop.service import APPROVAL_TIMEOUT_S, Shop
+
+DAY_S = 24 * 3600
+BOOKS = Cart(items={"book": 2})
+DESK = Cart(items={"desk": 1})
+
+
+@pytest.fixture
+def shop(simulated_cluster, tmp_path, monkeypatch):
+    monkeypatch.setenv("SHOP_PROVIDERS_DIR", str(tmp_path))
+    return Shop.options(name="shop").remote(load_catalog(), remind_every_s=DAY_S)
+
+
+def requests_to(provider):
+    return [request.body for request in providers.read_requests() if request.provider == provider]
+
+
+def test_an_order_that_is_placed_twice_is_charged_once(shop):
+    shop.place("ada-1", BOOKS)
+    shop.place("ada-1", BOOKS)
+    assert shop.wait("ada-1").stage is Stage.SHIPPED
+    assert requests_to("payment") == [{"cents": 2890}]
+
+
+def test_an_order_waits_for_approval_through_a_kill_and_a_restart(shop, simulated_cluster):
+    assert shop.place("bob-1", DESK).stage is Stage.WAITING
+    simulated_cluster.kill_leader(shop)
+    simulated_cluster.restart()
+    assert requests_to("payment") == []
+    shop.decide("bob-1", approved=True)
+    order = shop.wait("bob-1")
+    assert (order.stage, order.charged_cents) == (Stage.SHIPPED, shop.quote(DESK))
+    assert requests_to("carrier") == [{"grams": 28000}]
+
+
+def test_an_order_without_approval_is_not_charged(shop, simulated_cluster):
+    shop.place("rejected", DESK)
+    shop.place("forgotten", DESK)
+    shop.decide("rejected", approved=False)
+    simulated_cluster.advance(APPROVAL_TIMEOUT_S + 1)
+    assert [order.stage for order in shop.list_orders()] == [Stage.REJECTED, Stage.EXPIRED]
+    assert requests_to("mail")[0] == {"text": "Orders that wait for approval: 1"}
+    assert requests_to("payment") == []
+
+
+def test_an_order_fails_if_its_provider_does(shop, monkeypatch):
+    monkeypatch.setenv("SHOP_PROVIDERS_DIR", "/dev/null")
+    shop.place("ada-1", BOOKS)
+    order = shop.wait("ada-1")
+    assert (order.stage, order.charged_cents) == (Stage.FAILED, None)
+    assert "NotADirectoryError" in order.error
+
+
+def test_bad_requests_change_nothing(shop):
+    shop.place("ada-1", BOOKS)
+    with pytest.raises(ValueError, match="the catalog has no piano"):
+        shop.place("ada-2", Cart(items={"piano": 1}))
+    with pytest.raises(ValueError, match="exists with other items"):
+        shop.place("ada-1", DESK)
+    with pytest.raises(ValueError, match="does not wait for approval"):
+        shop.decide("ada-1", approved=False)
+    assert [order.cart for order in shop.list_orders()] == [BOOKS]
