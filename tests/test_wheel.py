@@ -25,14 +25,18 @@ def build(kind: str, source: Path, into: Path) -> Path:
     return built
 
 
-@pytest.fixture(scope="module")
-def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A copy of the checkout, so that a build leaves nothing in it."""
+def copy_checkout(into: Path) -> Path:
+    """Return a copy of the checkout, so that a build leaves nothing in it."""
     require_compiler()
-    copy = tmp_path_factory.mktemp("checkout") / "rayrdma"
+    copy = into / "rayrdma"
     not_sources = shutil.ignore_patterns(".*", "__pycache__", "*.egg-info", "*.so", "build", "dist", "runs")
     shutil.copytree(ROOT, copy, symlinks=True, ignore=not_sources)
     return copy
+
+
+@pytest.fixture(scope="module")
+def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return copy_checkout(tmp_path_factory.mktemp("checkout"))
 
 
 @pytest.fixture(scope="module")

@@ -107,6 +107,7 @@ END_TO_END_TESTS = (
     "tests/actors/ray_support",
     "tests/bench",
     "tests/experiment/test_examples.py",
+    "tests/shop",
     "tests/test_docs.py",
 )
 """Whole programs, many of which start a Ray of their own: examples, the manual's code, benchmarks, Ray's start."""
@@ -207,6 +208,7 @@ _SUITES = (
             "actors/replicated/replica/reachability.py",
             "clusters/manifests",
             "examples/job.py",
+            "examples/shop",
             "tests/actors/emptied_node.py",
             "tests/actors/failing_servers.py",
             "tests/actors/laboratory/test_clusters.py",
@@ -217,6 +219,7 @@ _SUITES = (
             "tests/actors/replicated/replica/test_failures_in_status.py",
             "tests/actors/process/test_sweeper.py",
             "tests/machines",
+            "tests/shop/releases.py",
         ),
     ),
     Suite(
@@ -239,9 +242,11 @@ _SUITES = (
             "examples",
             "rayrdma",
             "tests/cli/command.py",
+            "tests/commands.py",
             "tests/page_examples.py",
             "tests/simulated.py",
             "tests/tally.py",
+            "tests/test_wheel.py",
         ),
         ignored=tuple(path for path in FRAMEWORK if path.startswith("rayrdma/")),
     ),
