@@ -1,0 +1,287 @@
+"""``examples/shop`` takes orders on three machines through upgrades, kills of its leader and restarts of the cluster.
+
+The tests have a few of each. For the full run::
+
+    python -m tests.machines.shop --upgrades 10 --kills 10 --restarts 1
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import itertools
+import shutil
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from tests.actors.leftovers import wait_for
+from tests.machines.hosts import ENVIRONMENT, MACHINES, NOTICING, machines, on_machines
+from tests.machines.shop_checks import Loss, Record
+from tests.shop.releases import EXAMPLE, JOB_OPTIONS, Release, read_lines
+
+TIMEOUT_S = 300
+ORPHAN_S = 0.5
+"""How long Ray may take to stop the tasks of a killed process."""
+CUSTOMER = str(Path(__file__).with_name("shop_customer.py"))
+EDITS = ("workflow", "previous version", "price", "periodic task", "workflow")
+"""What successive upgrades ship. Each also changes the price, so that a quote identifies the release."""
+
+
+class Program:
+    """A command that runs on machine 0, and writes its output to a log."""
+
+    def __init__(self, log: Path, cwd: Path, *command: str) -> None:
+        self.log = log
+        with log.open("w") as output:
+            self.process = subprocess.Popen(
+                [MACHINES, "exec", "0", *command], cwd=cwd, env=ENVIRONMENT, stdout=output, stderr=output
+            )
+
+    def has_succeeded(self) -> bool:
+        """Return whether it has ended, and raise if it has failed."""
+        assert not self.process.poll(), self.log.read_text()
+        return self.process.returncode == 0
+
+    def end(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+
+class Operator:
+    """Deploys, upgrades, kills and restarts the shop.
+
+    Attributes:
+        releases: those that have run, in order.
+        versions: the version that the status has shown for each release.
+        events: the name, start and end of everything that was done to the running shop.
+    """
+
+    def __init__(self, folder: Path, cleanup: contextlib.ExitStack) -> None:
+        self.folder = folder
+        self.releases = [Release()]
+        self.versions: dict[Release, str] = {}
+        self.losses: list[Loss] = []
+        self.events: list[tuple[str, float, float]] = []
+        self._source = Release().write(folder)
+        self._cleanup = cleanup
+        self._numbers = itertools.count()
+        self._customer: Program | None = None
+
+    def deploy(self) -> None:
+        self._wait(self._submit("deploy", "--remind-every-s", "2").has_succeeded, "the deployment")
+        self._start_customer()
+
+    def upgrade(self, edit: str, kill: str = "") -> None:
+        """Ship the next release. ``kill`` is "during" or "after" to kill the leader at that point of its dry run."""
+        with self._event("upgrade with a kill" if kill else "upgrade", edit):
+            leader = self._healthy_status()["healthy_leader"]
+            release = self._next_release(edit)
+            release.write(self.folder)
+            job = self._submit(*release.upgrade_command(self.releases[-1]))
+            self.releases.append(release)
+            if kill:
+                self._wait(lambda: job.has_succeeded() or _is_in_dry_run(**leader), "the dry run")
+                if kill == "after":
+                    self._wait(lambda: not _is_in_dry_run(**leader), "the end of the dry run")
+                assert not job.has_succeeded(), "the upgrade was over before the kill"
+                self._kill_process(**leader)
+            self._wait(job.has_succeeded, "the upgrade")
+
+    def kill(self, with_machine: bool) -> None:
+        """Kill the leader while a task runs, and optionally its whole machine, unless that is Ray's head."""
+        leader = self._healthy_status()["healthy_leader"]
+        with_machine = with_machine and leader["machine"] != 0
+        with self._event("machine kill" if with_machine else "kill", f"machine {leader['machine']}"):
+            self._wait_for_request("payment")
+            if with_machine:
+                with self._loss():
+                    on_machines("kill", str(leader["machine"]))
+                on_machines("join", str(leader["machine"]), **NOTICING)
+            else:
+                self._kill_process(**leader)
+
+    def restart(self) -> None:
+        """Kill all machines, and with them the customer. Resume the shop in a new cluster."""
+        with self._event("restart", "all machines"):
+            self._wait_for_request("payment")
+            self._customer = None
+            leader = self._last_status()["healthy_leader"]
+            with self._loss():
+                # The leader dies last, so that no successor repeats its tasks before the next cluster does.
+                for machine in sorted(range(3), key=lambda machine: machine == leader["machine"]):
+                    on_machines("kill", str(machine))
+            for machine in "012":
+                on_machines("join", machine, **NOTICING)
+            resume = ["rayrdma", "resume", str(self.folder / "actors"), "--machines", "3", *JOB_OPTIONS]
+            self._wait(self._start(self._source, *resume).has_succeeded, "the restore")
+            self._start_customer()
+
+    def close(self) -> None:
+        """Have the customer finish all orders, and check that only the periodic task remains."""
+        (self.folder / "closed").touch()
+        self._wait(self._customer.has_succeeded, "all orders to finish")
+        status = self._last_status()
+        assert status["background"] == {"_remind": 1}, status
+        assert not status["older_code"], status
+
+    def _next_release(self, edit: str) -> Release:
+        if edit == "previous version":
+            return self.releases[-2]
+        number = len(self.releases)
+        release = replace(self.releases[-1], shipping_cents=Release.shipping_cents + number)
+        if edit == "workflow":
+            return replace(release, receipt=f"Receipt {number}")
+        if edit == "periodic task":
+            return replace(release, reminder=f"Reminder {number}")
+        return release
+
+    @contextlib.contextmanager
+    def _event(self, name: str, detail: str) -> Iterator[None]:
+        print(f"{time.strftime('%X')} {name}: {detail}", flush=True)
+        began = time.time()
+        yield
+        self._check_in_service()
+        self.events.append((name, began, time.time()))
+
+    @contextlib.contextmanager
+    def _loss(self) -> Iterator[None]:
+        began = time.time()
+        yield
+        self.losses.append(Loss(began, time.time() + ORPHAN_S))
+
+    def _kill_process(self, machine: int, pid: int) -> None:
+        with self._loss():
+            on_machines("exec", str(machine), "kill", "-9", str(pid))
+
+    def _check_in_service(self) -> None:
+        """Wait until the latest release is healthy, ships orders and sends reminders."""
+        release = self.releases[-1]
+        version = self._healthy_status()["version"]
+        assert self.versions.setdefault(release, version) == version, "a release has two versions"
+        assert len(set(self.versions.values())) == len(self.versions), "two releases have one version"
+        self._wait_for_request("carrier")
+        self._wait_for_request("mail", release.reminder)
+
+    def _wait_for_request(self, provider: str, text: str = "") -> None:
+        """Wait until a task sends a new request that contains a text."""
+        directory = self.folder / "providers" / provider
+        known = set(directory.glob("*"))
+        self._wait(
+            lambda: any(text in new.read_text() for new in set(directory.glob("*")) - known), f"a {provider} task"
+        )
+
+    def _healthy_status(self) -> dict[str, Any]:
+        since = time.time()
+
+        def fresh_status() -> Any:
+            status = self._last_status()
+            return status and status["began"] > since and status["healthy_leader"] and status
+
+        return self._wait(fresh_status, "the shop to be healthy")
+
+    def _last_status(self) -> dict[str, Any] | None:
+        statuses = read_lines(self.folder / "status")
+        assert not any(status["problems"] for status in statuses), statuses[-1]
+        return statuses[-1] if statuses else None
+
+    def _start_customer(self) -> None:
+        # Without -P, this module would hide the example's package of the same name.
+        python = ["env", f"PYTHONPATH={EXAMPLE}", sys.executable, "-P"]
+        self._customer = self._start(self.folder, *python, CUSTOMER, str(self.folder), f"order-{len(self.losses)}")
+        self._check_in_service()
+
+    def _submit(self, *arguments: str) -> Program:
+        return self._start(self._source, "ray", "job", "submit", *JOB_OPTIONS, "--", "python", "-m", "shop", *arguments)
+
+    def _start(self, cwd: Path, *command: str) -> Program:
+        program = Program(self.folder / f"program-{next(self._numbers)}.log", cwd, *command)
+        self._cleanup.callback(program.end)
+        return program
+
+    def _wait(self, condition: Callable[[], Any], what: str) -> Any:
+        """Wait for a condition, but fail at once if the customer does."""
+
+        def check() -> Any:
+            if self._customer:
+                self._customer.has_succeeded()
+            return condition()
+
+        return wait_for(check, what, TIMEOUT_S)
+
+
+def _is_in_dry_run(machine: int, pid: int) -> bool:
+    command = [MACHINES, "exec", str(machine), "pgrep", "--parent", str(pid), "--full", "subprocess_call"]
+    return subprocess.run(command, env=ENVIRONMENT, capture_output=True).returncode == 0
+
+
+def run_shop(folder: Path, upgrades: int, kills: int, restarts: int, busy_host: bool) -> None:
+    """Run rounds of one upgrade and one kill, with the restarts spread among them. Print the figures, and check.
+
+    Args:
+        busy_host: whether a leader that was deposed without a kill also counts as lost, so that its tasks may repeat.
+    """
+    rounds = max(upgrades, kills, 1)
+    restart_rounds = [rounds * (number + 1) // (restarts + 1) for number in range(restarts)]
+    with contextlib.ExitStack() as cleanup, machines(**NOTICING):
+        operator = Operator(folder, cleanup)
+        operator.deploy()
+        for number in range(rounds):
+            for _ in range(restart_rounds.count(number)):
+                operator.restart()
+            edit = EDITS[number % len(EDITS)]
+            if number % 3 == 0 and number < min(upgrades, kills):
+                operator.upgrade(edit, kill="after" if number % 2 else "during")
+                continue
+            if number < upgrades:
+                operator.upgrade(edit)
+            if number < kills:
+                operator.kill(with_machine=number % 3 == 2)
+        operator.close()
+    record = Record(folder)
+    depositions = record.depositions(operator.losses)
+    print(describe(record, operator.events))
+    print(f"{len(depositions)} leaders were deposed without a kill")
+    record.check_orders()
+    record.check_versions(operator.releases)
+    record.check_repeats(sorted(operator.losses + depositions) if busy_host else operator.losses)
+
+
+def describe(record: Record, events: list[tuple[str, float, float]]) -> str:
+    """Return the counts of a run, and how long the customer's calls took."""
+    repeats = sum(len(runs) - 1 for runs in record.runs.values())
+    lines = [f"{len(record.orders)} orders were placed; {len(record.runs)} tasks ran, with {repeats} repeats"]
+    groups = {"all": record.calls, "writes": [call for call in record.calls if call["method"] in ("place", "decide")]}
+    names = [name for name, _, _ in events]
+    for name, began, ended in events:
+        during = (call for call in record.calls if began < call["ended"] <= ended)
+        groups.setdefault(f"{name} ({names.count(name)})", []).extend(during)
+    for name, calls in groups.items():
+        ms = [1000 * (call["ended"] - call["began"]) for call in calls]
+        figures = f"mean {statistics.mean(ms):.1f} ms, median {statistics.median(ms):.1f} ms, longest {max(ms):.0f} ms"
+        lines.append(f"{name}: {len(ms)} calls, {figures}")
+    return "\n".join(lines)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description="Upgrade, kill and restart the shop while it takes orders.")
+    parser.add_argument("--upgrades", type=int, default=10)
+    parser.add_argument("--kills", type=int, default=10)
+    parser.add_argument("--restarts", type=int, default=1)
+    parser.add_argument("--busy-host", action="store_true", help="allow repeats after a stalled leader was deposed")
+    options = parser.parse_args()
+    folder = Path(tempfile.mkdtemp(prefix="shop-"))
+    print(f"a failed run leaves its logs and records in {folder}", flush=True)
+    run_shop(folder, options.upgrades, options.kills, options.restarts, options.busy_host)
+    print("every order was shipped, and only tasks in flight were repeated")
+    shutil.rmtree(folder)
+
+
+if __name__ == "__main__":
+    main()
