@@ -10,6 +10,8 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any
 
+from rayrdma.linux_constants import CLOCK_BOOTTIME
+
 MARK = "RAYRDMA_TEST"
 """An environment variable; what a marked process starts inherits it. It also stands in the name of the folder that
 Ray keeps its logs in, for some of Ray's processes overwrite their environment."""
@@ -64,7 +66,7 @@ def describe_ray(mark: str) -> str:
     """
     lines = []
     logs = [*Path("/tmp").glob(f"rr-{mark}-*/*/session_latest/logs/*")]
-    uptime_s = time.clock_gettime(time.CLOCK_BOOTTIME)
+    uptime_s = time.clock_gettime(CLOCK_BOOTTIME)
     for pid, command in {os.getpid(): "driver", **processes(mark)}.items():
         with contextlib.suppress(OSError):  # the process has just exited
             state, *fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()

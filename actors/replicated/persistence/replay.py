@@ -19,6 +19,7 @@ import msgspec
 
 from rayrdma.actors.replicated.code.bundle import read_code
 from rayrdma.actors.replicated.code.cross_version import (
+    FOREIGN_CODE_MESSAGE,
     check_no_foreign_calls,
     check_no_foreign_code,
     dumps,
@@ -83,7 +84,7 @@ def replay(
         forbid_pickled_code(snapshot.kind)
     modules = BundleImporter()
     imitate(snapshot.early_pickles)
-    with _explaining_refused_frames(name, drops):
+    with _explaining_refused_frames(snapshot, name, drops):
         machine = _initial_machine(modules, snapshot, drops)
         pending_before = machine.outbox.next_own_number
         apply_batches(replayed := start_replay(machine, shape, snapshot), stored, snapshot)
@@ -120,16 +121,18 @@ def replay(
 @tolerating_resources()
 def check_opens(snapshot: Snapshot, name: str) -> None:
     """Check that a result of `replay` can be loaded in this process too."""
-    with _explaining_refused_frames(name, drops=False):
+    with _explaining_refused_frames(snapshot, name, drops=False):
         if _initial_machine(BundleImporter(), snapshot).execution.unreproduced:
             raise FramesRefused("replaying the calls that recreate its coroutines produces a different state")
 
 
 @contextmanager
-def _explaining_refused_frames(name: str, drops: bool) -> Iterator[None]:
+def _explaining_refused_frames(snapshot: Snapshot, name: str, drops: bool) -> Iterator[None]:
     try:
         yield
     except FramesRefused as error:
+        if snapshot.python != PYTHON_VERSION and snapshot.kind.startswith("__main__."):  # no drop would help
+            raise SystemExit(FOREIGN_CODE_MESSAGE) from error
         command = shlex.join(("rayrdma", "drop-coroutines", name))
         remedy = f"use the version that stored it, or give up the waiting calls and tasks with `{command}`"
         raise SystemExit(f"{error}; {DROP_THERE if drops else remedy}") from error

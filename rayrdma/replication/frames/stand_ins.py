@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack
 from functools import partial
-from types import CoroutineType, FunctionType, MethodType, ModuleType
+from types import BuiltinFunctionType, CoroutineType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
 from cloudpickle.cloudpickle import subimport
@@ -151,7 +151,7 @@ class _Unpickler(Unpickler):
             if not self._stand_ins.replaces_all:
                 raise
             return self._stand_ins.new_class(name=f"{module}.{name}", __module__=module)
-        wrapper = _WRAPPERS.get(found) if callable(found) and type(found).__hash__ else None
+        wrapper = _WRAPPERS.get(found) if type(found) in (FunctionType, BuiltinFunctionType) else None
         return found if wrapper is None else partial(wrapper, self._stand_ins, found)
 
 
