@@ -127,6 +127,25 @@ def test_a_manager_that_restarts_on_another_node_neither_leads_nor_adds_a_replic
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("drained", ["leader", "manager"])
+def test_a_drain_moves_the_lead_only_off_the_drained_node(drained):
+    with SimulatedCluster(nodes=4) as cluster:
+        actor = started(cluster, Plain)
+        manager, _ = leader_of(cluster)
+        cluster.kill_leader(actor)
+        keep_calling(cluster, actor, 3)
+        leader, _ = leader_of(cluster)
+        node = leader.node if drained == "leader" else manager.node
+        leaders = record_leaders(cluster)
+        cluster._world.ray.drain(node)
+        keep_calling(cluster, actor, 20)
+        assert actor.status().whole
+        assert node not in {process.node for process in cluster._world.ray.actor_processes().values()}
+        assert leaders == {leader_of(cluster)[0]}
+        assert (leader in leaders) == (drained == "manager")
+
+
+@pytest.mark.slow
 def test_the_lead_returns_to_the_node_that_the_user_has_named():
     with SimulatedCluster(nodes=3) as cluster:
         affinity = NodeAffinitySchedulingStrategy([*ray_nodes.addresses()][1], soft=True)
