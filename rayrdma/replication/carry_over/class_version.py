@@ -8,12 +8,13 @@ import sys
 from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import cached_property, lru_cache, partial, partialmethod, singledispatchmethod
 from importlib import import_module
+from inspect import getattr_static
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple, TypeAlias
 
 from rayrdma.replication.frames.definitions import is_library, module_of
 from rayrdma.replication.serde.definitions import decompose_definition, is_by_value, used_globals
-from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.digest import MARSHAL_TYPES, digest
 from rayrdma.replication.serde.paths import attributes_of
 
 _HOLDERS = property, staticmethod, classmethod, partial, MethodType, dict, list, tuple
@@ -43,10 +44,15 @@ _Table: TypeAlias = dict[Place, list[Entry]]
 
 
 class ClassVersion:
-    """One version of an actor's class. Create and use it only while its modules are loaded."""
+    """One version of an actor's class. Create and use it only while its modules are loaded.
+
+    Attributes:
+        classes: the user's classes that are shipped with the class, or whose functions were looked up.
+    """
 
     def __init__(self, cls: type) -> None:
         self.cls = cls
+        self.classes: dict[type, None] = dict.fromkeys(filter(self.is_own_class, cls.__mro__))
         self._class_names = {base.__name__ for base in cls.__mro__}
         functions = [each for base in cls.__mro__ for each in self._functions_in(vars(base).values(), is_by_value)]
         self._in_class = self._table(functions)
@@ -85,6 +91,17 @@ class ClassVersion:
             self._in_modules[place.module] = self._table(functions)
         return self._in_modules[place.module].get(place, [])
 
+    def value_at(self, place: Place, owner: type | None = None) -> Any:
+        """Return what a place's name leads to, or None. A method is looked up on ``owner``, by default on the class."""
+        names = place.name.split(".")
+        value: Any = owner or self.cls
+        if place.module:
+            first = names.pop(0)
+            value = (self.globals_for(place.module, [first]) or {}).get(first)
+        for name in names:
+            value = getattr_static(value, name, None)
+        return value.__func__ if type(value) in (classmethod, staticmethod) else value
+
     def globals_for(self, module: str, names: Collection[str]) -> dict[str, Any] | None:
         """Return the globals for code of a module that uses these names, or None if this version lacks the module."""
         copied = self._copied_globals.get(module)
@@ -111,20 +128,23 @@ class ClassVersion:
         found = [*members]
         seen = {*map(id, self.cls.__mro__)}
         for part in found:  # the loop appends to the list
-            if id(part) in seen:
+            if type(part) in MARSHAL_TYPES or id(part) in seen:
                 continue
             seen.add(id(part))
             kind = type(part)
             if kind is FunctionType:
-                found += gc.get_referents(*part.__closure__ or ())
+                found += gc.get_referents(*part.__closure__ or (), part.__defaults__, part.__kwdefaults__)
                 if self.is_own(part.__globals__):
                     found += () if module_of(part.__globals__) else used_globals(part).values()
                     yield part
             elif issubclass(kind, type):
                 if self.is_own_class(part) and enters_class(part):
+                    self.classes[part] = None
                     found += [*vars(part).values(), *part.__bases__]
             elif kind in _HOLDERS:
                 found += gc.get_referents(part)
+            elif self.is_own_class(kind):
+                found += [kind, *attributes_of(part).values()]
             elif callable(part) or kind in _DESCRIPTORS:  # such as a Ray task, or a cached function
                 found += filter(callable, attributes_of(part).values())
 

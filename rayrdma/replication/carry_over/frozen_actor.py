@@ -11,7 +11,8 @@ from collections import deque
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
-from types import CellType, CodeType, FunctionType, ModuleType
+from inspect import unwrap
+from types import CellType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple, TypeAlias
 
 from rayrdma.replication.carry_over.class_version import ClassVersion, module_name
@@ -78,6 +79,8 @@ class FrozenActor:
         Raises:
             Removed: the version lacks something that the state or a frame holds.
         """
+        for carried in self.functions:  # pickle would only raise an AttributeError for a missing method
+            carried.function_in(version)
         context = _Loading(version, self._resolvers, [])
         token = _LOADING.set(context)
         try:
@@ -172,6 +175,9 @@ class _Writer(FramePickler, MethodWriter):
             if is_importable(part):  # a decorator's wrapper, under the name of what it wraps
                 return frozen.resolved(partial(definition_named, part.__module__, part.__qualname__))
             frozen.closures[carried] = None
+        elif kind is MethodType and type(function := unwrap(part.__func__)) is FunctionType:
+            if (carried := frozen.carried(function)) and carried.is_named:  # the pickle has only the method's name
+                frozen.functions[carried] = None
         elif kind is CellType and (name := self._bases.get(id(next(iter(gc.get_referents(part)), None)))):
             # super() needs the class that defines the method, even if the new version is a subclass of it.
             return frozen.resolved(lambda version: CellType(base_named(name, version)))

@@ -13,8 +13,9 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.carry_over.class_version import ClassVersion
 from rayrdma.replication.carry_over.frozen_actor import Thawed
 from rayrdma.replication.serde.awaitables import LOOP_TYPES
-from rayrdma.replication.serde.conversion import check_migrated, refers_to
+from rayrdma.replication.serde.conversion import check_migrated, keeps_positions, missing_field_of, refers_to
 from rayrdma.replication.serde.decimal_settings import keep_settings, kept_settings
+from rayrdma.replication.serde.definitions import is_by_value
 from rayrdma.replication.serde.digest import MARSHAL_TYPES, decompose_part
 from rayrdma.replication.serde.paths import attributes_of
 
@@ -25,7 +26,15 @@ _MISSING = object()
 def migrate_in_place(copy: Thawed, original: Any) -> None:
     """Give a copy's empty instance the attributes of the one that ``migrate`` returns, because frames refer to it."""
     cls = type(copy.value)
-    migrated = cls.migrate(copy.withheld[0])
+    try:
+        migrated = cls.migrate(copy.withheld[0])
+    except RuntimeError as error:
+        if "no running event loop" not in str(error):
+            raise
+        raise UsageError(
+            "nothing was upgraded, because migrate cannot start a task; if __init__ starts one, create the instance "
+            "with cls.__new__(cls)"
+        ) from None
     check_migrated(migrated, cls)
     for name, value in attributes_of(migrated).items():
         object.__setattr__(copy.value, name, value)
@@ -36,6 +45,21 @@ def migrate_in_place(copy: Thawed, original: Any) -> None:
             "nothing was upgraded, because an attribute refers to the instance that migrate returns, while waiting "
             "code refers to the old one; set the new attributes in __setstate__ instead"
         )
+
+
+def find_misfit(originals: list[Any], copy: Thawed, old: ClassVersion, new: ClassVersion) -> str:
+    """Return why an instance does not fit its class in the new version, with the remedy, or an empty string."""
+    pairs = [*zip(originals, copy.parts, strict=True)]
+    for before, after in dict.fromkeys((type(original), type(part)) for original, part in pairs):
+        name = before.__name__
+        if before is after and before in old.classes and after not in new.classes and is_by_value(after):
+            return f"the new version lacks {name}, which has instances; keep it, and refer to it in a method"
+        if not keeps_positions(before, after):
+            return f"{name} is pickled without the names of its fields; keep its fields in their places"
+    for original, part in pairs:
+        if isinstance(original, Enum) and getattr(type(part), str(original.name), part) is not part:
+            return f"{type(part).__name__}.{original.name} would become {part.name}; keep the values of its members"
+    return next(filter(None, map(missing_field_of, copy.parts)), "")
 
 
 def may_convert(copy: Thawed, version: ClassVersion) -> bool:

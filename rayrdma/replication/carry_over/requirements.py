@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 import gc
-import inspect
+import sys
 from collections.abc import Collection, Iterator, Sequence
-from functools import cached_property, partial
+from contextlib import suppress
+from functools import cached_property
 from importlib.util import resolve_name
-from inspect import Parameter, Signature, getattr_static
-from types import CellType, FunctionType, ModuleType
+from inspect import getattr_static
+from types import CellType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
 from rayrdma.replication.carry_over.class_version import ClassVersion, find_module
 from rayrdma.replication.carry_over.frozen_actor import FrozenActor, Thawed
-from rayrdma.replication.carry_over.successors import CarriedCode
+from rayrdma.replication.carry_over.signatures import broken_call
+from rayrdma.replication.carry_over.successors import CarriedCode, Removed, base_named, definition_named
 from rayrdma.replication.carry_over.used_names import Arguments, Start, Use, uses_after
 from rayrdma.replication.frames import layout
 from rayrdma.replication.frames.set_order import variable_names
+from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.paths import attributes_of
 
 _MISSING = object()
+_BUILT_IN_NAMES = {name for kind in (dict, list, set, str) for name in dir(kind)}
+"""An unknown value with such an attribute is unlikely to be one of the user's."""
 
 
 class _Requirement(NamedTuple):
@@ -45,8 +50,8 @@ class Requirements:
     def __init__(self, frozen: FrozenActor, cancelled: Collection[Any]) -> None:
         self._frozen = frozen
         self._indexes = {id(part): index for index, part in enumerate(frozen.parts)}
-        by_class = {type(part): part for part in frozen.parts}
-        self._samples = [part for kind, part in by_class.items() if frozen.old.is_own_class(kind)]
+        self._classes = {cls: is_importable(cls) for cls in _user_classes(frozen)}
+        self._guesses: dict[tuple[CarriedCode, str, Arguments | None], None] = {}  # the attributes of unknown values
         self._requirements: list[_Requirement] = []
         seen = set()
         for owner, carried in frozen.frames.items():
@@ -63,10 +68,6 @@ class Requirements:
     def find_problem(self, new: ClassVersion, copy: Thawed) -> str:
         """Return what the loaded version breaks, with the remedy, or an empty string."""
         for carried, use, instance, before in self._requirements:
-            is_older = carried.is_older_than(new)
-            # The receiver is only a guess, and code that the new version has too was written to fit that version.
-            if use.start is Start.EXPRESSION and not is_older:
-                continue
             first = _first_value(use, carried.definition_in(new)[1]) if instance is None else copy.parts[instance]
             after = _follow(first, use.attributes)
             names = use.name if instance is None else type(first).__name__, *use.attributes
@@ -76,34 +77,82 @@ class Requirements:
                 remedy = "keep it, and refer to it in a method," if is_script else "keep it, if only as an alias,"
                 name = ".".join(names[: len(after) + 1])
                 return f"the new version lacks {name}, which {user} uses; {remedy} until that code has finished"
-            is_comparable = len(before) == len(after) == len(names) and (use.arguments or is_older)
-            if is_comparable and (reason := _broken_call(before[-1], after[-1], use.arguments)):
+            is_comparable = len(before) == len(after) == len(names) and (use.arguments or carried.is_older_than(new))
+            if is_comparable and (reason := broken_call(before[-1], after[-1], use.arguments)):
                 return _changed_signature(".".join(names), reason, user)
         for carried in self._frozen.functions:
-            if reason := _broken_call(carried.function, carried.function_in(new), None):
+            if reason := broken_call(carried.function, carried.function_in(new), None):
                 return _changed_signature(carried.code.co_qualname, reason, "waiting code")
+        return self._find_problem_with_guesses(new)
+
+    def _find_problem_with_guesses(self, new: ClassVersion) -> str:
+        """Check the attributes of unknown values against each of the user's classes."""
+        # Code that the new version has too was written to fit that version.
+        guesses = [guess for guess in self._guesses if guess[0].is_older_than(new)]
+        for cls in self._classes if guesses else ():
+            successor = self._successor(cls, new)
+            for carried, name, arguments in guesses:
+                if (before := _member(cls, name)) is _MISSING:
+                    continue
+                user = f"the waiting code of {carried.code.co_qualname}"
+                if (after := _member(successor, name)) is _MISSING:
+                    return (
+                        f"the new version lacks {cls.__name__}.{name}, which {user} may use; keep it, if only as an "
+                        "alias, until that code has finished"
+                    )
+                if reason := broken_call(before, after, arguments):
+                    return _changed_signature(f"{cls.__name__}.{name}", reason, user)
         return ""
+
+    def _successor(self, cls: type, new: ClassVersion) -> Any:
+        """Return a class's successor, or the class itself if it has none, and so will have no instances."""
+        if cls in self._frozen.old.cls.__mro__:
+            return base_named(cls.__name__, new)
+        if self._classes[cls]:
+            with suppress(Removed):
+                return definition_named(cls.__module__, cls.__qualname__, new)
+        return next((each for each in new.classes if each.__name__ == cls.__name__), cls)
 
     def _add(self, carried: CarriedCode, uses: Iterator[Use], variables: dict[str, Any]) -> None:
         for use in dict.fromkeys(uses):
-            if use.start in (Start.GLOBAL, Start.MODULE):
-                values = _follow(_first_value(use, carried.function.__globals__), use.attributes)
-                self._requirements.append(_Requirement(carried, use, None, values))
-                continue
-            value = variables.get(use.name) if use.start is Start.VARIABLE else None
-            value = next(iter(gc.get_referents(value)), None) if type(value) is CellType else value
-            if type(value) is ModuleType:
-                self._add(carried, iter([use._replace(start=Start.MODULE, name=value.__name__)]), {})
-            elif id(value) in self._indexes:
-                self._add_attributes(carried, use, value)
-            elif value is None or type(value) is layout.Bits:  # it may become an instance of any of the user's classes
-                for sample in self._samples:
-                    self._add_attributes(carried, use._replace(start=Start.EXPRESSION), sample)
+            if use.attributes[-1:] == ("options",):  # the call of a Ray task follows
+                self._add_use(carried, Use(use.start, use.name, (*use.attributes[:-1], "remote")), variables)
+            self._add_use(carried, use, variables)
 
-    def _add_attributes(self, carried: CarriedCode, use: Use, instance: Any) -> None:
-        values = _follow(instance, use.attributes)
-        if len(values) > 1:
-            self._requirements.append(_Requirement(carried, use, self._indexes[id(instance)], values))
+    def _add_use(self, carried: CarriedCode, use: Use, variables: dict[str, Any]) -> None:
+        value = variables.get(use.name) if use.start is Start.VARIABLE else None
+        if type(value) is CellType:
+            value = next(iter(gc.get_referents(value)), None)
+        if type(value) is ModuleType:
+            use = use._replace(start=Start.MODULE, name=value.__name__)
+        values = []
+        if use.start in (Start.GLOBAL, Start.MODULE):
+            values = _follow(_first_value(use, carried.function.__globals__), use.attributes)
+            self._requirements.append(_Requirement(carried, use, None, values))
+        elif id(value) in self._indexes:
+            values = _follow(value, use.attributes)
+            self._requirements.append(_Requirement(carried, use, self._indexes[id(value)], values))
+        for name in use.attributes[max(0, len(values) - 1) :]:
+            if name not in _BUILT_IN_NAMES:
+                self._guesses[carried, name, use.arguments if name == use.attributes[-1] else None] = None
+
+
+def _user_classes(frozen: FrozenActor) -> list[type]:
+    """Return the classes that are shipped with the actor, that it has instances of, or that its package defines."""
+    package = frozen.old.cls.__module__.rpartition(".")[0] or frozen.old.cls.__module__
+    modules = [module for name, module in [*sys.modules.items()] if f"{name}.".startswith(f"{package}.")]
+    members = (each for module in modules for each in [*getattr(module, "__dict__", {}).values()])
+    classes = *frozen.old.classes, *map(type, frozen.parts), *(each for each in members if issubclass(type(each), type))
+    return [*filter(frozen.old.is_own_class, dict.fromkeys(classes))]
+
+
+def _member(cls: type, name: str) -> Any:
+    """Return what a class's instances have under a name, as far as the class shows it. A field counts as None."""
+    found = _attribute(cls, name)
+    if found is _MISSING:
+        fields = *getattr(cls, "__dataclass_fields__", ()), *getattr(cls, "__pydantic_fields__", ())
+        return None if name in fields else _MISSING
+    return MethodType(found, cls) if type(getattr_static(cls, name, None)) is FunctionType else found
 
 
 def _changed_signature(name: str, reason: str, user: str) -> str:
@@ -150,52 +199,3 @@ def _attribute(owner: Any, name: str) -> Any:
 def _is_computed(value: Any) -> bool:
     """Return whether only running code would show a value's attributes."""
     return isinstance(value, property | cached_property) or (type(value) is ModuleType and "__getattr__" in vars(value))
-
-
-def _broken_call(old: Any, new: Any, arguments: Arguments | None) -> str:
-    """Return why a call that fits one callable does not fit its successor, or an empty string.
-
-    Args:
-        arguments: None tries the fewest and the most arguments that the old one takes.
-    """
-    if old is new or not callable(old):
-        return ""
-    if not callable(new):
-        return "it cannot be called"
-    if _is_async(old) != _is_async(new):
-        return "it has become async" if _is_async(new) else "it is no longer async"
-    try:
-        before = inspect.signature(old)
-        after = inspect.signature(new)
-    except (TypeError, ValueError):  # a compiled function may have no signature
-        return ""
-    calls = _extreme_calls(before) if arguments is None else [arguments]
-    return next(filter(None, map(partial(_broken_binding, before, after), calls)), "")
-
-
-def _is_async(function: Any) -> bool:
-    return inspect.iscoroutinefunction(inspect.unwrap(function, stop=inspect.iscoroutinefunction))
-
-
-def _extreme_calls(signature: Signature) -> Iterator[Arguments]:
-    parameters = [*signature.parameters.values()]
-    for passed in [each for each in parameters if each.default is Parameter.empty], parameters:
-        positional = sum(each.kind <= Parameter.POSITIONAL_OR_KEYWORD for each in passed)
-        # Ray adds a parameter of its own to a task's function when it first runs.
-        keywords = (each.name for each in passed if each.kind is Parameter.KEYWORD_ONLY)
-        yield Arguments(positional, tuple(name for name in keywords if not name.startswith("_ray")))
-
-
-def _broken_binding(before: Signature, after: Signature, arguments: Arguments) -> str:
-    args = range(arguments.positional)
-    kwargs = {name: name for name in arguments.keywords}
-    try:
-        old = before.bind(*args, **kwargs).arguments
-    except TypeError:  # a decorator may supply arguments, which its signature does not show
-        return ""
-    try:
-        new = after.bind(*args, **kwargs).arguments
-    except TypeError as error:
-        return str(error)
-    moved = (name for name, value in old.items() if type(value) is int and new.get(name) != value)
-    return next((f"the parameter {name} has moved" for name in moved if name in after.parameters), "")

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from types import FunctionType, ModuleType
+from inspect import unwrap
+from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
 from rayrdma.replication.carry_over.class_version import ClassVersion, Entry, find_module, meaning, module_name
 from rayrdma.replication.carry_over.older_code import marked, older_version, unmarked
 from rayrdma.replication.frames.code_index import Definition, code_hash
 from rayrdma.replication.frames.definitions import module_of
-from rayrdma.replication.serde.definitions import global_names, used_globals
+from rayrdma.replication.serde.definitions import global_names, is_importable, used_globals
 
 
 class Removed(Exception):
@@ -31,7 +32,9 @@ class CarriedCode:
         self._present = _meanings(old.entries(self._place))
         # A script ships no import that its new class does not use, but old code needs nothing of the script for those.
         used = used_globals(function).items()
-        self._imports = {name: each for name, each in used if type(each) is ModuleType and not old.is_own(vars(each))}
+        self._imports = {name: each for name, each in used if _is_from_elsewhere(each, old)}
+        at_name = None if self._place.is_nested else old.value_at(self._place)
+        self._is_at_name = type(at_name) is FunctionType and at_name.__code__ == self.code
 
     @classmethod
     def of(cls, function: FunctionType, old: ClassVersion, label: str) -> CarriedCode | None:
@@ -44,7 +47,9 @@ class CarriedCode:
     @property
     def is_named(self) -> bool:
         """Whether the function has a name under which another version can replace it."""
-        return bool(self._present) and not self._place.is_nested
+        # A module may define several functions with one name, such as _, and keep them in a table.
+        is_ambiguous = bool(self._place.module) and len(self._present) > 1
+        return bool(self._present) and not (self._place.is_nested or is_ambiguous)
 
     def is_older_than(self, new: ClassVersion) -> bool:
         """Return whether a call of this function would run other code in a version."""
@@ -71,12 +76,17 @@ class CarriedCode:
 
     def function_in(self, new: ClassVersion) -> Any:
         """Return the function that replaces this one, which `is_named`."""
-        entries = new.entries(self._place)
-        if not entries:
+        if self._is_at_name:
+            found = new.value_at(self._place) or next((each.function for each in new.entries(self._place)), None)
+        else:  # a decorator, a table or super() has led to it, so the name may lead to something else
+            *_, class_name, _ = ["", *self.code.co_qualname.split(".")]
+            entries = new.entries(self._place)
+            same = [each for each in entries if each.code.co_qualname == self.code.co_qualname]
+            alias = new.value_at(self._place, base_named(class_name, new))
+            found = same[0].function if same else unwrap(getattr(alias, "_function", alias))
+        if not callable(found):
             raise Removed(self.code.co_qualname)
-        # A method from super() stays the overridden one.
-        depth = self._present.index(meaning(self.code)) if meaning(self.code) in self._present else 0
-        return entries[max(0, len(entries) - len(self._present) + depth) if depth else 0].function
+        return found
 
     def _globals_in(self, new: ClassVersion, entries: list[Entry]) -> dict[str, Any]:
         modules = [module_name(entry.function) for entry in entries]
@@ -110,6 +120,14 @@ def definition_named(module: str, qualified_name: str, version: ClassVersion) ->
 def base_named(name: str, version: ClassVersion) -> type:
     """Return the base of this name of the actor's class, or else that class, which may have been renamed."""
     return next((base for base in version.cls.__mro__ if base.__name__ == name), version.cls)
+
+
+def _is_from_elsewhere(value: Any, version: ClassVersion) -> bool:
+    """Return whether a value is a module, a class or a function of Python or of a library."""
+    if type(value) is ModuleType:
+        return not version.is_own(vars(value))
+    is_definition = issubclass(type(value), type | FunctionType | BuiltinFunctionType)
+    return is_definition and is_importable(value) and not version.is_own_class(value)
 
 
 def _meanings(entries: list[Entry]) -> list[int]:

@@ -65,6 +65,8 @@ def uses_after(code: CodeType, offset: int = 0, is_cancelled: bool = False) -> I
             for use in uses_after(step.argval):
                 is_inner = use.start is Start.VARIABLE and use.name not in shared
                 yield use._replace(start=Start.EXPRESSION) if is_inner else use
+        elif step.opname == "STORE_ATTR":
+            yield Use(Start.EXPRESSION, "", (step.argval,))
         elif step.opname == "IMPORT_NAME":
             module = "." * later[index - 2].argval + step.argval
             yield Use(Start.MODULE, module, ())

@@ -12,15 +12,16 @@ Only a dry run checks D5, because an upgrade that is in the log must never fail.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from asyncio import Timeout
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from copy import copy
-from types import CoroutineType
+from types import CoroutineType, MethodType
 from typing import Any, NamedTuple
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.carry_over.class_version import ClassVersion
 from rayrdma.replication.carry_over.frozen_actor import FrozenActor
-from rayrdma.replication.carry_over.migration import changed_attribute, may_convert, migrate_in_place
+from rayrdma.replication.carry_over.migration import changed_attribute, find_misfit, may_convert, migrate_in_place
 from rayrdma.replication.carry_over.older_code import frames_in
 from rayrdma.replication.carry_over.requirements import Requirements
 from rayrdma.replication.carry_over.successors import Removed
@@ -31,7 +32,7 @@ from rayrdma.replication.event_loop.origins import Origin
 from rayrdma.replication.event_loop.tasks import Task, close_coroutine
 from rayrdma.replication.frames import layout
 from rayrdma.replication.frames.capture import find_obstacles
-from rayrdma.replication.serde.conversion import missing_field_of, uses_migrate
+from rayrdma.replication.serde.conversion import uses_migrate
 from rayrdma.replication.serde.linked import fill_links
 
 
@@ -92,14 +93,30 @@ class Conversion:
         if self._copy.withheld:
             migrate_in_place(self._copy, value)
         self.value = self._copy.value
-        older = {carried for carried in {*self._frozen.frames.values()} if carried.is_older_than(self._new)}
-        self.restarted = [
-            task
-            for task in scheduler.loop.tasks.values()
-            # A task that has been cancelled must stay so.
-            if task.label in options.restart and not task.cancelling()
-            if any(self._frozen.frames.get(owner) in older for owner in frames_in(task.coroutine))
-        ]
+        self._waiting_code = {*self._frozen.frames.values()}
+        self.restarted = [*filter(self._is_restarted, scheduler.loop.tasks.values())]
+
+    def _is_restarted(self, task: Task) -> bool:
+        if task.label not in self._options.restart or task.cancelling():  # a cancelled task must stay so
+            return False
+        # An edited helper that will return is no reason to interrupt the task's current round.
+        own = (each for each in frames_in(task.coroutine) if each.__name__ == task.label)
+        running = map(self._frozen.frames.get, (*own, *self._endless_frames(task)))
+        return any(carried is not None and carried.is_older_than(self._new) for carried in running)
+
+    def _endless_frames(self, task: Task) -> Iterator[Any]:
+        """Yield the coroutines of a task that would run forever. A generator ends with the loop that reads it."""
+        coroutine: Any = task.coroutine
+        while type(coroutine) is CoroutineType and not task.cancelling():
+            code = coroutine.cr_code
+            frame = layout.read_frame(coroutine)
+            # A nested function, such as a heartbeat, is a part of the waiting function that encloses it.
+            enclosing = (code in carried.code.co_consts for carried in self._waiting_code)
+            if never_returns(code, frame.instruction) and not any(enclosing):
+                yield coroutine
+            if any(map(_is_timeout, frame.slots)):  # that ends whatever this coroutine awaits
+                return
+            coroutine = coroutine.cr_await
 
     def _freeze(self, value: Any, migrates: bool) -> FrozenActor:
         if not layout.is_supported():
@@ -127,8 +144,8 @@ class Conversion:
             raise _refusal(problem)
 
     def _find_changed_state(self) -> str:
-        if missing := next(filter(None, map(missing_field_of, self._copy.parts)), ""):
-            return missing
+        if misfit := find_misfit(self._frozen.parts, self._copy, self._frozen.old, self._new):
+            return misfit
         if not may_convert(self._copy, self._new):
             return ""
         # The old version's copy is the measure, because any copy may differ from the live state, as by an empty cache.
@@ -161,14 +178,13 @@ class Conversion:
 
     def _find_unconfirmed_edit(self, cancelled: set[Any]) -> str:
         frames = self._frozen.frames
-        edited_code = {carried for carried in {*frames.values()} if carried.is_edited_by(self._new)}
+        edited_code = {carried for carried in self._waiting_code if carried.is_edited_by(self._new)}
         edited = {owner for owner, carried in frames.items() if carried in edited_code} - cancelled
-        # An endless generator does not count, because it ends with the loop that reads it.
-        coroutines = (owner for owner in edited if type(owner) is CoroutineType)
-        endless = {each for each in coroutines if never_returns(each.cr_code, layout.read_frame(each).instruction)}
+        endless = set()
         labels = set()
-        for task in self._scheduler.loop.tasks.values() if endless else ():
-            if not task.cancelling() and not endless.isdisjoint(frames_in(task.coroutine)):
+        for task in self._scheduler.loop.tasks.values() if edited else ():
+            if found := edited.intersection(self._endless_frames(task)):
+                endless |= found
                 labels.add(task.label)
                 edited.difference_update(frames_in(task.coroutine))
         problems = []
@@ -176,7 +192,7 @@ class Conversion:
             restart = sorted({*labels, *self._options.restart})
             problems.append(
                 f"it edits {_names(endless)}, which waits in an endless loop and would never run the new code; pass "
-                f"restart={restart} to cancel that task and start it again from its first line"
+                f"restart={restart} to cancel that task and start it again, repeating what precedes the loop"
             )
         if edited and not self._options.let_finish:
             problems.append(
@@ -184,6 +200,11 @@ class Conversion:
                 "finish with their old code, which will call the new helpers"
             )
         return ". Also, ".join(problems)
+
+
+def _is_timeout(slot: Any) -> bool:
+    """Return whether a slot of a frame is what ``async with asyncio.timeout(...)`` keeps there."""
+    return type(slot.__self__ if type(slot) is MethodType else slot) is Timeout
 
 
 def _names(frames: Iterable[Any]) -> str:

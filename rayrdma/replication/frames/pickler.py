@@ -8,7 +8,7 @@ import pickle
 from contextlib import suppress
 from contextvars import Context, ContextVar, Token
 from operator import methodcaller
-from types import BuiltinMethodType, CellType, FunctionType, MethodType, NoneType, TracebackType
+from types import BuiltinMethodType, CellType, CodeType, FunctionType, MethodType, NoneType, TracebackType
 from typing import Any
 
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
@@ -26,6 +26,7 @@ from rayrdma.replication.serde.local_values import is_local_value
 from rayrdma.replication.serde.pickling import CloudPickler, Reduced
 from rayrdma.replication.serde.references import Reference
 from rayrdma.replication.serde.refusals import CannotKeep
+from rayrdma.replication.serde.script_classes import was_pickled
 
 _FUNCTION_ATTRIBUTES = "__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__"
 _MUTABLE_BUILTINS = dict, list, set, bytearray
@@ -61,6 +62,9 @@ class FramePickler(CloudPickler):
             _refuse_local_value(part)
             if reduce := ITERATOR_REDUCERS.get(kind):
                 return reduce(part)
+            if kind is type and _is_closure_class(part):
+                members = {name: each for name, each in vars(part).items() if name not in ("__dict__", "__weakref__")}
+                return _filled(type, (part.__name__, part.__bases__, {"__qualname__": part.__qualname__}), members)
             if kind is ContextVar:
                 return reduce_held_variable(part, self._actor_class)
         if reduce := library_reducer(kind, self._is_strict):
@@ -101,11 +105,11 @@ class FramePickler(CloudPickler):
     def _reduce_frame(self, owner: Any) -> Any:
         if layout.is_finished(owner):
             return loading.new_frame, (self._definitions.of(FunctionType(_EMPTY_CODE[type(owner)], {})),)
-        frame = live_frame(owner)
+        with_dead_variables = layout.read_frame(owner)
+        frame = _without_dead_variables(with_dead_variables, layout.code_of(owner))
         for value in frame.slots:
             if type(value) in _MUTABLE_BUILTINS:  # pickle does not pass these to `reducer_override`
                 _refuse_local_value(value)
-        with_dead_variables = layout.read_frame(owner)
         refuse_paired_sets(layout.code_of(owner), with_dead_variables)
         if not {"__dict__", "vars"}.isdisjoint(layout.code_of(owner).co_names):
             self._note_owners(with_dead_variables.slots)
@@ -154,13 +158,28 @@ class FramePickler(CloudPickler):
 
 def live_frame(owner: Any) -> layout.Frame:
     """Return the frame of an unfinished coroutine or generator, with None for each variable that it no longer needs."""
-    frame = layout.read_frame(owner)
-    code = layout.code_of(owner)
+    return _without_dead_variables(layout.read_frame(owner), layout.code_of(owner))
+
+
+def _without_dead_variables(frame: layout.Frame, code: CodeType) -> layout.Frame:
+    frame = frame._replace(slots=frame.slots.copy())
     for index, name in enumerate(code.co_varnames):
         value = frame.slots[index]
         if type(value) not in (CellType, layout.Bits) and not is_live(code, frame.instruction, name, value):
             frame.slots[index] = None
     return frame
+
+
+def _is_closure_class(cls: type) -> bool:
+    """Return whether a call in this process has defined a class that uses its variables, as Ray's ``options`` does.
+
+    cloudpickle would load it as the same class, and so give the live one the variables of the copy.
+    """
+    if "<locals>" not in cls.__qualname__ or "__slots__" in vars(cls) or was_pickled(cls):
+        return False
+    methods = (each for each in vars(cls).values() if type(each) is FunctionType)
+    written = (each.__code__ for each in methods if each.__code__.co_qualname.startswith(cls.__qualname__))
+    return any({*code.co_freevars} - {"__class__"} for code in written)
 
 
 def _refuse_local_value(part: Any) -> None:

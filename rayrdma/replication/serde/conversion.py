@@ -196,7 +196,7 @@ def _counterpart(named: dict[str, Any], kind: type) -> type:
     if not isinstance(found, type):
         return kind
     # Upgrades that a release has stored must replay as they ran, and their classes have random ids.
-    if has_stable_id(found) and not _keeps_positions(kind, found):
+    if has_stable_id(found) and not keeps_positions(kind, found):
         raise UsageError(
             f"{kind.__name__} is pickled without the names of its fields, so its instances do not fit the new "
             "version; keep its fields, or give the new class another name and convert the instances in migrate"
@@ -204,7 +204,7 @@ def _counterpart(named: dict[str, Any], kind: type) -> type:
     return found
 
 
-def _keeps_positions(old: type, new: type) -> bool:
+def keeps_positions(old: type, new: type) -> bool:
     """Return whether each value that is pickled by position reaches the same field, or one that has been renamed."""
     old_fields = positional_fields(old)
     new_fields = positional_fields(new)

@@ -165,6 +165,11 @@ def has_stable_id(cls: type) -> bool:
     return _id_of(cls).startswith(ID_PREFIX)
 
 
+def was_pickled(cls: type) -> bool:
+    """Return whether cloudpickle has written or loaded a class by value, and so keeps track of its identity."""
+    return bool(_id_of(cls))
+
+
 def _id_of(cls: type) -> str:
     return cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS.get(cls, "")  # type: ignore[no-any-return]
 

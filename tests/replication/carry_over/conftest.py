@@ -11,6 +11,7 @@ from rayrdma.actors.replicated.replica.status_parts import task_status
 from rayrdma.replication.consensus.interface import UPGRADE
 from rayrdma.replication.coroutines.upgrade import CarryOver
 from rayrdma.replication.serde.calls import pack, unpack
+from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.serde.values import load
 from tests.replication.coroutines.driver import Driven
 
@@ -30,7 +31,7 @@ class Versions:
         cls = module.Shop
         if self.shipped_as == "decorated":
             module.Shop = None
-        self.known[version] = module, cls, cloudpickle.dumps(cls)
+        self.known[version] = module, cls, dump_with_code(cls)
 
     def __getitem__(self, version):
         sys.modules[MODULE], _, pickled = self.known[version]

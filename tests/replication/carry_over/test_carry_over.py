@@ -320,3 +320,72 @@ def test_a_blocker_is_named(deploy):
     actor.start("run")
     with pytest.raises(rayrdma.UsageError, match=r"a call of Shop\.run must finish .* the variable view"):
         actor.upgrade(EDIT)
+
+
+def running(deploy, body, top=""):
+    """Return an actor with more definitions, and the ticket of a waiting call with this body."""
+    source = SHOP.replace("class Base:", top.replace(" | ", "\n") + "\nclass Base:")
+    actor = deploy(source.replace(*added(f"async def run(self): |  {body}")))
+    return actor, actor.start("run")
+
+
+@pytest.mark.parametrize(
+    ("body", "top", "edit"),
+    [
+        ("f = STEP.amount", "def g(): return 1 | STEP = Order(g)", ("return 1", "return 2")),
+        ("f = h()", "def g(): return 1 | def h(f=g): return f", ("return 1", "return 2")),
+        ("f = g", "def g(): return 1", ("def g(): return 1", "def h(): return 2\ng = h")),
+        ("f = g", "def g(): return 1", ("def g()", "@(lambda f: lambda: 2 * f())\ndef g()")),
+        ("f = T[0]", "T = [] | @T.append | def _(): return 2 | def _(): pass", ("T = []", "T = []\ndef _(): 0")),
+        ("class L: |   def f(_): return self.money + FEE |  f = L().f", "", ("FEE = 1", "FEE = 2")),
+    ],
+)
+def test_a_held_function_finds_its_successor(deploy, body, top, edit):
+    actor, ticket = running(deploy, f"{body} |  await self.wait() |  return f()", top)
+    actor.upgrade(edit)
+    assert finish(actor, ticket) == 2
+
+
+@pytest.mark.parametrize(
+    ("held", "use", "top", "edit", "message"),
+    [
+        ("self.book", "x(1, '')", "", ("amount, note)", "amount, note, by)"), r"Shop\.book does not fit"),
+        ("1", "Order(x).amount", "", ("amount", "cents"), r"lacks Order\.amount"),
+        ("Order(1)", "x.amount", "", ("Order", "Sale"), r"lacks \S*Order"),
+        ("K()", "x.paid", "class K: |  @property |  def paid(_): pass", ("@property", ""), "has become a function"),
+        (
+            "K(1, 2)",
+            "x.b",
+            "import typing | class K(typing.NamedTuple): a: int; b: int",
+            ("a: int; b", "b: int; a"),
+            "fields",
+        ),
+        ("1", "t.options().remote(x)", "import ray | @ray.remote | def t(a): pass", ("(a)", "(a, b)"), "does not fit"),
+    ],
+)
+def test_held_values_and_later_ones_are_checked(deploy, held, use, top, edit, message):
+    actor, _ = running(deploy, f"x = {held} |  await self.wait() |  return {use}, 'before'", top)
+    with pytest.raises(rayrdma.UsageError, match=message):
+        actor.upgrade(edit, ("'before'", "'after'"), let_finish=True)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "self.prepare() |  async with asyncio.timeout(30): await self.sweep()",
+        "while True: |   await self.order(1) |   await asyncio.sleep(99)",
+    ],
+)
+def test_an_edited_helper_that_will_end_restarts_nothing(deploy, body):
+    actor, _ = running(deploy, body)
+    actor.sleep(2)
+    actor.upgrade(EDIT, EDITED_SWEEP, let_finish=True, restart=["run"])
+    actor.sleep(2)
+    assert actor.value.log == ["began"]
+
+
+def test_a_nested_loop_finishes_with_its_workflow(deploy):
+    beat = "async def beat(): |   while True: await asyncio.sleep(7)"
+    actor, ticket = running(deploy, f"{beat} |  t = asyncio.create_task(beat()) |  await self.wait() |  t.cancel()")
+    actor.upgrade(("sleep(7)", "sleep(8)"), let_finish=True)
+    assert (finish(actor, ticket), actor.older_code) == (None, {})
