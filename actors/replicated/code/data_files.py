@@ -84,7 +84,7 @@ def upgrade_problem(old: Iterable[DataFile], new: Iterable[DataFile]) -> str:
             continue
         if root is None or _checksum(Path(root, each.path)) != each.checksum:
             return (
-                f"its node lacks this release's {each.path}; put the release in the same directory on all nodes, as "
+                f"a node lacks this release's {each.path}; put the release in the same directory on all nodes, as "
                 "`ray job submit --working-dir` does"
             )
     return ""

@@ -9,20 +9,23 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping
-from functools import lru_cache
+from functools import lru_cache, partial
 from types import ModuleType
 
 import cloudpickle
 
-from rayrdma.actors.replicated.code.bundle import ClassCode, check_same_modules, read_code
+from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode, check_same_modules, read_code
+from rayrdma.actors.replicated.code.data_files import upgrade_problem
 from rayrdma.actors.replicated.code.ray_guard import install_ray_guard
 from rayrdma.actors.replicated.code.result_check import check_results
 from rayrdma.actors.replicated.code.shipped_modules import ShippedModules, Source
 from rayrdma.actors.replicated.determinism.install import install
 from rayrdma.actors.replicated.determinism.torch_generator import dedicate_process
+from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.pools.members import ClassLoader
 from rayrdma.replication.serde.conversion import set_migrates
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.earlier_code import ShippedVersions
 
 MAX_CACHED_CLASSES = 1_024
@@ -48,6 +51,7 @@ class BundleImporter(ShippedModules):
 
     def __init__(self) -> None:
         super().__init__({})
+        self.code = NO_CODE  # the bundle that was used last
         self._sets: dict[bytes, ModuleSet] = {}
         self._owners: dict[str, ModuleSet] = {}  # the `ModuleSet` that currently provides each module name
         self._last: ModuleSet | None = None
@@ -59,6 +63,7 @@ class BundleImporter(ShippedModules):
             alone: whether to unload the modules of all other classes. Otherwise they stay unless their names clash.
         """
         used = self._sets.get(code.packed) or self._sets.setdefault(code.packed, ModuleSet(code.sources))
+        self.code = code
         self.removed = code.removed
         if used is self._last and not alone:
             return
@@ -96,6 +101,20 @@ USER_PROCESS_MODULES = UserProcessModules()
 Modules = BundleImporter | UserProcessModules
 
 
+def _check_files(old: bytes, new: bytes) -> None:
+    if problem := upgrade_problem(read_code(old).data_files, read_code(new).data_files):
+        raise UsageError(f"nothing was upgraded: {problem}")
+
+
+def _check_upgrade(
+    modules: Modules, machine: ActorMachine, use_new: Callable[[], object], use_old: Callable[[], object]
+) -> None:
+    """Raise UsageError if the new version, which must be in use, lacks a data file here or the class of a result."""
+    new = modules.code if isinstance(modules, BundleImporter) else NO_CODE  # a joined process has its own files
+    _check_files(machine.encoded_code(), ENCODE(new))
+    check_results(machine, use_new, use_old)
+
+
 def make_class_loader(modules: Modules, first: ClassCode) -> Callable[[bytes], type]:
     """Return the function with which `ActorMachine` loads a version of its class from an encoded `ClassCode`.
 
@@ -112,7 +131,7 @@ def make_class_loader(modules: Modules, first: ClassCode) -> Callable[[bytes], t
         set_migrates(cls, code.migrates)
         return cls
 
-    return ShippedVersions(load, check_results, ENCODE(first))
+    return ShippedVersions(load, partial(_check_upgrade, modules), _check_files, ENCODE(first))
 
 
 def make_pool_class_loader(modules: BundleImporter) -> ClassLoader:
@@ -129,4 +148,4 @@ def make_pool_class_loader(modules: BundleImporter) -> ClassLoader:
             set_migrates(cls, code_of(code).migrates)
         return cls
 
-    return ShippedVersions(load, check_results)
+    return ShippedVersions(load, check_results, _check_files)

@@ -27,6 +27,7 @@ from rayrdma.replication.serde.instance import load_state, pack_loadable_state, 
 from rayrdma.replication.serde.instance import own_class as own_class  # stored pickles refer to it in this module
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
+from rayrdma.replication.state_machine.earlier_code import ShippedVersions
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import Outgoing
@@ -227,6 +228,9 @@ class Member(ExecutionUnit):
             self.use_modules()
 
     def _upgrade(self, version: bytes) -> None:
+        # Check this before the import, because a pool keeps its modules, which would hold the wrong files.
+        if not self.execution.is_replay and isinstance(loader := self._loader(), ShippedVersions):
+            loader.check_files(self.pooled.code, read_class(version).code)
         value = self._convert_state(version, trial=not self.execution.is_replay)
         self._load_version(version)
         if reason := missing_field_error(value):

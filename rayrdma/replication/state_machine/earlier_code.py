@@ -20,11 +20,13 @@ class ShippedVersions(NamedTuple):
 
     Attributes:
         check_results: implements `ActorMachine.check_results`, which needs the modules' source.
+        check_files: raises UsageError if this node lacks a data file for an upgrade between two encoded versions.
         first: the encoded code for which a stand-alone actor's empty version stands until the next restore.
     """
 
     load: Callable[..., type]
     check_results: Callable[..., None]
+    check_files: Callable[[bytes, bytes], None]
     first: bytes = JOB_CODE
 
     def __call__(self, *arguments: Any) -> type:

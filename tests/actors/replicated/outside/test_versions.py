@@ -10,8 +10,8 @@ import ray
 from ray.exceptions import TaskCancelledError
 
 import rayrdma
+from rayrdma.actors.replicated.api import upgrade
 from rayrdma.actors.replicated.code.bundle import NO_CODE, bundle_class
-from rayrdma.actors.replicated.code.data_files import upgrade_problem
 from rayrdma.actors.replicated.hosting import creation
 from rayrdma.actors.replicated.replica.missing_environment import find_missing
 from rayrdma.actors.replicated.spec.job_environment import NO_ENVIRONMENT, JobEnvironment
@@ -120,12 +120,21 @@ def test_an_upgrade_of_only_a_data_file_takes_effect(release):
         assert orders.block("read") == ["inks"] * 3
 
 
-def test_a_node_notices_that_it_has_the_data_of_another_release(release, tmp_path):
-    old = bundle_class(release(1, catalog="pens")._kind, {}).data_files
-    new = bundle_class(release(2, catalog="inks")._kind, {}).data_files
-    assert not upgrade_problem(old, new)
-    shutil.rmtree(tmp_path / "2")
-    assert "lacks this release's bazaar/catalog.txt" in upgrade_problem(old, new)
+@pytest.mark.sampled
+@pytest.mark.parametrize("pool", [None, "market"])
+def test_an_upgrade_is_refused_if_the_nodes_have_only_the_older_data(release, tmp_path, monkeypatch, pool):
+    with SimulatedCluster() as cluster:
+        orders = release(1, catalog="pens").options(pool=pool).remote()
+        new = release(2, catalog="inks")
+        code = bundle_class(new._kind, new._reads)
+        monkeypatch.setattr(upgrade, "bundle_upgrade", lambda *_: code)  # as if on another host
+        (tmp_path / "2").rename(tmp_path / "elsewhere")
+        with pytest.raises(UsageError, match=r"a node lacks this release's bazaar/catalog\.txt; put the release in"):
+            orders.upgrade(new)
+        (tmp_path / "elsewhere").rename(tmp_path / "2")
+        orders.upgrade(new)
+        orders.start("data", "read")
+        assert result(cluster, orders, "data") == ["inks"] * 3
 
 
 @pytest.mark.sampled
