@@ -22,7 +22,7 @@ RuntimeEnvJson = Annotated[str | None, typer.Option(help="The runtime environmen
 
 def read_runtime_env(file: Path | None, text: str | None, working_dir: str | None) -> dict[str, Any]:
     """Return the runtime environment that the options describe. Errors never quote it, because it may hold secrets."""
-    import yaml  # imported late: no other command needs it
+    import yaml  # type: ignore[import-untyped]  # imported late: no other command needs it
 
     if file is not None and text is not None:
         raise UsageError("--runtime-env and --runtime-env-json exclude each other; pass only one")

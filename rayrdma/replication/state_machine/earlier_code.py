@@ -7,7 +7,8 @@ upgrades cost anything.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple, TypeAlias
+from dataclasses import dataclass
+from typing import Any, TypeAlias
 
 JOB_CODE = b""
 """Stands for the modules of the Ray job, which the calls in the snapshots of releases up to 0.3.0 import."""
@@ -15,7 +16,8 @@ JOB_CODE = b""
 NamesByCode: TypeAlias = dict[bytes, list[str]]
 
 
-class ShippedVersions(NamedTuple):
+@dataclass(frozen=True)
+class ShippedVersions:
     """A `VersionLoader`, or a pool's `ClassLoader`, whose versions have shipped modules.
 
     Attributes:
