@@ -350,7 +350,7 @@ class WaitingLedger(Ledger):
         """Call the target, or have an effect if there is none. Then become a blocker, for longer than a drain."""
         position, _ = self.append_effect(call) if target is None else self.call_out(call, target, seconds)
         await asyncio.sleep(0.01)  # the state must be copyable after the effect
-        await self._wait(call, _sleep_as_blocker(3.0), position)
+        await self._wait(call, _sleep_as_blocker(5.0), position)
 
 
 class EditedLedger:

@@ -375,14 +375,14 @@ class Caller(Client):
         refusal = (rayrdma.UsageError,) if "timers" in self.features or self.configuration.waits(name) else ()
         with self.operation("upgrade", name, expected=refusal) as upgrade:
             old = handle.class_version()
-            plan = upgrade.value = Upgrade(old, old + self.random.randint(1, 2), self.random.random() < 0.5)
+            plan = upgrade.value = Upgrade(old, old + self.random.randint(1, 2), self.random.random() < 0.6)
             options = {"let_finish": True} if plan.lets_finish else {}
             edits_endless_task = plan.is_edit and self.configuration.waits(name) and self.configuration.has_workflows
             if plan.lets_finish and edits_endless_task:
                 options["restart"] = ["_open_periodically"]
             handle.upgrade(self.class_of(name, plan.wanted), **options)
             plan.running = handle.class_version()
-        if upgrade.succeeded or isinstance(upgrade.error, refusal):
+        if upgrade.succeeded or upgrade.value is None or isinstance(upgrade.error, refusal):
             self.run.upgrading.remove(name)
 
     def create(self):

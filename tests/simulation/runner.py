@@ -152,6 +152,7 @@ class Run:
 
     def restart_cluster(self):
         self.world.lose_power()
+        self.upgrading.clear()  # no upgrade is in flight any more
         self.world.start_cluster(self.nodes)
 
     def add_missing_nodes(self):

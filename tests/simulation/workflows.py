@@ -8,11 +8,12 @@ from typing import NamedTuple
 import rayrdma
 from tests.simulation.actors import WORKFLOW_STEPS, edition_of
 from tests.simulation.checks import Violation, names_a_blocker, positions, require
-from tests.simulation.clients import Caller, Client
+from tests.simulation.clients import Caller
 from tests.simulation.configuration import WAITING_LEDGER
 
 WORKFLOWS = "run_workflow", "start_workflow"
 BLOCKING_TASKS = "start_blocker", "start_blocker_effect"
+FINAL_UPGRADES = 2
 
 
 class Step(NamedTuple):
@@ -31,20 +32,30 @@ class Step(NamedTuple):
 
 
 class Deployer(Caller):
-    """Starts a task, and soon upgrades the ledger, so that few upgrades find nothing waiting."""
+    """Starts tasks, and soon upgrades the ledger, so that few upgrades find nothing waiting."""
 
-    work = Client.work
+    def work(self):
+        while not self.run.stopping:
+            self.step()
+        # An upgrade takes so long that faults may have defeated all earlier ones.
+        for _ in range(FINAL_UPGRADES):
+            self.step()
 
     def step(self):
-        if self.random.random() < 0.5:
-            self.call("start_nap", WAITING_LEDGER, "start_nap", self.random.choice([0.3, 1.0, 3.0]))
-        else:
-            handle = self.handle(WAITING_LEDGER)
-            with self.operation("start_workflow", WAITING_LEDGER) as start:
-                start.value = "task"
-                start.heads[WAITING_LEDGER] = handle.start_workflow(start.id, start.value, 0.3)
+        self.call("start_nap", WAITING_LEDGER, "start_nap", self.random.choice([0.3, 1.0, 3.0]))
+        self._start("start_workflow")
         time.sleep(self.moment())
         self.upgrade(WAITING_LEDGER)
+        if self.configuration.has_blockers and self.random.random() < 0.5:
+            self._start(self.random.choice(BLOCKING_TASKS))
+        if not self.run.stopping:
+            self.think()
+
+    def _start(self, kind):
+        method = getattr(self.handle(WAITING_LEDGER), kind)
+        with self.operation(kind, WAITING_LEDGER) as start:
+            start.value = "task"
+            start.heads[WAITING_LEDGER] = method(start.id, start.value, 0.3)
 
 
 def _entries(history, kind):
