@@ -66,8 +66,9 @@ join() {  # I ARGS...
     local i=$1; shift
     local what=(--address "$HEAD")
     [ "$i" = 0 ] && what=(--head --port 6379 --dashboard-host "$(ip_of 0)")
+    # Linux can share the CPU by session. With one each, a busy machine does not starve the others.
     # shellcheck disable=SC2086
-    nsenter -t "$(cat "$STATE/$i")" --net --mount --pid --uts -- env -u RAY_ADDRESS TMPDIR=/tmp/ray ray start "${what[@]}" \
+    setsid --wait nsenter -t "$(cat "$STATE/$i")" --net --mount --pid --uts -- env -u RAY_ADDRESS TMPDIR=/tmp/ray ray start "${what[@]}" \
         --node-ip-address "$(ip_of "$i")" --num-cpus "${CPUS:-1}" --object-store-memory $((${STORE_MB:-200} * 1000000)) \
         --disable-usage-stats ${RAY_ARGS:-} "$@" >"$STATE/ray-$i.log" 2>&1 </dev/null ||
         { tail -5 "$STATE/ray-$i.log" >&2; return 1; }
