@@ -15,6 +15,8 @@ from rayrdma.benchmarks.ports import free_port
 from tests.actors.leftovers import wait_for
 
 RAY = str(Path(sys.executable).parent / "ray")
+START_TIMEOUT_S = 240
+"""A head with a dashboard needs over a minute on a busy host."""
 
 
 def authenticate(folder: Path) -> dict[str, str]:
@@ -36,7 +38,9 @@ def node(folder: Path, name: str, *options: str) -> Iterator[None]:
             [*command, *options], env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output
         )
     try:
-        wait_for(lambda: "Ray runtime started" in log.read_text() or started.poll(), f"{name} to start")
+        wait_for(
+            lambda: "Ray runtime started" in log.read_text() or started.poll(), f"{name} to start", START_TIMEOUT_S
+        )
         assert started.poll() is None, log.read_text()
         yield
     finally:

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.actors.leftovers import wait_for
-from tests.machines.hosts import ENVIRONMENT, MACHINES, NOTICING, machines, on_machines
+from tests.machines.hosts import CLUSTER, ENVIRONMENT, MACHINES, NOTICING, machines, on_machines
 from tests.machines.shop_checks import Loss, Record
 from tests.shop.releases import EXAMPLE, JOB_OPTIONS, Release, read_lines
 
@@ -217,8 +217,14 @@ class Operator:
 
 
 def _is_in_dry_run(machine: int, pid: int) -> bool:
-    command = [MACHINES, "exec", str(machine), "pgrep", "--parent", str(pid), "--full", "subprocess_call"]
-    return subprocess.run(command, env=ENVIRONMENT, capture_output=True).returncode == 0
+    """Read the machine's /proc from outside, because running a command there is too costly for polling."""
+    init = Path("/run/machines", CLUSTER, str(machine)).read_text().strip()
+    for process in Path("/proc", init, "root/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):  # the process has just exited
+            is_child = f"PPid:\t{pid}\n" in (process / "status").read_text()
+            if is_child and b"subprocess_call" in (process / "cmdline").read_bytes():
+                return True
+    return False
 
 
 def run_shop(folder: Path, upgrades: int, kills: int, restarts: int, busy_host: bool) -> None:

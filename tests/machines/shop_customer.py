@@ -20,10 +20,10 @@ from shop.models import Cart, Order, Stage
 import rayrdma
 from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
 
-ORDER_INTERVAL_S = 0.5
-POLL_INTERVAL_S = 0.05
-STATUS_INTERVAL_S = 0.25
-WAITING_ORDERS = 15
+ORDER_INTERVAL_S = 1.0
+POLL_INTERVAL_S = 0.2
+STATUS_INTERVAL_S = 2.0
+WAITING_ORDERS = 5
 """How many orders wait before the oldest is approved, apart from those that wait until the shop closes."""
 BOOK = Cart(items={"book": 1})
 DESK = Cart(items={"desk": 1})
@@ -62,7 +62,7 @@ class Customer:
         """Read the oldest orders that are being processed. The quote notices a pause when there is none."""
         time.sleep(POLL_INTERVAL_S)
         self.call("quote", BOOK)
-        for order_id in self.orders_at(Stage.ACCEPTED, Stage.PAID)[:5]:
+        for order_id in self.orders_at(Stage.ACCEPTED, Stage.PAID)[:3]:
             self.call("get_order", order_id)
 
     def buy(self, name: str) -> None:

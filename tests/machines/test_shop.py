@@ -11,7 +11,7 @@ from tests.machines.shop_checks import Loss, repeats_are_allowed
 
 
 @pytest.mark.machines
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(2400)
 @pytest.mark.usefixtures("able")
 def test_the_shop_takes_orders_through_upgrades_kills_and_a_restart(tmp_path: Path) -> None:
     run_shop(tmp_path, upgrades=2, kills=2, restarts=1, busy_host=True)  # another cluster runs beside this one

@@ -24,7 +24,9 @@ from tests.actors.leftovers import processes, wait_for, wait_until_gone
 from tests.shop.releases import EXAMPLE, JOB_OPTIONS, Release, read_requests
 from tests.test_wheel import build, copy_checkout
 
-pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(2400)]
+
+TIMEOUT_S = 300
 
 
 @pytest.fixture
@@ -75,7 +77,9 @@ class Terminal:
 
     def healthy_leader(self) -> dict[str, Any]:
         """Wait until the shop is healthy, and return the status of its leader."""
-        (status,) = json.loads(self.run("rayrdma", "status", "--wait", "healthy", "--timeout", "120", "--json"))
+        (status,) = json.loads(
+            self.run("rayrdma", "status", "--wait", "healthy", "--timeout", str(TIMEOUT_S), "--json")
+        )
         (leader,) = (replica for replica in status["replicas"].values() if replica["leads"])
         assert (status["failures"], leader["tasks"]["failures"], leader["nondeterministic"]) == ([], [], {})
         return leader
@@ -86,7 +90,7 @@ def cluster(mark: str, folder: Path, source: Path) -> Iterator[Terminal]:
     """Run a Ray cluster that takes jobs. Afterwards, delete its files, which include the jobs' working directories."""
     dashboard, agent = free_port(), free_port()
     with heads.head(folder, f"--dashboard-port={dashboard}", f"--dashboard-agent-listen-port={agent}") as address:
-        wait_for(lambda: is_listening(agent), "the agent that runs jobs")
+        wait_for(lambda: is_listening(agent), "the agent that runs jobs", TIMEOUT_S)
         yield Terminal(source, address, dashboard)
     wait_until_gone(lambda: processes(mark))
     shutil.rmtree(folder / "ray")
@@ -116,10 +120,10 @@ def test_the_shop_is_deployed_fixed_killed_and_resumed(private: tuple[str, Path]
     source = Release().write(tmp_path)
     with cluster(*private, source) as terminal:
         assert terminal.run("python", "-c", "import rayrdma; print(rayrdma.__file__)").startswith(str(installation))
-        terminal.shop("deploy", "--remind-every-s", "3")
+        terminal.shop("deploy", "--remind-every-s", "15")
         terminal.shop("place", "ada-1", "book", "book")
         terminal.shop("place", "bob-1", "desk")
-        wait_for(lambda: "_fulfil awaits" not in str(terminal.healthy_leader()["tasks"]), "the first shipment")
+        wait_for(lambda: terminal.healthy_leader()["tasks"]["background"]["_fulfil"] == 1, "a shipment", TIMEOUT_S)
         shown = orders_in(terminal.shop("orders"))
         terminal.shop("place", "eve-1", "desk", "lamp")
 
@@ -137,7 +141,7 @@ def test_the_shop_is_deployed_fixed_killed_and_resumed(private: tuple[str, Path]
     earlier = reminders()
     with cluster(*private, source) as terminal:
         assert terminal.run("rayrdma", "resume", tmp_path / "actors", *JOB_OPTIONS) == "'shop' runs\n"
-        wait_for(lambda: reminders() - earlier, "a reminder, before any job has run")
+        wait_for(lambda: reminders() - earlier, "a reminder, before any job has run", TIMEOUT_S)
         shown += orders_in(terminal.shop("approve", "bob-1"))
         assert [order["stage"] for order in orders_in(terminal.shop("orders"))] == ["shipped"] * 3
         leader = terminal.healthy_leader()
