@@ -1,6 +1,6 @@
 """``examples/shop`` takes orders on three machines through upgrades, kills of its leader and restarts of the cluster.
 
-The tests have a few of each. For the full run::
+The tests have one of each. For the full run::
 
     python -m tests.machines.shop --upgrades 10 --kills 10 --restarts 1
 """
@@ -30,6 +30,8 @@ TIMEOUT_S = 300
 ORPHAN_S = 0.5
 """How long Ray may take to stop the tasks of a killed process."""
 CUSTOMER = str(Path(__file__).with_name("shop_customer.py"))
+DEPLOY_AND_STAY = "import threading; from shop.__main__ import deploy; deploy(2); threading.Event().wait()"
+"""Ray stops the idle workers of a finished job, so that most tasks would have to start a worker."""
 EDITS = ("workflow", "previous version", "price", "periodic task", "workflow")
 """What successive upgrades ship. Each also changes the price, so that a quote identifies the release."""
 
@@ -75,7 +77,9 @@ class Operator:
         self._customer: Program | None = None
 
     def deploy(self) -> None:
-        self._wait(self._submit("deploy", "--remind-every-s", "2").has_succeeded, "the deployment")
+        """Create or restore the shop from a job that stays, and start a customer."""
+        job = self._submit("-uc", DEPLOY_AND_STAY)
+        self._wait(lambda: job.has_succeeded() or "the shop runs version" in job.log.read_text(), "the deployment")
         self._start_customer()
 
     def upgrade(self, edit: str, kill: str = "") -> None:
@@ -84,7 +88,7 @@ class Operator:
             leader = self._healthy_status()["healthy_leader"]
             release = self._next_release(edit)
             release.write(self.folder)
-            job = self._submit(*release.upgrade_command(self.releases[-1]))
+            job = self._submit("-m", "shop", *release.upgrade_command(self.releases[-1]))
             self.releases.append(release)
             if kill:
                 self._wait(lambda: job.has_succeeded() or _is_in_dry_run(**leader), "the dry run")
@@ -108,7 +112,7 @@ class Operator:
                 self._kill_process(**leader)
 
     def restart(self) -> None:
-        """Kill all machines, and with them the customer. Resume the shop in a new cluster."""
+        """Kill all machines, and with them the customer. Restore the shop in a new cluster."""
         with self._event("restart", "all machines"):
             self._wait_for_request("payment")
             self._customer = None
@@ -119,9 +123,7 @@ class Operator:
                     on_machines("kill", str(machine))
             for machine in "012":
                 on_machines("join", machine, **NOTICING)
-            resume = ["rayrdma", "resume", str(self.folder / "actors"), "--machines", "3", *JOB_OPTIONS]
-            self._wait(self._start(self._source, *resume).has_succeeded, "the restore")
-            self._start_customer()
+            self.deploy()
 
     def close(self) -> None:
         """Have the customer finish all orders, and check that only the periodic task remains."""
@@ -198,7 +200,7 @@ class Operator:
         self._check_in_service()
 
     def _submit(self, *arguments: str) -> Program:
-        return self._start(self._source, "ray", "job", "submit", *JOB_OPTIONS, "--", "python", "-m", "shop", *arguments)
+        return self._start(self._source, "ray", "job", "submit", *JOB_OPTIONS, "--", "python", *arguments)
 
     def _start(self, cwd: Path, *command: str) -> Program:
         program = Program(self.folder / f"program-{next(self._numbers)}.log", cwd, *command)

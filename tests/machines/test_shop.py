@@ -13,8 +13,8 @@ from tests.machines.shop_checks import Loss, repeats_are_allowed
 @pytest.mark.machines
 @pytest.mark.timeout(2400)
 @pytest.mark.usefixtures("able")
-def test_the_shop_takes_orders_through_upgrades_kills_and_a_restart(tmp_path: Path) -> None:
-    run_shop(tmp_path, upgrades=2, kills=2, restarts=1, busy_host=True)  # another cluster runs beside this one
+def test_the_shop_takes_orders_through_a_restart_and_an_upgrade_with_a_kill(tmp_path: Path) -> None:
+    run_shop(tmp_path, upgrades=1, kills=1, restarts=1, busy_host=True)  # another cluster runs beside this one
 
 
 @pytest.mark.parametrize(

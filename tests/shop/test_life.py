@@ -120,7 +120,7 @@ def test_the_shop_is_deployed_fixed_killed_and_resumed(private: tuple[str, Path]
     source = Release().write(tmp_path)
     with cluster(*private, source) as terminal:
         assert terminal.run("python", "-c", "import rayrdma; print(rayrdma.__file__)").startswith(str(installation))
-        terminal.shop("deploy", "--remind-every-s", "15")
+        terminal.shop("deploy", "--remind-every-s", "30")
         terminal.shop("place", "ada-1", "book", "book")
         terminal.shop("place", "bob-1", "desk")
         wait_for(lambda: terminal.healthy_leader()["tasks"]["background"]["_fulfil"] == 1, "a shipment", TIMEOUT_S)
