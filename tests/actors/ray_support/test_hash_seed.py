@@ -82,11 +82,11 @@ def test_the_user_s_seed_is_used(world, where):
 
 
 def test_an_actor_that_was_stored_without_a_seed_gets_one(world):
-    with_hash_seed = creation._with_hash_seed
-    world.linker.patch(creation, "_with_hash_seed", lambda spec, is_new: spec)
+    with_environment = creation._with_environment
+    world.linker.patch(creation, "_with_environment", lambda spec, is_new: spec)
     create(world)
     assert seeds(world) == {None}
-    world.linker.patch(creation, "_with_hash_seed", with_hash_seed)
+    world.linker.patch(creation, "_with_environment", with_environment)
     restart_cluster(world)
     assert rayrdma.get_actor("tally", storage_path=world.disk.path).add() == 2
     time.sleep(1)
