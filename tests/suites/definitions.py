@@ -288,6 +288,7 @@ _SUITES = (
         inputs=(
             *_ENVIRONMENT,
             "actors/replicated/code/ray_guard.py",
+            "actors/replicated/code/worker_setup.py",
             "actors/replicated/common/threads.py",
             "actors/replicated/caller/remote/forwarding.py",
             "actors/replicated/caller/remote/object_ref.py",

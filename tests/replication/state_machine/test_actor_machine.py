@@ -218,8 +218,8 @@ def test_a_snapshot_brings_the_state_back() -> None:
         ),
         (pickle.dumps([1]), "^the snapshot holds a list, not a Account; use a snapshot of this actor$"),
         (
-            b"\x80\x05cshop\nCart\n.",
-            "^the snapshot of Account cannot be loaded: No module named 'shop'; use the code that wrote",
+            b"\x80\x05cno_such_shop\nCart\n.",
+            "^the snapshot of Account cannot be loaded: No module named 'no_such_shop'; use the code that wrote",
         ),
     ],
 )
