@@ -45,11 +45,11 @@ def record_challenges(run):
 
     def record_and_begin(state):
         running = [(process, replica) for process, replica in run.replicas if replica.incarnation.running]
-        logs = [replica.spec.birth for _, replica in running if replica.incarnation.replica.state is state]
+        logs = [_log_of(replica) for _, replica in running if replica.incarnation.replica.state is state]
         client = run.clients.get(run.kernel.process)
         for process, replica in running:
             leader = replica.incarnation.replica.leader
-            if replica.spec.birth in logs and leader in established_at:
+            if _log_of(replica) in logs and leader in established_at:
                 # A leader may not notice that it was deposed, so count only the first challenge of its term.
                 since = established_at.pop(leader)
                 names = repr(run.kernel.process), repr(process)
@@ -58,6 +58,11 @@ def record_challenges(run):
 
     patching.replace(run.world, ADOPT, adopt_and_record)
     patching.replace(run.world, BEGIN_TERM, record_and_begin)
+
+
+def _log_of(replica):
+    # Spreading from one node restarts every replica, so a leader that has yet to restart is about to end anyway.
+    return replica.spec.birth, replica.log_dir.segments.single_node
 
 
 def check_leadership(history):
