@@ -34,7 +34,7 @@ def find_missing(error: BaseException | str, missing: JobEnvironment, code: Clas
 
 
 def _is_of_job(path: str, missing: JobEnvironment, code: ClassCode) -> bool:
-    if not missing.fields:  # the job may still be that of another release
+    if {"working_dir", "py_modules"}.isdisjoint(missing.fields):  # the job may still be that of another release
         return RAY_PACKAGES in path and any(path.endswith(f"/{each.path}") for each in code.data_files)
     roots = tuple(f"{import_root(name, each.file)}/" for name, each in code.modules.items() if each.file)
     return RAY_PACKAGES in path or path.startswith(roots) or not path.startswith("/")

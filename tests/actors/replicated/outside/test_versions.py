@@ -220,3 +220,8 @@ def test_the_calls_in_the_snapshot_of_an_older_release_keep_the_modules_of_the_j
     outbox = Outbox(msgspec.msgpack.encode(fields[:12]))
     outbox.keep_code(b"first version")
     assert Outbox(outbox.snapshot()).earlier_code.find("a") == JOB_CODE
+
+
+def test_missing_packages_do_not_explain_a_missing_file():
+    error = FileNotFoundError(2, "No such file or directory", "uploads/17")
+    assert find_missing(error, JobEnvironment(fields=("pip",)), NO_CODE) == ""
