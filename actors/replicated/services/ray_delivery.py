@@ -84,9 +84,9 @@ def deliver_to_ray(message: Message, outboxes: OutboxView, sender: str, receiver
     except (TypeError, AttributeError, ImportError) as error:
         return failure_receipt(message, error)
     is_cancelled = partial(outboxes.is_cancelled, sender, receiver, message.number)
-    if not _wait(
-        result_ref[0] if isinstance(result_ref, list) else result_ref, is_cancelled, is_task=not message.method
-    ):
+    # Wait for every result here, because they are loaded under the replica's lock.
+    refs = result_ref if isinstance(result_ref, list) else [result_ref]
+    if not all(_wait(ref, is_cancelled, is_task=not message.method) for ref in refs):
         return failure_receipt(message, TaskCancelledError())
     try:
         with outboxes.importing(sender):
