@@ -20,7 +20,7 @@ from ray.exceptions import GetTimeoutError, RayError
 
 from rayrdma.actors.replicated.caller.call_router import CallRouter
 from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef, pool_of
-from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
+from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of, hosts_leader
 from rayrdma.actors.replicated.code.bundle import bundle_upgrade, read_code
 from rayrdma.actors.replicated.code.class_inspection import check_supports_event_loop, methods_of
 from rayrdma.actors.replicated.common.background_failures import describe
@@ -185,13 +185,6 @@ def dry_run_on_gateways(gateways: Mapping[str, Any], state: bytes, arguments: by
         )
 
 
-def _leads(gateway: Any, timeout: float) -> bool:
-    try:
-        return any(replica.leads for replica in ray.get(gateway.replicas.remote(), timeout=timeout))
-    except RayError:  # it is restarting, and will not lead afterwards
-        return False
-
-
 def rolling_restart(gateways: Mapping[str, Any], timeout: float) -> None:
     """Restart gateways one at a time, so that they run this process's version of rayrdma.
 
@@ -204,7 +197,7 @@ def rolling_restart(gateways: Mapping[str, Any], timeout: float) -> None:
         EnvironmentProblem: a gateway still runs another version, usually because its node lacks this one.
     """
     # The leader restarts last, so that there is only one failover.
-    for name, gateway in sorted(gateways.items(), key=lambda item: _leads(item[1], timeout)):
+    for name, gateway in sorted(gateways.items(), key=lambda item: hosts_leader(item[1], timeout)):
         old_pid, running, installed = ray.get(gateway.versions.remote(), timeout=timeout)
         if running != installed == VERSION:
             ray.wait([gateway.hand_over.remote()], timeout=timeout)

@@ -8,7 +8,7 @@ import ray
 
 from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
-from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
+from rayrdma.actors.replicated.caller.refs.ray_actors import SHUTDOWN_TIMEOUT_S, gateways_of, hosts_leader
 from rayrdma.actors.replicated.common.ray_tasks import get_result
 from rayrdma.actors.replicated.replica.checkpoints import SNAPSHOT_JOB
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -55,6 +55,8 @@ def _running_instance(ref: ActorRef) -> ActorRef | None:
 
 
 def restart_actor(ref: ActorRef) -> None:
-    """Kill the process that normally leads an actor or its pool. Ray restarts it, and the state survives."""
+    """Kill the process that leads an actor or its pool. Ray restarts it, and the state survives."""
     with contextlib.suppress(*ACTOR_GONE_ERRORS):
-        ray.kill(ref.follow().gateways.manager, no_restart=False)
+        ref = ref.follow()
+        leading = (each for each in gateways_of(ref.log.name).values() if hosts_leader(each, SHUTDOWN_TIMEOUT_S))
+        ray.kill(next(leading, ref.gateways.manager), no_restart=False)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import ray
+from ray.exceptions import RayError
 
 from rayrdma.actors.ray_support.nodes import actors_of
 from rayrdma.actors.replicated.caller.sessions.placement_dialers import GATEWAY_SUFFIX
@@ -14,6 +15,14 @@ from rayrdma.actors.replicated.outside.actors import end_children
 SHUTDOWN_TIMEOUT_S = 5.0
 """How long an actor's Ray actors have to shut down cleanly. One that does not respond is presumably on a lost node."""
 NO_MANAGER = object()
+
+
+def hosts_leader(gateway: Any, timeout: float) -> bool:
+    """Return whether a gateway reports in time that its replica leads."""
+    try:
+        return any(replica.leads for replica in ray.get(gateway.replicas.remote(), timeout=timeout))
+    except RayError:  # it is restarting or hangs
+        return False
 
 
 def gateways_of(name: str) -> dict[str, Any]:

@@ -60,3 +60,14 @@ def test_an_actor_that_is_stored_in_a_pool_is_refused():
         with pytest.raises(rayrdma.UsageError, match=r"delete it with stop\(\)$"):
             ray.kill(tally)
         assert tally.add() == 1
+
+
+def test_each_restart_ends_the_present_leader():
+    with SimulatedCluster(storage=False) as cluster:
+        tally = Tally.remote()
+        for count in 1, 2:
+            cluster.advance(3)
+            leader = tally.status().leader.pid
+            ray.kill(tally, no_restart=False)
+            cluster.advance(1)
+            assert (tally.add(), tally.status().leader.pid != leader) == (count, True)
