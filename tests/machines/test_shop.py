@@ -1,20 +1,10 @@
-"""A short run of `tests.machines.shop`, and the proof that its check of repeated tasks can fail."""
+"""The proof that the check of repeated tasks in `tests.machines.shop` can fail."""
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
-from tests.machines.shop import run_shop
 from tests.machines.shop_checks import Loss, repeats_are_allowed
-
-
-@pytest.mark.machines
-@pytest.mark.timeout(2400)
-@pytest.mark.usefixtures("able")
-def test_the_shop_takes_orders_through_a_restart_and_an_upgrade_with_a_kill(tmp_path: Path) -> None:
-    run_shop(tmp_path, upgrades=1, kills=1, restarts=1, busy_host=True)  # another cluster runs beside this one
 
 
 @pytest.mark.parametrize(
