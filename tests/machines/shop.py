@@ -1,6 +1,6 @@
 """``examples/shop`` takes orders on three machines through upgrades, kills of its leader and restarts of the cluster.
 
-The tests have one of each. For the full run::
+It needs an otherwise idle host, so no suite runs it::
 
     python -m tests.machines.shop --upgrades 10 --kills 10 --restarts 1
 """
