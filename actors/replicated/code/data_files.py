@@ -6,14 +6,12 @@ import ast
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
+from hashlib import file_digest
 from pathlib import Path
 from typing import NamedTuple
-from zlib import crc32
 
 from rayrdma.actors.replicated.code.shipped_modules import Source, import_root, local_root
 
-MAX_COMPARED_BYTES = 1 << 24
-"""How much of a file its checksum covers, besides its size."""
 LOCATORS = "__file__", "__path__", "importlib", "pkgutil"
 """Code that has none of these words does not look for files beside its modules."""
 
@@ -63,7 +61,7 @@ def _named_files(folder: Path, names: frozenset[str]) -> Iterator[Path]:
 
 def _checksum(path: Path) -> int | None:
     with suppress(OSError), path.open("rb") as file:
-        return crc32(file.read(MAX_COMPARED_BYTES), path.stat().st_size)
+        return int.from_bytes(file_digest(file, "sha256").digest()[:4])
     return None
 
 
