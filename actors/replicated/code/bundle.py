@@ -37,6 +37,7 @@ from rayrdma.linux_constants import CLOCK_BOOTTIME
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.interface import CodeUnavailable
+from rayrdma.replication.serde.added_fields import hashed_without
 from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.state import dump_with_code
@@ -60,6 +61,7 @@ class ModuleSource(Record, frozen=True):
     folders: tuple[str, ...] | None
 
 
+@hashed_without("data_files", "removed")
 class ClassCode(Record, frozen=True):
     """One version of an actor's class, with the modules that it needs.
 

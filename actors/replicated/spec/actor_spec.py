@@ -23,6 +23,7 @@ from rayrdma.replication.blobs.blob import NewBlob, blob_in_heap
 from rayrdma.replication.consensus.entries import LogShape
 from rayrdma.replication.consensus.interface import ACCEPT_STATE, CLASS_VERSION, TICK, UPGRADE
 from rayrdma.replication.pools.pool_machine import POOL_READS, MemberFacts
+from rayrdma.replication.serde.added_fields import hashed_without
 from rayrdma.replication.serde.calls import NO_ARGUMENTS
 from rayrdma.replication.serde.references import noting_pending
 from rayrdma.replication.serde.values import MSGPACK_TYPES, dump
@@ -90,6 +91,7 @@ class Storage:
         return Storage(name, sibling_actor_path(self.place, name), settings, self.flush_seconds, self.keep)
 
 
+@hashed_without("leader_node", "environment", "missing")
 @dataclass(frozen=True)
 class ActorSpec:
     """Everything that is needed to create a replicated actor and to connect to it.

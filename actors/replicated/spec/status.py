@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from rayrdma.actors.replicated.common import background_failures
 from rayrdma.model.quorums import majority
+from rayrdma.replication.serde.added_fields import hashed_without
 from rayrdma.replication.state_machine.outcomes import call_name
 
 NOT_PARTICIPATING = -1
@@ -61,6 +62,7 @@ class MailStatus(msgspec.Struct, frozen=True):
     failures: list[str] = []
 
 
+@hashed_without("older_code")
 class TaskStatus(msgspec.Struct, frozen=True):
     """The status of an actor's async methods and background tasks.
 
@@ -83,6 +85,7 @@ class TaskStatus(msgspec.Struct, frozen=True):
     older_code: dict[str, dict[str, int]] = {}
 
 
+@hashed_without("version", "tasks")
 class MemberStatus(msgspec.Struct, frozen=True):
     """The part of a pooled actor's status that is not shared with the rest of its pool.
 
@@ -119,6 +122,7 @@ class PoolStatus(msgspec.Struct, frozen=True):
     members: list[MemberStatus] = []
 
 
+@hashed_without("version")
 class ReplicaStatus(msgspec.Struct, frozen=True):
     """The status that one replica reports about itself.
 

@@ -30,6 +30,7 @@ from marshal import dumps
 from types import FunctionType, ModuleType
 from typing import Any, TypeAlias
 
+from rayrdma.replication.serde.added_fields import ADDED_FIELDS, without_added_fields
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.decimal_settings import DECIMAL_ATTRIBUTE
 from rayrdma.replication.serde.frames import is_pandas
@@ -201,6 +202,8 @@ def decompose_part(part: Any, kept_cached: frozenset[str] = frozenset()) -> tupl
     reduced = dispatch_table[kind](part) if kind in dispatch_table else part.__reduce_ex__(4)
     if isinstance(reduced, str):
         return "name", [reduced]
+    if kind in ADDED_FIELDS:
+        reduced = without_added_fields(kind, reduced)
     function, arguments, state, items, pairs = (*as_in_oldest_python(part, reduced), None, None, None)[:5]
     if type(state) is dict and DECIMAL_ATTRIBUTE in state:  # the digests that releases have stored lack it
         state = {name: value for name, value in state.items() if name != DECIMAL_ATTRIBUTE} or None
@@ -231,7 +234,7 @@ def _names_if_plain(kind: type) -> tuple[Any, ...]:
     )
     if not is_plain or cached_property_names(kind) or reducer_for(kind) or is_pandas(kind):
         return ()
-    if differs_between_pythons(kind):
+    if differs_between_pythons(kind) or kind in ADDED_FIELDS:
         return ()
     return _stable_name(kind), "__newobj__"
 
