@@ -330,7 +330,10 @@ SCENARIOS = {
     "lost_leader": program((PID, True), "kill", replicas=1, is_loud=True),
     "verify": program((PID, False), "settle", (PID, True), "kill", verify=True),
     "audited_rollback": program(*FAILURES, *RARE_COUNT, "read", "settle", "roll_back", host="atomic", **LARGE),
-    "verified_rollback": program(*FAILURES, *RARE_COUNT, "read", "roll_back", host="pooled atomic", verify=True),
+    # Until a follower has reported, each verified call is replicated by state, which leaves nothing to replay.
+    "verified_rollback": program(
+        *FAILURES, "settle", *RARE_COUNT, "read", "roll_back", host="pooled atomic", verify=True
+    ),
     "failed_transaction": program(*RARE_TIME, "roll_back", host="pooled", **LARGE),
     "loud_rollback": program(*FAILURES, *RARE_TIME, "roll_back", host="atomic", is_loud=True, **LARGE),
     "loud_pooled_rollback": program(*FAILURES, *RARE_TIME, "roll_back", host="pooled atomic", is_loud=True, **LARGE),

@@ -222,6 +222,8 @@ def test_each_replica_imports_its_own_copy_of_a_module(tmp_path, monkeypatch):
     (tmp_path / "simulated_shop.py").write_text("class Shop:\n    pass\n")
     monkeypatch.syspath_prepend(tmp_path)
     module = importlib.import_module("simulated_shop")
+    for patches in "install", "install_ray_guard":  # they need the parts of the world that are missing here
+        monkeypatch.setattr(f"{make_class_loader.__module__}.{patches}", lambda: None)
     finders = list(sys.meta_path)
     try:
         with simulated() as world:

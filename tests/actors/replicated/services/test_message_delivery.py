@@ -217,15 +217,24 @@ def test_an_exception_that_ray_can_not_bring_back_is_an_answer(relay):
 
 @pytest.mark.slow
 @pytest.mark.live
-def test_a_message_waits_while_rays_workers_lack_its_module(on_ray, tmp_path, monkeypatch):
+def test_a_message_brings_its_module_to_a_task_and_waits_while_a_ray_actor_lacks_it(on_ray, tmp_path, monkeypatch):
+    @ray.remote(num_cpus=0)
+    class Porter:
+        def take(self, parcel, number):
+            return "taken"
+
     (tmp_path / "parcels.py").write_text("class Parcel: pass")
     monkeypatch.syspath_prepend(tmp_path)
     parcel = importlib.import_module("parcels").Parcel()
-    relay = Single.remote(parcel)  # with which the module travels to the replica
-    relay.tell(ray.remote(num_cpus=0)(lambda parcel, number: 1), "", parcel)
+    porter = Porter.remote()
+    relay = Single.remote(parcel, porter)  # with which the module travels to the replica
+    relay.tell(ray.remote(num_cpus=0)(lambda parcel, number: type(parcel).__name__), "", parcel)
+    heard(relay, 1)
+    relay.tell(1, "take", parcel)
     why, notes = trouble(relay), relay.heard()
     relay.stop()
-    assert ("No module named 'parcels'" in why, notes) == (True, [])
+    ray.kill(porter)
+    assert ("No module named 'parcels'" in why, notes) == (True, ["Parcel"])
 
 
 def test_the_next_cluster_has_what_messages_did_and_restores_their_receivers(clean_world, tmp_path):
