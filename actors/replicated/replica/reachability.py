@@ -9,6 +9,9 @@ The memory actor also vouches for a leader whose call holds the GIL, and so stop
 a remote leader's heartbeat reads the heartbeats on that leader's node. In the response, the memory actor replaces the
 heartbeat of each process that is executing a call with `EXECUTING`.
 
+A leader can also stall between calls, in a garbage collection or while Ray starts workers beside it. Deposing it would
+repeat its tasks, so a leader that has lately called Ray gets `TIMEOUT_WITH_FLIGHTS_S`.
+
 With verbs, the heartbeats go through the device, and only those reports need the memory actor. A replica whose device
 does not reach a majority of the memories defers to another node. It could still take their write permission, over TCP,
 and would so depose every leader.
@@ -16,14 +19,17 @@ and would so depose every leader.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from rayrdma.actors.process.omega import RESTART_GRACE_STEPS
 from rayrdma.actors.replicated.node.heartbeats import EXECUTING
 from rayrdma.actors.replicated.replica.election import Candidacy, ClaimBoard, StableOmega
+from rayrdma.actors.replicated.replica.idle_heartbeats import ACTIVE_PERIOD_S
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.quorums import majority
+from rayrdma.steady_clock import monotonic
 from rayrdma.transports.connection import PENDING, Connection
 
 MAX_RESPONSE_STEPS = 5
@@ -34,6 +40,8 @@ MAX_MINORITY_STEPS = 50
 """For how many steps a replica keeps sending heartbeats while only a minority of the memories responds."""
 MAX_DEVICE_SILENCE_STEPS = 10
 """A memory counts as reachable by verbs if it has responded within this many steps."""
+TIMEOUT_WITH_FLIGHTS_S = 1.0
+"""The shortest silence after which a leader is suspected if its actor has called Ray within `ACTIVE_PERIOD_S`."""
 
 
 class MultiNodeBoard(ClaimBoard):
@@ -171,6 +179,19 @@ class MultiNodeOmega(StableOmega):
     """A failure detector that stops sending heartbeats, and defers, while a replica on another node should lead."""
 
     _board: MultiNodeBoard
+    _had_flights_at = -math.inf
+
+    def _on_heartbeat(self, process: int, count: int) -> None:
+        super()._on_heartbeat(process, count)
+        if self._heartbeat_of(process).has_flights:
+            self._had_flights_at = monotonic()
+
+    def _missed(self, process: int) -> float:
+        missed = super()._missed(process)
+        # The last heartbeat alone would not do, because the leader may have started a task since.
+        if process == self.claimant and monotonic() < self._had_flights_at + ACTIVE_PERIOD_S:
+            return min(missed, self._patience[process] * self._period / TIMEOUT_WITH_FLIGHTS_S)
+        return missed
 
     def _find_substitute(self) -> int | None:
         substitutes = self._board.substitutes

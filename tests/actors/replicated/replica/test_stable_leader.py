@@ -185,6 +185,21 @@ def test_a_task_that_starts_after_a_failover_runs_once(simulated_cluster, max_re
     assert ray.get(office.noted.remote()) == ["began", "ended"]
 
 
+@pytest.mark.parametrize(("stall_s", "attempts"), [(0.7, 1), (1.5, 2)])
+def test_a_leader_that_stalls_briefly_keeps_its_tasks(stall_s, attempts):
+    with SimulatedCluster(nodes=3) as cluster:
+        actor = started(cluster, Plain)
+        office = Office.remote()
+        actor.keep(start_work, office, 6)
+        cluster.advance(2)
+        leader, _ = leader_of(cluster)
+        cluster._world.kernel.pause(leader)
+        cluster.advance(stall_s)
+        cluster._world.kernel.resume(leader)
+        cluster.advance(8)
+        assert ray.get(office.noted.remote()) == ["began"] * attempts + ["ended"]
+
+
 def test_a_kill_costs_a_long_task_one_retry_which_can_be_cancelled(simulated_cluster):
     actor = started(simulated_cluster, Plain)
     office = Office.remote()
