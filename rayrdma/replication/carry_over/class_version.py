@@ -12,6 +12,7 @@ from inspect import getattr_static
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple, TypeAlias
 
+from rayrdma.replication.frames.code_index import with_nested
 from rayrdma.replication.frames.definitions import is_library, module_of
 from rayrdma.replication.serde.definitions import decompose_definition, is_by_value, used_globals
 from rayrdma.replication.serde.digest import MARSHAL_TYPES, digest
@@ -160,14 +161,6 @@ def find_module(name: str) -> ModuleType | None:
         return None if name in ("__main__", "__mp_main__") else import_module(name)
     except ModuleNotFoundError:
         return None
-
-
-def with_nested(code: CodeType) -> Iterator[CodeType]:
-    """Yield some code, and that of the functions and comprehensions in it."""
-    yield code
-    for constant in code.co_consts:
-        if type(constant) is CodeType:
-            yield from with_nested(constant)
 
 
 @lru_cache(maxsize=4096)

@@ -39,7 +39,7 @@ def definitions_in(owner: type | ModuleType) -> dict[CodeType, dict[str, Any]]:
         seen.add(id(part))
         kind = type(part)
         if kind is FunctionType:
-            definitions |= dict.fromkeys(_with_nested(part.__code__), part.__globals__)
+            definitions |= dict.fromkeys(with_nested(part.__code__), part.__globals__)
             found += gc.get_referents(*part.__closure__ or ())  # what a decorator has wrapped
         elif issubclass(kind, type) and vars(part).get("__module__") == module:
             found += [*vars(part).values(), *part.__bases__]
@@ -48,8 +48,9 @@ def definitions_in(owner: type | ModuleType) -> dict[CodeType, dict[str, Any]]:
     return definitions
 
 
-def _with_nested(code: CodeType) -> list[CodeType]:
-    return [code, *(inner for each in code.co_consts if type(each) is CodeType for inner in _with_nested(each))]
+def with_nested(code: CodeType) -> list[CodeType]:
+    """Return some code, and that of the functions and comprehensions in it."""
+    return [code, *(inner for each in code.co_consts if type(each) is CodeType for inner in with_nested(each))]
 
 
 @lru_cache(maxsize=1024)
@@ -97,7 +98,7 @@ def load_definition(module: ModuleType, marshalled: bytes, magic: bytes, python:
         return own, vars(module)
     # The user's modules change only in an upgrade, which has checks of its own.
     if python != platform.python_version() and _package_of(module) in sys.stdlib_module_names:
-        for name in missing_names(_with_nested(code), module, definitions_in(module)):
+        for name in missing_names(with_nested(code), module, definitions_in(module)):
             raise UsageError(
                 f"a coroutine was stored while it waited in {code.co_qualname}, which needs {name} of Python {python}"
             )
