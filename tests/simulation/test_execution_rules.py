@@ -298,9 +298,10 @@ def released_entry(_):
         assert machines.run(lambda: time.time(), machines.moment(key=b"")) == pytest.approx(time.time(), abs=1)
 
 
-def program(*steps, is_loud=False, **options):
+def program(*steps, is_loud=False, seeds=1, **options):
     def scenario(directory):
-        assert (check(Program(steps, **options), directory) is not None) == is_loud
+        for seed in range(seeds):
+            assert (check(Program(steps, **options), directory, seed) is not None) == is_loud
 
     return scenario
 
@@ -330,9 +331,9 @@ SCENARIOS = {
     "lost_leader": program((PID, True), "kill", replicas=1, is_loud=True),
     "verify": program((PID, False), "settle", (PID, True), "kill", verify=True),
     "audited_rollback": program(*FAILURES, *RARE_COUNT, "read", "settle", "roll_back", host="atomic", **LARGE),
-    # Until a follower has reported, each verified call is replicated by state, which leaves nothing to replay.
+    # With some seeds no follower reports in time. Each call is then replicated by state, and none is replayed.
     "verified_rollback": program(
-        *FAILURES, "settle", *RARE_COUNT, "read", "roll_back", host="pooled atomic", verify=True
+        *FAILURES, *RARE_COUNT, "read", "roll_back", host="pooled atomic", verify=True, seeds=4
     ),
     "failed_transaction": program(*RARE_TIME, "roll_back", host="pooled", **LARGE),
     "loud_rollback": program(*FAILURES, *RARE_TIME, "roll_back", host="atomic", is_loud=True, **LARGE),
