@@ -30,9 +30,9 @@ import msgspec
 
 from rayrdma.actors.replicated.code.captured_values import captured_digest, dumps_current, with_content_class_id
 from rayrdma.actors.replicated.code.class_inspection import Returns, async_methods_of, returns_of
-from rayrdma.actors.replicated.code.data_files import DataFile, are_replaced, find_data_files
+from rayrdma.actors.replicated.code.data_files import DataFile, are_replaced, find_data_files, with_history
 from rayrdma.actors.replicated.code.packages import bundled_package, find_spec, is_user_module, package_of
-from rayrdma.actors.replicated.code.shipped_modules import Source
+from rayrdma.actors.replicated.code.shipped_modules import Outdated, Source
 from rayrdma.linux_constants import CLOCK_BOOTTIME
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE, Record
@@ -103,6 +103,11 @@ class ClassCode(Record, frozen=True):
         """The bundled modules as `ShippedModules` takes them."""
         return {name: (each.text, each.file, each.folders) for name, each in self.modules.items()}
 
+    @property
+    def outdated(self) -> list[Outdated]:
+        """The contents of data files that upgrades have replaced, as `ShippedModules` takes them."""
+        return [(each.module, each.path, checksum) for each in self.data_files for checksum in each.replaced]
+
 
 _AST_DUMP_OPTIONS: dict[str, Any] = {"show_empty": True} if sys.version_info >= (3, 13) else {}
 """The options that make `ast.dump` give the same output under Python 3.13 and later as under earlier versions."""
@@ -160,7 +165,8 @@ def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) ->
     old = before.modules
     code = bundle_class(cls, methods, others=old, current=True)
     removed = sorted(name for name in {*old, *before.removed} if name not in sys.modules and find_spec(name) is None)
-    code = msgspec.structs.replace(code, removed=tuple(removed))
+    data_files = tuple(with_history(before.data_files, code.data_files))
+    code = msgspec.structs.replace(code, removed=tuple(removed), data_files=data_files)
     if not bundled_package(cls, old) and code.kind == before.kind and code.version != before.version:
         raise UsageError(
             f"{cls.__name__} is part of the library {package_of(cls.__module__)}, which is not shipped with an actor; "

@@ -6,23 +6,27 @@ import ast
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
-from hashlib import file_digest
 from pathlib import Path
 from typing import NamedTuple
 
-from rayrdma.actors.replicated.code.shipped_modules import Source, import_root, local_root
+from rayrdma.actors.replicated.code.shipped_modules import Source, file_checksum, import_root, local_root
 
 LOCATORS = "__file__", "__path__", "importlib", "pkgutil"
 """Code that has none of these words does not look for files beside its modules."""
 
 
 class DataFile(NamedTuple):
-    """A file whose name is in the source of ``module``. Its ``path`` is relative to that module's `import_root`."""
+    """A file whose name is in the source of ``module``. Its ``path`` is relative to that module's `import_root`.
+
+    Attributes:
+        replaced: its other checksums in the actor's earlier versions.
+    """
 
     module: str
     module_file: str
     path: str
     checksum: int
+    replaced: tuple[int, ...] = ()
 
     @property
     def local_root(self) -> str | None:
@@ -39,7 +43,7 @@ def find_data_files(sources: Mapping[str, Source]) -> tuple[DataFile, ...]:
         root = Path(import_root(module, file))
         for folder in (each for each in Path(file).parents if each.is_relative_to(root)):
             for path in _named_files(folder, _path_parts(text)):
-                if path not in found and (checksum := _checksum(path)) is not None:
+                if path not in found and (checksum := file_checksum(path)) is not None:
                     found[path] = DataFile(module, file, str(path.relative_to(root)), checksum)
     return tuple(found.values())
 
@@ -59,10 +63,23 @@ def _named_files(folder: Path, names: frozenset[str]) -> Iterator[Path]:
                 yield path
 
 
-def _checksum(path: Path) -> int | None:
-    with suppress(OSError), path.open("rb") as file:
-        return int.from_bytes(file_digest(file, "sha256").digest()[:4])
-    return None
+def with_history(old: Iterable[DataFile], new: Iterable[DataFile]) -> Iterator[DataFile]:
+    """Yield the files of a new release, each with the contents that this upgrade and earlier ones have replaced."""
+    before = {each.path: {each.checksum, *each.replaced} for each in old}
+    for each in new:
+        yield each._replace(replaced=tuple(sorted(before.get(each.path, set()) - {each.checksum})))
+
+
+def first_outdated(files: Iterable[DataFile]) -> str:
+    """Return the path of a file of which this process would read a replaced content, or an empty string."""
+    for each in files:
+        root = each.local_root if each.replaced else None
+        # In the release's own directory, an older content is an edit that the user has made since.
+        if root is None or root == import_root(each.module, each.module_file):
+            continue
+        if file_checksum(Path(root, each.path)) in each.replaced:
+            return each.path
+    return ""
 
 
 def first_unreachable(files: Iterable[DataFile]) -> str:
@@ -80,7 +97,7 @@ def upgrade_problem(old: Iterable[DataFile], new: Iterable[DataFile]) -> str:
         root = each.local_root
         if (each.path, each.checksum) in unchanged or root == import_root(each.module, each.module_file):
             continue
-        if root is None or _checksum(Path(root, each.path)) != each.checksum:
+        if root is None or file_checksum(Path(root, each.path)) != each.checksum:
             return (
                 f"a node lacks this release's {each.path}; put the release in the same directory on all nodes, as "
                 "`ray job submit --working-dir` does"

@@ -7,6 +7,7 @@ switch between several bundles.
 
 from __future__ import annotations
 
+import logging
 import sys
 from collections.abc import Callable, Mapping
 from functools import lru_cache, partial
@@ -15,7 +16,7 @@ from types import ModuleType
 import cloudpickle
 
 from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode, check_same_modules, read_code
-from rayrdma.actors.replicated.code.data_files import upgrade_problem
+from rayrdma.actors.replicated.code.data_files import first_outdated, upgrade_problem
 from rayrdma.actors.replicated.code.ray_guard import install_ray_guard
 from rayrdma.actors.replicated.code.result_check import check_results
 from rayrdma.actors.replicated.code.shipped_modules import ShippedModules, Source
@@ -30,6 +31,8 @@ from rayrdma.replication.state_machine.earlier_code import ShippedVersions
 
 MAX_CACHED_CLASSES = 1_024
 """The number of a pool's classes that are cached after being loaded."""
+
+logger = logging.getLogger(__name__)
 
 
 class ModuleSet:
@@ -62,6 +65,9 @@ class BundleImporter(ShippedModules):
         Args:
             alone: whether to unload the modules of all other classes. Otherwise they stay unless their names clash.
         """
+        # Unlike a task, a replica does not refuse. It may hold the last copy of the state, and never read that file.
+        if code.packed not in self._sets and (path := first_outdated(code.data_files)):
+            logger.warning("this node's %r predates an upgrade; restart the actor from the new release", path)
         used = self._sets.get(code.packed) or self._sets.setdefault(code.packed, ModuleSet(code.sources))
         self.code = code
         self.removed = code.removed

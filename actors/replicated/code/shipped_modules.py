@@ -10,7 +10,9 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import wraps
+from hashlib import file_digest
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import spec_from_file_location
 from os.path import abspath, exists
@@ -20,6 +22,8 @@ from typing import Any, TypeAlias
 
 Source: TypeAlias = tuple[str, str, Sequence[str] | None]
 """The text, file and folders of a `ModuleSource`."""
+Outdated: TypeAlias = tuple[str, str, int]
+"""A module, the path of a data file that it names, and the checksum of a content that an upgrade has replaced."""
 PICKLERS = "cloudpickle.cloudpickle", "ray.cloudpickle.cloudpickle"
 
 
@@ -35,6 +39,13 @@ def local_root(name: str, path: str) -> str | None:
     signs = path.removeprefix(root), f"/{name.partition('.')[0]}/__init__.py"
     candidates = root, *map(abspath, sys.path)
     return next((each for each in candidates if any(exists(each + sign) for sign in signs)), None)
+
+
+def file_checksum(path: PurePath) -> int | None:
+    """Return a hash of a file's content, or None if it cannot be read."""
+    with suppress(OSError), open(path, "rb") as file:
+        return int.from_bytes(file_digest(file, "sha256").digest()[:4])
+    return None
 
 
 def _moved(value: Any, roots: Mapping[str, str]) -> Any:
@@ -66,9 +77,15 @@ class SourceLoader(SourceFileLoader):
 
 
 class ShippedModules:
-    """An import hook that serves the modules in ``shipped_sources``, and hides the ``removed`` ones."""
+    """An import hook that serves the modules in ``shipped_sources``, and hides the ``removed`` ones.
 
-    def __init__(self, sources: dict[str, Source], removed: Sequence[str] = ()) -> None:
+    It refuses a module that would read an ``outdated`` file of the job, because this node lacks its release.
+    """
+
+    def __init__(
+        self, sources: dict[str, Source], removed: Sequence[str] = (), outdated: Sequence[Outdated] = ()
+    ) -> None:
+        self.outdated = outdated
         self.removed = removed
         self.shipped_sources = sources
         self._moved_roots: dict[str, str] = {}
@@ -101,7 +118,15 @@ class ShippedModules:
         """Map the root of a module's path to its place in this process, if the two differ."""
         old = import_root(name, path)
         new = local_root(name, path)
+        # Compare with the shipped path, because the sender of a function may already have moved ``path``.
+        if new and new != import_root(name, self.shipped_sources[name][1]):
+            self._check_data_files(name, new)
         return {old: new} if old and new and new != old else {}
+
+    def _check_data_files(self, name: str, root: str) -> None:
+        for module, file, checksum in self.outdated:
+            if module == name and file_checksum(PurePath(root, file)) == checksum:
+                raise ImportError(f"this node's {file!r} predates an upgrade; restart the actor from the new release")
 
     def relocate(self, function: FunctionType, captured: Sequence[str]) -> None:
         """Correct the paths among the defaults and the ``captured`` globals of a function that was loaded by value."""

@@ -22,7 +22,7 @@ from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.ray_support.ray_private import GLOBAL_WORKER, RUN_SETUP_HOOK, SETUP_HOOK_VARIABLE
 from rayrdma.actors.replicated.code import shipped_modules
 from rayrdma.actors.replicated.code.bundle import ClassCode
-from rayrdma.actors.replicated.code.shipped_modules import ShippedModules, Source
+from rayrdma.actors.replicated.code.shipped_modules import Outdated, ShippedModules, Source
 
 USER_HOOK_VARIABLE = "RAYRDMA_USER_SETUP_HOOK"
 """Holds the job's own ``worker_process_setup_hook``, whose place ours takes."""
@@ -32,9 +32,10 @@ def export_worker_setup(code: ClassCode, namespace: str) -> dict[str, str]:
     """Store a setup in the cluster, and return the environment variables that make a worker run it."""
     sources = code.sources
     removed = code.removed
+    outdated = code.outdated
 
     def set_up_worker() -> None:
-        _use_modules(sources, removed)
+        _use_modules(sources, removed, outdated)
         _use_namespace(namespace)
         user_hook = os.environ.get(USER_HOOK_VARIABLE)
         if user_hook and (error := resolve_name(RUN_SETUP_HOOK)(user_hook)):
@@ -47,10 +48,10 @@ def export_worker_setup(code: ClassCode, namespace: str) -> dict[str, str]:
     return variables | {USER_HOOK_VARIABLE: user_hook}
 
 
-def _use_modules(sources: dict[str, Source], removed: tuple[str, ...]) -> None:
+def _use_modules(sources: dict[str, Source], removed: tuple[str, ...], outdated: list[Outdated]) -> None:
     for name in sources:  # Ray may have preloaded the job's version
         sys.modules.pop(name, None)
-    ShippedModules(sources, removed).install()
+    ShippedModules(sources, removed, outdated).install()
 
 
 def _use_namespace(default: str) -> None:

@@ -14,7 +14,7 @@ from dataclasses import replace
 
 import msgspec
 
-from rayrdma.actors.replicated.code.data_files import first_unreachable
+from rayrdma.actors.replicated.code.data_files import first_outdated, first_unreachable
 from rayrdma.actors.replicated.persistence.interrupted_moves import reconcile_members, was_stopped
 from rayrdma.actors.replicated.persistence.pool_replay import replay_in_subprocess
 from rayrdma.actors.replicated.persistence.records import (
@@ -209,6 +209,8 @@ def _restore(spec: ActorSpec, storage: Storage, stored: StoredState) -> Snapshot
         raise EnvironmentProblem(f"{error}; this job lacks the actor's {names}, so first {RESTORE_REMEDY}") from error
     if path := first_unreachable(replayed.code.data_files):  # a waiting workflow would fail for good
         raise EnvironmentProblem(f"{storage.name!r} needs the file {path}, which this job lacks; {RESTORE_REMEDY}")
+    if path := first_outdated(replayed.code.data_files):
+        raise EnvironmentProblem(f"{storage.name!r} was upgraded to a newer {path} than this job's; {RESTORE_REMEDY}")
     if spec.is_pool:
         return msgspec.structs.replace(replayed, first=reconcile_members(storage.place, replayed.first))
     return replayed

@@ -55,7 +55,7 @@ class CallCode:
             return ()
         code = self._code_of(sender, name)
         namespace = self.namespace(sender)
-        key = code.packed, code.removed, namespace
+        key = code.packed, code.removed, code.data_files, namespace
         if key not in self._exported:
             self._exported[key] = _export(code, namespace)
         return self._exported[key]
@@ -99,9 +99,7 @@ class CallCode:
 
 def _export(code: ClassCode, namespace: str | None) -> Variables:
     of_job = ray.get_runtime_context().namespace
-    if not (code.modules or code.removed) and namespace in (
-        None,
-        of_job,
-    ):  # as for a script, whose tasks can share the job's workers
+    # The tasks of a script can share the job's workers.
+    if not (code.modules or code.removed) and namespace in (None, of_job):
         return ()
     return tuple(export_worker_setup(code, namespace or of_job).items())

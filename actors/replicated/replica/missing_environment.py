@@ -23,6 +23,8 @@ def find_missing(error: BaseException | str, missing: JobEnvironment, code: Clas
         error: Ray's error, or its text. Ray keeps only the text of one that occurs during an import.
         missing: what the creating job had, and the restoring job did not.
     """
+    if file := re.search(r"this node's '(.*?)' predates an upgrade", str(error)):
+        return f"the new version of {file[1]}"
     for name in missing.variables:
         if re.search(rf"\b{re.escape(name)}\b", str(error)):
             return f"the variable {name}"

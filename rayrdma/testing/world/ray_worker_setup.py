@@ -33,4 +33,6 @@ def set_up_worker(kernel: Kernel) -> None:
     try:
         check_same_modules(code)  # equal modules stay the test's own, so that its tasks see what it has patched there
     except CodeUnavailable:
-        BundleImporter().use(code)
+        importer = BundleImporter()
+        importer.outdated = code.outdated
+        importer.use(code)

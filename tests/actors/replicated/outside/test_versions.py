@@ -112,6 +112,23 @@ def test_a_restore_needs_a_job_with_the_data_files(release, tmp_path, at_import)
         assert result(cluster, rayrdma.get_actor("orders"), "waiting") == ["inks"] * 3
 
 
+def test_neither_a_task_nor_a_restore_reads_a_data_file_that_an_upgrade_has_replaced(release, tmp_path):
+    with SimulatedCluster() as cluster:
+        orders = release(1, catalog="pens").options(name="orders").remote()
+        orders.upgrade(release(2, catalog="inks"))
+        orders.upgrade(release(3, catalog="inks"))
+        for number in "23":  # as on a node that has only the actor's job
+            shutil.rmtree(tmp_path / number)
+        orders.start("data", "read")
+        assert result(cluster, orders, "data") is None
+        assert "a task waits for the new version of bazaar/catalog.txt" in repr(orders.status())
+        ray.kill(orders)
+        with pytest.raises(EnvironmentProblem, match=r"upgraded to a newer bazaar/catalog\.txt.*--working-dir"):
+            rayrdma.get_actor("orders")
+        release(3, folder="again", catalog="inks")
+        assert result(cluster, rayrdma.get_actor("orders"), "data") == ["inks"] * 3
+
+
 def test_an_upgrade_of_only_a_data_file_takes_effect(release):
     with SimulatedCluster():
         orders = release(1, catalog="pens").remote()
