@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from asyncio import Future
 from collections.abc import Callable
 from enum import Enum
 from functools import cache
@@ -56,10 +57,21 @@ def find_misfit(originals: list[Any], copy: Thawed, old: ClassVersion, new: Clas
             return f"the new version lacks {name}, which has instances; keep it, and refer to it in a method"
         if not keeps_positions(before, after):
             return f"{name} is pickled without the names of its fields; keep its fields in their places"
+        if renamed := _renamed_field(before, after):
+            return f"{name} would lose the values of {renamed} to a new field's default; keep that field for now"
     for original, part in pairs:
         if isinstance(original, Enum) and getattr(type(part), str(original.name), part) is not part:
             return f"{type(part).__name__}.{original.name} would become {part.name}; keep the values of its members"
     return next(filter(None, map(missing_field_of, copy.parts)), "")
+
+
+def _renamed_field(before: type, after: type) -> str:
+    """Return a field that a dataclass loses while it gains one that old instances would read from the class."""
+    old = getattr(before, "__dataclass_fields__", {})
+    new = getattr(after, "__dataclass_fields__", {})
+    if hasattr(after, "__setstate__") or not any(hasattr(after, name) for name in new.keys() - old.keys()):
+        return ""
+    return next((name for name in old if name not in new), "")
 
 
 def may_convert(copy: Thawed, version: ClassVersion) -> bool:
@@ -116,6 +128,8 @@ class _Comparison:
             return [*part]
         if isinstance(part, set | frozenset):
             return sorted(part, key=lambda each: (self._index(each), repr(each) if self._index(each) < 0 else ""))
+        if isinstance(part, Future) and part.done() and not part.cancelled():
+            return [part.exception() or part.result()]
         if isinstance(part, _UNCOMPARED_TYPES) or self.is_own_class(type(part)):
             return []
         try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dis
 import gc
 import sys
 from collections.abc import Collection, Iterator, Sequence
@@ -24,7 +25,7 @@ from rayrdma.replication.serde.paths import attributes_of
 
 _MISSING = object()
 _BUILT_IN_NAMES = {name for kind in (dict, list, set, str) for name in dir(kind)}
-"""An unknown value with such an attribute is unlikely to be one of the user's."""
+"""An unknown value with such an attribute is unlikely to be the actor."""
 
 
 class _Requirement(NamedTuple):
@@ -53,9 +54,11 @@ class Requirements:
         self._classes = {cls: is_importable(cls) for cls in _user_classes(frozen)}
         self._guesses: dict[tuple[CarriedCode, str, Arguments | None], None] = {}  # the attributes of unknown values
         self._requirements: list[_Requirement] = []
+        self._held_classes: dict[type, None] = {}  # as in Order(await price())
         seen = set()
         for owner, carried in frozen.frames.items():
             frame = layout.read_frame(owner)
+            self._held_classes |= {each: None for each in frame.slots if issubclass(type(each), type)}
             key = carried, frame.instruction, owner in cancelled, *map(type, frame.slots)
             if key not in seen:  # a thousand workflows wait at only a few places
                 seen.add(key)
@@ -83,6 +86,9 @@ class Requirements:
         for carried in self._frozen.functions:
             if reason := broken_call(carried.function, carried.function_in(new), None):
                 return _changed_signature(carried.code.co_qualname, reason, "waiting code")
+        for cls in filter(self._classes.__contains__, self._held_classes):
+            if reason := broken_call(cls, self._successor(cls, new), None):
+                return _changed_signature(cls.__name__, reason, "waiting code")
         return self._find_problem_with_guesses(new)
 
     def _find_problem_with_guesses(self, new: ClassVersion) -> str:
@@ -91,11 +97,15 @@ class Requirements:
         guesses = [guess for guess in self._guesses if guess[0].is_older_than(new)]
         for cls in self._classes if guesses else ():
             successor = self._successor(cls, new)
+            is_actor = cls in self._frozen.old.cls.__mro__
+            # The actor's own instance keeps its attributes, whatever the new methods assign.
+            old_fields = set() if is_actor else _fields(cls)
+            new_fields = _fields(successor)
             for carried, name, arguments in guesses:
-                if (before := _member(cls, name)) is _MISSING:
+                if (is_actor and name in _BUILT_IN_NAMES) or (before := _member(cls, name, old_fields)) is _MISSING:
                     continue
                 user = f"the waiting code of {carried.code.co_qualname}"
-                if (after := _member(successor, name)) is _MISSING:
+                if (after := _member(successor, name, new_fields)) is _MISSING:
                     return (
                         f"the new version lacks {cls.__name__}.{name}, which {user} may use; keep it, if only as an "
                         "alias, until that code has finished"
@@ -133,8 +143,7 @@ class Requirements:
             values = _follow(value, use.attributes)
             self._requirements.append(_Requirement(carried, use, self._indexes[id(value)], values))
         for name in use.attributes[max(0, len(values) - 1) :]:
-            if name not in _BUILT_IN_NAMES:
-                self._guesses[carried, name, use.arguments if name == use.attributes[-1] else None] = None
+            self._guesses[carried, name, use.arguments if name == use.attributes[-1] else None] = None
 
 
 def _user_classes(frozen: FrozenActor) -> list[type]:
@@ -146,11 +155,18 @@ def _user_classes(frozen: FrozenActor) -> list[type]:
     return [*filter(frozen.old.is_own_class, dict.fromkeys(classes))]
 
 
-def _member(cls: type, name: str) -> Any:
+def _fields(cls: type) -> set[str]:
+    """Return the names of a class's declared fields, and of the attributes that its constructors assign."""
+    methods = (vars(base).get(name) for base in getattr(cls, "__mro__", ()) for name in ("__init__", "__post_init__"))
+    steps = (step for each in methods if type(each) is FunctionType for step in dis.get_instructions(each))
+    assigned = (step.argval for step in steps if step.opname == "STORE_ATTR")
+    return {*getattr(cls, "__dataclass_fields__", ()), *getattr(cls, "__pydantic_fields__", ()), *assigned}
+
+
+def _member(cls: type, name: str, fields: Collection[str]) -> Any:
     """Return what a class's instances have under a name, as far as the class shows it. A field counts as None."""
     found = _attribute(cls, name)
     if found is _MISSING:
-        fields = *getattr(cls, "__dataclass_fields__", ()), *getattr(cls, "__pydantic_fields__", ())
         return None if name in fields else _MISSING
     return MethodType(found, cls) if type(getattr_static(cls, name, None)) is FunctionType else found
 

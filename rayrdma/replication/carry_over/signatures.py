@@ -10,12 +10,14 @@ from typing import Any
 
 from rayrdma.replication.carry_over.used_names import Arguments
 
+_VARIADIC = Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD
+
 
 def broken_call(old: Any, new: Any, arguments: Arguments | None) -> str:
     """Return why a call that fits one callable does not fit its successor, or an empty string.
 
     Args:
-        arguments: None tries the fewest and the most arguments that the old one takes.
+        arguments: None tries the fewest and the most arguments that the old one takes, by position and by name.
     """
     if old is new or old is None:
         return ""
@@ -41,10 +43,11 @@ def _is_async(function: Any) -> bool:
 def _extreme_calls(signature: Signature) -> Iterator[Arguments]:
     parameters = [*signature.parameters.values()]
     for passed in [each for each in parameters if each.default is Parameter.empty], parameters:
-        positional = sum(each.kind <= Parameter.POSITIONAL_OR_KEYWORD for each in passed)
         # Ray adds a parameter of its own to a task's function when it first runs.
-        keywords = (each.name for each in passed if each.kind is Parameter.KEYWORD_ONLY)
-        yield Arguments(positional, tuple(name for name in keywords if not name.startswith("_ray")))
+        named = [each for each in passed if each.kind not in _VARIADIC and not each.name.startswith("_ray")]
+        for last_positional in Parameter.POSITIONAL_OR_KEYWORD, Parameter.POSITIONAL_ONLY:
+            keywords = tuple(each.name for each in named if each.kind > last_positional)
+            yield Arguments(len(named) - len(keywords), keywords)
 
 
 def _broken_binding(before: Signature, after: Signature, arguments: Arguments) -> str:
