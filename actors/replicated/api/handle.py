@@ -149,7 +149,13 @@ class Handle(Generic[T_co]):
 
     @unless_the_actor_has_it
     def upgrade(
-        self, kind: Any = None, timeout: float = 60.0, *, let_finish: bool = False, restart: Iterable[str] = ()
+        self,
+        kind: Any = None,
+        timeout: float = 60.0,
+        *,
+        let_finish: bool = False,
+        restart: Iterable[str] = (),
+        interrupt: bool = False,
     ) -> None:
         """Switch all replicas to a new version of the actor's class, and keep the state.
 
@@ -170,12 +176,14 @@ class Handle(Generic[T_co]):
                 was edited. Whatever it calls afterwards is new.
             restart: the names of tasks or suspended calls, as in ``status().tasks``, that must not keep older code.
                 Each that would is cancelled, and starts again from its first line. An edited endless loop needs this.
+            interrupt: whether to cancel those in the middle of a round of their loop, which drops that round's work.
+                By default, the upgrade waits up to ``timeout`` until they are between two rounds.
         Raises:
             EnvironmentProblem: a node cannot run the new version, or does not finish within ``timeout``.
             UsageError: ``kind`` is not a class with public methods; a pending message, timer, callback or waiting
                 coroutine does not fit the new version; or the replicas convert the state differently.
         """
-        upgrade_actor(self._router, kind, timeout, let_finish, restart)
+        upgrade_actor(self._router, kind, timeout, let_finish, restart, interrupt)
 
     @unless_the_actor_has_it
     def status(self) -> Status:

@@ -30,7 +30,7 @@ from rayrdma.actors.replicated.node.errors import ActorStopped
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import UPGRADE
-from rayrdma.replication.coroutines.upgrade import CannotRunAgain, CarryOver
+from rayrdma.replication.coroutines.upgrade import CannotRunAgain, CarryOver, MidRound
 from rayrdma.replication.pools.member_record import PooledClass
 from rayrdma.replication.pools.pool_machine import MAX_POOL_MEMBERS
 from rayrdma.replication.serde.calls import pack, unpack
@@ -40,21 +40,27 @@ from rayrdma.version import VERSION
 
 LIVENESS_INTERVAL_S = 1.0
 """How often a dry run checks that the gateway for which it waits still responds."""
-RETRY_INTERVAL_S = 1.0
-"""The pause before an interrupted dry run is repeated."""
+RETRY_INTERVAL_S = 0.618
+"""The pause before an interrupted dry run, or an upgrade that has found a task busy, is repeated.
+
+A round number would meet a periodic task in the same phase each time.
+"""
 
 
 class _Interrupted(Exception):
     """A dry run has lost a process, which says nothing about the new code. The message is the reason."""
 
 
-def upgrade_actor(router: CallRouter, cls: Any, timeout: float, let_finish: bool, restart: Iterable[str]) -> None:
+def upgrade_actor(
+    router: CallRouter, cls: Any, timeout: float, let_finish: bool, restart: Iterable[str], interrupt: bool
+) -> None:
     """Upgrade an actor, or the matching actors of a pool, to a new version of their class. Implements `Handle.upgrade`.
 
     Args:
         cls: the new version, decorated or not. None restarts the actor's processes with this version of rayrdma.
         timeout: the maximum seconds for the dry run, or for each restart.
         let_finish, restart: as in `CarryOver`.
+        interrupt: the opposite of `CarryOver.between_rounds`.
     """
     ref = (current := router.locate()).ref
     ref.require_gateways()
@@ -67,7 +73,7 @@ def upgrade_actor(router: CallRouter, cls: Any, timeout: float, let_finish: bool
     if all(name.startswith("_") and name != "__call__" for name in methods):
         raise UsageError(f"{cls.__name__} has no public method, so {ref.name!r} could no longer be called. Add one.")
     check_supports_event_loop(cls, ref.spec.is_pool or isinstance(ref, PooledRef), ref.spec.atomic)
-    options = CarryOver("", bool(let_finish), _task_labels(restart))
+    options = CarryOver("", bool(let_finish), _task_labels(restart), between_rounds=not interrupt)
     attempt = partial(_upgrade_with_retries, cls, methods, options, timeout)
     if not ref.spec.is_pool:
         current.with_recovery(attempt, repeatable=True)
@@ -93,7 +99,7 @@ def _upgrade_with_retries(
     cls: type, methods: dict[str, bool], options: CarryOver, timeout: float, router: CallRouter
 ) -> None:
     """Upgrade an actor, and start again for up to ``timeout`` seconds while its processes restart or move."""
-    deadline = math.inf if timeout is None else monotonic() + timeout  # releases have accepted None
+    deadline = _deadline_after(timeout)
     while True:
         try:
             return _upgrade_class(cls, methods, options, timeout, router)
@@ -135,8 +141,22 @@ def _try_and_commit(router: CallRouter, version: bytes, options: dict[str, Any],
         # A replica that has diverged has no snapshot either. If that is permanent, any call raises the remedy.
         router.call_once("__ray_ready__", (), {}, None, False)
         raise _Interrupted("no replica is running at the moment")
-    dry_run_on_gateways(gateways, state, pack((version,), options), timeout)
-    router.call_once(UPGRADE, (version,), options, None, False)
+    # Only the leader's own check needs the right moment, and it is much cheaper to repeat.
+    at_any_moment = options and options | {"between_rounds": False}
+    dry_run_on_gateways(gateways, state, pack((version,), at_any_moment), timeout)
+    deadline = _deadline_after(timeout)
+    while True:
+        try:
+            router.call_once(UPGRADE, (version,), options, None, False)
+            return
+        except MidRound:
+            if monotonic() >= deadline:
+                raise
+        time.sleep(RETRY_INTERVAL_S)
+
+
+def _deadline_after(timeout: float | None) -> float:
+    return math.inf if timeout is None else monotonic() + timeout  # releases have accepted None
 
 
 def _dry_run_step(name: str, gateway: Any, call: ray.ObjectRef, timeout: float) -> Any:

@@ -26,6 +26,7 @@ from rayrdma.replication.carry_over.older_code import frames_in
 from rayrdma.replication.carry_over.requirements import Requirements
 from rayrdma.replication.carry_over.successors import Removed
 from rayrdma.replication.coroutines.endless import never_returns
+from rayrdma.replication.coroutines.rounds import is_between_rounds
 from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.event_loop.origins import Origin
@@ -43,11 +44,17 @@ class CarryOver(NamedTuple):
         replaces: the name of the running version, by which the status lists the code that remains of it.
         let_finish: whether the user agrees that edited functions finish with their old code.
         restart: the labels of the tasks that start again from their first lines if they would run older code.
+        between_rounds: whether to raise `MidRound` unless each of those tasks is between two rounds of its loop.
     """
 
     replaces: str
     let_finish: bool = False
     restart: Sequence[str] = ()
+    between_rounds: bool = False
+
+
+class MidRound(UsageError):
+    """Restarting a task now would drop the job that it works on, so `Handle.upgrade` tries again."""
 
 
 class CannotRunAgain(UsageError):
@@ -142,6 +149,12 @@ class Conversion:
         )
         if problem:
             raise _refusal(problem)
+        for task in self.restarted if self._options.between_rounds else ():
+            if not is_between_rounds(task.coroutine):
+                raise MidRound(
+                    f"nothing was upgraded, because {self._scheduler.name(task)} seems to be in the middle of a round, "
+                    "whose work a restart would drop; try again when it is idle, or pass interrupt=True"
+                )
 
     def _find_changed_state(self) -> str:
         if misfit := find_misfit(self._frozen.parts, self._copy, self._frozen.old, self._new):
@@ -156,7 +169,7 @@ class Conversion:
         self._load_new()
         return name and (
             f"migrate or __setstate__ changes or replaces {name}, on which waiting code may rely; keep that value and "
-            "put the converted one into a new attribute, or let the waiting calls and tasks finish first"
+            "derive the converted one from it in a property, or let the waiting calls and tasks finish first"
         )
 
     def _find_broken_use(self, cancelled: set[Any]) -> str:

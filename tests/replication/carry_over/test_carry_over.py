@@ -1,8 +1,11 @@
 """Rules D4 and D5: started functions finish with their own code across an upgrade, or it is refused."""
 
+from contextlib import nullcontext
+
 import pytest
 
 import rayrdma
+from rayrdma.replication.coroutines.upgrade import MidRound
 
 pytestmark = pytest.mark.versions  # the checks read bytecode
 
@@ -360,6 +363,12 @@ def test_a_held_function_finds_its_successor(deploy, body, top, edit):
             ("a: int; b", "b: int; a"),
             "fields",
         ),
+        ("functools.partial(tax, rate=2)", "x(1)", "", ("rate", "share"), "tax does not fit"),
+        ("{'rate': 2}", "tax(1, **x)", "", ("rate", "share"), "tax does not fit"),
+        ("Order(await self.wait())", "x", "", ("amount: int", "id: int; amount: int"), "Order does not fit"),
+        ("[K()]", "x[0].update()", "class K: |  def update(_): pass", ("update", "amend"), r"lacks K\.update"),
+        ("1", "K().due", "class K: |  def __init__(k): k.due = 1", ("due", "owed"), r"lacks K\.due"),
+        ("K(5)", "x", "@dataclasses.dataclass | class K: qty: int = 1", ("qty", "num"), "lose the values of qty"),
         ("1", "t.options().remote(x)", "import ray | @ray.remote | def t(a): pass", ("(a)", "(a, b)"), "does not fit"),
     ],
 )
@@ -389,3 +398,34 @@ def test_a_nested_loop_finishes_with_its_workflow(deploy):
     actor, ticket = running(deploy, f"{beat} |  t = asyncio.create_task(beat()) |  await self.wait() |  t.cancel()")
     actor.upgrade(("sleep(7)", "sleep(8)"), let_finish=True)
     assert (finish(actor, ticket), actor.older_code) == (None, {})
+
+
+def test_a_migration_must_keep_the_result_of_a_future(deploy):
+    actor, _ = running(deploy, "self.f = asyncio.Future() |  self.f.set_result([1]) |  await self.wait()")
+    with pytest.raises(rayrdma.UsageError, match=r"changes or replaces Shop\.f"):
+        actor.upgrade(added("def __setstate__(self, old): |  vars(self).update(old) |  self.f.result()[0] *= 100"))
+
+
+@pytest.mark.parametrize(
+    ("loop", "is_idle"),
+    [
+        ("while True: await asyncio.Queue().get(); await self.wait()", True),
+        ("while True: await asyncio.sleep(1); self.prepare(); await asyncio.sleep(9)", True),
+        ("while self.lock: await asyncio.sleep(1); await asyncio.sleep(9)", True),
+        ("while True: |   try: await asyncio.sleep(1); await asyncio.sleep(9) |   except KeyError: print()", True),
+        ("await self.sweep()", True),
+        ("while True: await self.order(1)", False),
+        ("while True: await self.sweep()", False),
+        ("while True: job = await asyncio.sleep(1); await self.approved.wait(); self.log.append(job)", False),
+        ("while True: |   for job in 'ab': await asyncio.sleep(9)", False),
+        ("while True: |   for job in 'ab': self.prepare() |   await asyncio.sleep(9)", True),
+        ("async with asyncio.TaskGroup() as g: |   while 1: await asyncio.sleep(1); g.create_task(self.wait())", False),
+    ],
+)
+def test_a_restart_drops_no_job(deploy, loop, is_idle):
+    actor, _ = running(deploy, f"self.money = 111 |  {loop}")
+    actor.sleep(2)
+    with nullcontext() if is_idle else pytest.raises(MidRound, match="interrupt=True"):
+        actor.upgrade(("111", "222"), restart=["run"], between_rounds=True)
+    actor.sleep(1)
+    assert actor.value.money == (222 if is_idle else 111)

@@ -165,3 +165,36 @@ def test_a_new_field_of_a_pydantic_model_needs_a_value_and_the_remedy_works(worl
     shop.upgrade(version(True, True))
     shop.approve()
     assert ray.get(waiting) == {"note": "none"}
+
+
+@pytest.mark.parametrize(("interrupt", "done"), [(False, [("old", 1), ("new", 2)]), (True, [("new", 2)])])
+def test_a_restart_waits_for_the_job_in_progress(world, interrupt, done):
+    class Worker:
+        def __init__(self):
+            self.jobs = asyncio.Queue()
+            self.done = []
+            self.task = asyncio.create_task(self.work())
+
+        def put(self, job):
+            self.jobs.put_nowait(job)
+
+        def finished(self):
+            return self.done
+
+        async def work(self):
+            while True:
+                self.done.append(("old", await asyncio.sleep(8, await self.jobs.get())))
+
+    class Fixed(Worker):
+        async def work(self):
+            while True:
+                self.done.append(("new", await self.jobs.get()))
+
+    worker = rayrdma.replicated(Worker).remote()
+    worker.put(1)
+    with pytest.raises(rayrdma.UsageError, match=r"task work seems to be in the middle of a round.*interrupt=True"):
+        worker.upgrade(Fixed, timeout=2, restart=["work"])
+    worker.upgrade(Fixed, restart=["work"], interrupt=interrupt)
+    worker.put(2)
+    time.sleep(1)
+    assert worker.finished() == done

@@ -1,0 +1,57 @@
+"""Finds out whether a task's loop is between two rounds, where a restart drops no job that the loop has taken.
+
+Anything that is not clearly such a place counts as the middle of a round.
+"""
+
+from __future__ import annotations
+
+import dis
+import gc
+from asyncio import TaskGroup
+from types import CoroutineType
+from typing import Any
+
+from rayrdma.replication.frames.control_flow import reachable, successors_of
+
+
+def is_between_rounds(coroutine: Any) -> bool:
+    """Return whether a coroutine's outermost loop waits for asyncio, at the very start or end of its body."""
+    while type(coroutine) is CoroutineType and coroutine.cr_suspended:
+        if any(type(each) is TaskGroup and vars(each)["_tasks"] for each in gc.get_referents(coroutine)):
+            return False  # a cancellation would reach those tasks
+        steps = [*dis.get_instructions(coroutine.cr_code)]
+        sends = [index for index, step in enumerate(steps) if step.opname == "SEND"]
+        offset = coroutine.cr_frame.f_lasti  # type: ignore[union-attr]
+        send = max(index for index in sends if steps[index].offset <= offset)
+        # An await jumps back to its own SEND, so only the instruction before that shows whether it starts again.
+        later = reachable(successors_of(coroutine.cr_code, steps), send - 1)
+        if send - 1 in later:
+            awaited = _asyncio_function(coroutine.cr_await)
+            # An earlier await may have returned a job, and a ``for`` may be going through a batch of them.
+            if not any(index < send and steps[index].opname in ("SEND", "FOR_ITER") for index in later):
+                return bool(awaited)
+            return awaited in ("sleep", "Event.wait") and _leads_straight_to(steps[min(later)].offset, steps[send:])
+        coroutine = coroutine.cr_await
+    return False
+
+
+def _asyncio_function(awaited: Any) -> str:
+    """Return the name of a coroutine of asyncio, and an empty string for anything else."""
+    frame = getattr(awaited, "cr_frame", None)
+    is_asyncio = frame is not None and frame.f_globals.get("__package__") == "asyncio"
+    return awaited.cr_code.co_qualname if is_asyncio else ""
+
+
+def _leads_straight_to(offset: int, steps: list[dis.Instruction]) -> bool:
+    """Return whether some instructions jump back to an offset before they call or assign anything."""
+    next_offset = 0
+    for step in steps:
+        if step.offset < next_offset:
+            continue
+        if step.opname in ("SEND", "JUMP_FORWARD"):
+            next_offset = step.argval
+        elif "JUMP_BACKWARD" in step.opname:
+            return bool(step.argval == offset)
+        elif step.opname.startswith(("CALL", "STORE", "DELETE", "GET_AWAITABLE")):
+            break
+    return False
