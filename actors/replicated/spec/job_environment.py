@@ -11,8 +11,8 @@ FILE_FIELDS = "working_dir", "py_modules", "pip", "uv", "conda"
 """The fields of a ``runtime_env`` that provide files."""
 OWN_VARIABLES = "RAY_", "__RAY_", "RAYRDMA_", "PYTHONHASHSEED"
 """The prefixes of the variables that Ray and rayrdma may add to a ``runtime_env``."""
-RESTORE_REMEDY = "restore it from its own job, or with `rayrdma resume --working-dir DIR --runtime-env FILE`"
-RESTART_REMEDY = f"ray.kill the actor or its pool, then {RESTORE_REMEDY}"
+RESTORE_REMEDY = "restore it with its latest release, as in `rayrdma resume --working-dir DIR --runtime-env FILE`"
+RESTART_REMEDY = f"call ray.kill(rayrdma.get_actor(NAME)) for the actor or its pool, then {RESTORE_REMEDY}"
 """How to give a stored actor that is running the environment of another job."""
 
 

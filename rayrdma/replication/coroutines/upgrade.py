@@ -202,7 +202,7 @@ class Conversion:
                 edited.difference_update(frames_in(task.coroutine))
         problems = []
         if labels:
-            restart = sorted({*labels, *self._options.restart})
+            restart = sorted({*labels, *(task.label for task in self.restarted)})
             problems.append(
                 f"it edits {_names(endless)}, which waits in an endless loop and would never run the new code; pass "
                 f"restart={restart} to cancel that task and start it again, repeating what precedes the loop"
