@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import builtins
+import dis
 import gc
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -166,4 +167,9 @@ def find_module(name: str) -> ModuleType | None:
 @lru_cache(maxsize=4096)
 def meaning(code: CodeType) -> int:
     """Return a hash of what some code does. Its lines, its docstring and the mark of older code do not count."""
-    return digest([code, *(each.co_exceptiontable for each in with_nested(code))], decompose_definition)
+    parts: list[Any] = [code]
+    for each in with_nested(code):
+        parts.append(each.co_exceptiontable)
+        # On Python 3.11, `dis` does not resolve a call's keywords, so the digest of the code lacks them.
+        parts += (each.co_consts[step.arg or 0] for step in dis.get_instructions(each) if step.opname == "KW_NAMES")
+    return digest(parts, decompose_definition)

@@ -429,3 +429,9 @@ def test_a_restart_drops_no_job(deploy, loop, is_idle):
         actor.upgrade(("111", "222"), restart=["run"], between_rounds=True)
     actor.sleep(1)
     assert actor.value.money == (222 if is_idle else 111)
+
+
+def test_another_keyword_is_an_edit(deploy):
+    actor, _ = running(deploy, "await self.wait() |  return dict(days=1)")
+    with pytest.raises(rayrdma.UsageError, match=r"it edits Shop\.run"):
+        actor.upgrade(("days=", "hours="))
