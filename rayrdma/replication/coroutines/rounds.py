@@ -13,9 +13,12 @@ from typing import Any
 
 from rayrdma.replication.frames.control_flow import reachable, successors_of
 
+PAUSES = "sleep", "Event.wait", "Condition.wait"
+_MAY_TAKE_A_JOB = "SEND", "FOR_ITER", "STORE_FAST", "STORE_DEREF"
+
 
 def is_between_rounds(coroutine: Any) -> bool:
-    """Return whether a coroutine's outermost loop waits for asyncio, at the very start or end of its body."""
+    """Return whether a coroutine's outermost loop begins by waiting for a job, or begins or ends with this pause."""
     while type(coroutine) is CoroutineType and coroutine.cr_suspended:
         if any(type(each) is TaskGroup and vars(each)["_tasks"] for each in gc.get_referents(coroutine)):
             return False  # a cancellation would reach those tasks
@@ -27,10 +30,9 @@ def is_between_rounds(coroutine: Any) -> bool:
         later = reachable(successors_of(coroutine.cr_code, steps), send - 1)
         if send - 1 in later:
             awaited = _asyncio_function(coroutine.cr_await)
-            # An earlier await may have returned a job, and a ``for`` may be going through a batch of them.
-            if not any(index < send and steps[index].opname in ("SEND", "FOR_ITER") for index in later):
-                return bool(awaited)
-            return awaited in ("sleep", "Event.wait") and _leads_straight_to(steps[min(later)].offset, steps[send:])
+            if not any(index < send and steps[index].opname.startswith(_MAY_TAKE_A_JOB) for index in later):
+                return awaited in (*PAUSES, "Queue.get")
+            return awaited in PAUSES and _leads_straight_to(steps[min(later)].offset, steps[send:])
         coroutine = coroutine.cr_await
     return False
 
@@ -52,6 +54,11 @@ def _leads_straight_to(offset: int, steps: list[dis.Instruction]) -> bool:
             next_offset = step.argval
         elif "JUMP_BACKWARD" in step.opname:
             return bool(step.argval == offset)
-        elif step.opname.startswith(("CALL", "STORE", "DELETE", "GET_AWAITABLE")):
+        # Python repeats the condition of a ``while`` after its body, with the line number of the original.
+        elif step.opname.startswith(("CALL", "STORE", "DELETE", "GET_AWAITABLE")) and _line(step) >= _line(steps[0]):
             break
     return False
+
+
+def _line(step: dis.Instruction) -> int:
+    return (step.positions.lineno or 0) if step.positions else 0

@@ -153,7 +153,7 @@ class Conversion:
             if not is_between_rounds(task.coroutine):
                 raise MidRound(
                     f"nothing was upgraded, because {self._scheduler.name(task)} seems to be in the middle of a round, "
-                    "whose work a restart would drop; try again when it is idle, or pass interrupt=True"
+                    "whose work a restart would drop; try again later, or pass interrupt=True if it has nothing to lose"
                 )
 
     def _find_changed_state(self) -> str:
