@@ -58,7 +58,9 @@ def find_misfit(originals: list[Any], copy: Thawed, old: ClassVersion, new: Clas
         if not keeps_positions(before, after):
             return f"{name} is pickled without the names of its fields; keep its fields in their places"
         if renamed := _renamed_field(before, after):
-            return f"{name} would lose the values of {renamed} to a new field's default; keep that field for now"
+            return (
+                f"{name} would lose the values of {renamed}; keep that field, and make any new name for it a property"
+            )
     for original, part in pairs:
         if isinstance(original, Enum) and getattr(type(part), str(original.name), part) is not part:
             return f"{type(part).__name__}.{original.name} would become {part.name}; keep the values of its members"

@@ -7,17 +7,18 @@ import gc
 import sys
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, lru_cache
 from importlib.util import resolve_name
 from inspect import getattr_static
-from types import CellType, FunctionType, MethodType, ModuleType
+from itertools import pairwise
+from types import CellType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
 from rayrdma.replication.carry_over.class_version import ClassVersion, find_module
 from rayrdma.replication.carry_over.frozen_actor import FrozenActor, Thawed
 from rayrdma.replication.carry_over.signatures import broken_call
 from rayrdma.replication.carry_over.successors import CarriedCode, Removed, base_named, definition_named
-from rayrdma.replication.carry_over.used_names import Arguments, Start, Use, uses_after
+from rayrdma.replication.carry_over.used_names import Arguments, Start, Use, uses_after, variables_in
 from rayrdma.replication.frames import layout
 from rayrdma.replication.frames.set_order import variable_names
 from rayrdma.replication.serde.definitions import is_importable
@@ -156,11 +157,18 @@ def _user_classes(frozen: FrozenActor) -> list[type]:
 
 
 def _fields(cls: type) -> set[str]:
-    """Return the names of a class's declared fields, and of the attributes that its constructors assign."""
-    methods = (vars(base).get(name) for base in getattr(cls, "__mro__", ()) for name in ("__init__", "__post_init__"))
-    steps = (step for each in methods if type(each) is FunctionType for step in dis.get_instructions(each))
-    assigned = (step.argval for step in steps if step.opname == "STORE_ATTR")
+    """Return the names of a class's declared fields, and of the attributes that its methods assign."""
+    methods = (each for base in getattr(cls, "__mro__", ())[:-1] for each in vars(base).values())
+    assigned = (name for each in methods if type(each) is FunctionType for name in _own_attributes(each.__code__))
     return {*getattr(cls, "__dataclass_fields__", ()), *getattr(cls, "__pydantic_fields__", ()), *assigned}
+
+
+@lru_cache(maxsize=4096)
+def _own_attributes(code: CodeType) -> list[str]:
+    """Return the attributes that a method assigns on its first parameter."""
+    pairs = pairwise(dis.get_instructions(code))
+    stores = ((owner, step) for owner, step in pairs if step.opname == "STORE_ATTR")
+    return [step.argval for owner, step in stores if variables_in(owner)[-1:] == code.co_varnames[:1]]
 
 
 def _member(cls: type, name: str, fields: Collection[str]) -> Any:

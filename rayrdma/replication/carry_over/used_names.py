@@ -58,7 +58,7 @@ def uses_after(code: CodeType, offset: int = 0, is_cancelled: bool = False) -> I
         successors[start] = [each for each in successors[start] if each != start + 1]
     # A jump may lead to such a prefix, so it can be left out only now.
     later = [steps[index] for index in sorted(reachable(successors, start)) if steps[index].opname != "EXTENDED_ARG"]
-    assigned = {name for step in later if step.opname.startswith("STORE_") for name in _variables(step)}
+    assigned = {name for step in later if step.opname.startswith("STORE_") for name in variables_in(step)}
     for index, step in enumerate(later):
         if type(step.argval) is CodeType:
             shared = {*step.argval.co_freevars} - assigned
@@ -75,7 +75,7 @@ def uses_after(code: CodeType, offset: int = 0, is_cancelled: bool = False) -> I
             yield found
 
 
-def _variables(step: dis.Instruction) -> tuple[str, ...]:
+def variables_in(step: dis.Instruction) -> tuple[str, ...]:
     """Return the variables that an instruction names. From Python 3.13, there may be two."""
     if "FAST" not in step.opname and "DEREF" not in step.opname:
         return ()
@@ -96,7 +96,7 @@ def _use_at(code: CodeType, steps: list[dis.Instruction], index: int, assigned: 
         return Use(Start.GLOBAL, step.argval, attributes, _arguments(code, steps[end:]))
     if not attributes:
         return None
-    name = "".join(_variables(step)[-1:])
+    name = "".join(variables_in(step)[-1:])
     start = Start.VARIABLE if name and name not in assigned else Start.EXPRESSION
     return Use(start, name, attributes, _arguments(code, steps[end:]))
 
