@@ -70,6 +70,13 @@ def with_history(old: Iterable[DataFile], new: Iterable[DataFile]) -> Iterator[D
         yield each._replace(replaced=tuple(sorted(before.get(each.path, set()) - {each.checksum})))
 
 
+def accepting(present: Iterable[DataFile], earlier: Iterable[DataFile]) -> Iterator[DataFile]:
+    """Yield the files of an earlier release, for which the present release's contents no longer count as replaced."""
+    checksums = {each.path: each.checksum for each in present}
+    for each in earlier:
+        yield each._replace(replaced=tuple(old for old in each.replaced if old != checksums.get(each.path)))
+
+
 def first_outdated(files: Iterable[DataFile]) -> str:
     """Return the path of a file of which this process would read a replaced content, or an empty string."""
     for each in files:

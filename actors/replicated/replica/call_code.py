@@ -16,8 +16,10 @@ from contextlib import contextmanager
 from functools import lru_cache
 
 import ray
+from msgspec.structs import replace
 
 from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode, read_code
+from rayrdma.actors.replicated.code.data_files import accepting
 from rayrdma.actors.replicated.code.importer import MAX_CACHED_CLASSES, BundleImporter, Modules
 from rayrdma.actors.replicated.code.worker_setup import export_worker_setup
 from rayrdma.actors.replicated.outside.options import Variables
@@ -54,6 +56,9 @@ class CallCode:
         if self._earlier_code(sender, name) == JOB_CODE:
             return ()
         code = self._code_of(sender, name)
+        if code is not (present := self._code_of(sender, "")):
+            # After an upgrade was undone, no job could otherwise suit both this call and the actor.
+            code = replace(code, data_files=tuple(accepting(present.data_files, code.data_files)))
         namespace = self.namespace(sender)
         key = code.packed, code.removed, code.data_files, namespace
         if key not in self._exported:

@@ -10,7 +10,7 @@ a remote leader's heartbeat reads the heartbeats on that leader's node. In the r
 heartbeat of each process that is executing a call with `EXECUTING`.
 
 A leader can also stall between calls, in a garbage collection or while Ray starts workers beside it. Deposing it would
-repeat its tasks, so a leader that has lately called Ray gets `TIMEOUT_WITH_FLIGHTS_S`.
+repeat its tasks, so a leader whose heartbeats have lately shown calls to Ray gets `TIMEOUT_WITH_FLIGHTS_S`.
 
 With verbs, the heartbeats go through the device, and only those reports need the memory actor. A replica whose device
 does not reach a majority of the memories defers to another node. It could still take their write permission, over TCP,

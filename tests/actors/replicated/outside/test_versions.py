@@ -129,6 +129,20 @@ def test_neither_a_task_nor_a_restore_reads_a_data_file_that_an_upgrade_has_repl
         assert result(cluster, rayrdma.get_actor("orders"), "data") == ["inks"] * 3
 
 
+@pytest.mark.slow
+def test_a_task_of_an_undone_upgrade_finishes_with_the_restoring_jobs_data(release, tmp_path):
+    gate = tmp_path / "gate"
+    with SimulatedCluster() as cluster:
+        orders = release(1, catalog="pens").options(name="orders").remote()
+        orders.upgrade(release(2, catalog="inks"))
+        orders.start("data", "read", str(gate))
+        orders.upgrade(release(1, folder="again", catalog="pens"))
+        ray.kill(orders)
+        shutil.rmtree(tmp_path / "2")
+        gate.touch()
+        assert result(cluster, rayrdma.get_actor("orders"), "data") == ["pens"] * 3
+
+
 def test_an_upgrade_of_only_a_data_file_takes_effect(release):
     with SimulatedCluster():
         orders = release(1, catalog="pens").remote()
