@@ -36,7 +36,7 @@ UV = [sys.executable, "-m", "uv", "--quiet"]
 PATCH_RELEASES = ("3.11.0", "3.11.17"), ("3.12.0", "3.12.15"), ("3.13.0", "3.13.16"), ("3.14.0", "3.14.8")
 """The first and a late release of each minor version."""
 FRAMES = "frames"
-TOOLS = ["pytest", "pytest-timeout", "hypothesis"]
+TOOLS = ["pytest", "pytest-timeout", "hypothesis", "tenacity"]
 
 
 def candidates(version: str, folder: Path) -> Iterator[str | Path]:

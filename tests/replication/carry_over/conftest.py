@@ -84,4 +84,4 @@ def deploy(request):
     yield deploy
     for actor in actors:
         actor.machine.close()
-    del sys.modules[MODULE]
+    sys.modules.pop(MODULE, None)
