@@ -21,6 +21,7 @@ from rayrdma.checks.observation import Observation
 from rayrdma.checks.registry import check
 from rayrdma.faults.plan import After, Crash
 from rayrdma.inputs.scenario import Scenario
+from rayrdma.model.quorums import majority
 from rayrdma.model.trace import Decided, Delivered, Responded
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
 from tests.actors.leftovers import wait_for
@@ -113,6 +114,7 @@ def _adopted(observation: Observation) -> bool:
     """Whether the first to decide found an accepted value of others in memory; then that is what it decided.
 
     What counts is what its last attempt read. In an earlier one it may have accepted its own value above theirs.
+    A read that responds after those of a majority may come too late to count, and cannot reveal a decided value.
     """
     decided = observation.decisions[0]
     me = decided.process
@@ -122,9 +124,13 @@ def _adopted(observation: Observation) -> bool:
         return False  # it was told
     reads = [event.response for event in before if isinstance(event, Responded) and isinstance(event.response, tuple)]
     attempt = max((slots[me].minimum_proposal for slots in reads), default=0)
-    found = [slot for slots in reads if slots[me].minimum_proposal == attempt for slot in slots if slot is not None]
-    best = max(found, key=lambda slot: slot.accepted_proposal, default=None)
-    if best is None or best.accepted_proposal == 0:
-        return False
-    assert decided.value == best.value, (best, observation.decisions)
-    return best not in [slots[me] for slots in reads]
+    last_reads = [slots for slots in reads if slots[me].minimum_proposal == attempt]
+    for count in range(majority(MEMORIES), MEMORIES + 1):
+        found = [slot for slots in last_reads[:count] for slot in slots if slot is not None]
+        best = max(found, key=lambda slot: slot.accepted_proposal, default=None)
+        if best is None or best.accepted_proposal == 0:
+            if decided.value == INPUTS[me]:
+                return False
+        elif decided.value == best.value:
+            return best not in [slots[me] for slots in reads]
+    raise AssertionError((last_reads, observation.decisions))
