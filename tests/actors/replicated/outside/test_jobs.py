@@ -11,7 +11,7 @@ import pytest
 from rayrdma.model.errors import EnvironmentProblem
 from tests.actors.replicated.outside.releases import write_release
 
-pytestmark = [pytest.mark.live, pytest.mark.slow]
+pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.timeout(900)]  # each starts dozens of interpreters
 
 PROLOGUE = """
 import os, shutil, time, ray, rayrdma
