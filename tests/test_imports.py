@@ -168,6 +168,8 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         "replication/coroutines/dropping.py": {"asyncio"},  # to release locks and queues
         **{f"replication/frames/{name}.py": {"asyncio"} for name in ("patch_releases", "stand_ins")},
         "replication/coroutines/upgrade.py": {"asyncio"},  # to recognize a timeout
+        "replication/coroutines/rounds.py": {"asyncio"},  # or a task group
+        "replication/carry_over/migration.py": {"asyncio"},  # or a future
         "replication/coroutines/construction.py": {"asyncio"},
         **{f"replication/serde/{name}.py": {"asyncio"} for name in ("awaitables", "references")},
         **{f"replication/frames/{name}.py": {"asyncio"} for name in ("loading", "pickler")},
