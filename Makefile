@@ -16,7 +16,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 # The tests start hundreds of processes; without cached bytecode, each would recompile every module.
 unexport PYTHONDONTWRITEBYTECODE
 # Where make test-tools puts programs.
-export PATH := $(PATH):$(CURDIR)/$(VENV)/minio/bin:$(CURDIR)/$(VENV)/prometheus/usr/bin
+export PATH := $(PATH):$(CURDIR)/$(VENV)/minio/bin:$(CURDIR)/$(VENV)/postgresql/bin:$(CURDIR)/$(VENV)/prometheus/usr/bin
 
 .DEFAULT_GOAL := help
 .PHONY: help setup demo test test-all test-changed test-tools test-simulated test-live check verbs test-verbs \
@@ -50,7 +50,7 @@ test-all: $(STAMP) ## run make test and the slow suites; ALL=1 adds the longest 
 test-changed: $(STAMP) ## run what CI adds to make test: the framework's slow tests, and the suites whose inputs have changed
 	$(SUITES) --changed --without quick
 
-test-tools: $(STAMP) ## install what some tests are skipped without: PyTorch, an S3 server, promtool and (as root) nftables
+test-tools: $(STAMP) ## install what some tests are skipped without: PyTorch, an S3 server, PostgreSQL, promtool and (as root) nftables
 	.ci/install-tools
 
 # The tests on the simulated world get processes of their own, because other tests leave real threads behind.
