@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from rayrdma.actors.replicated.primitives.group import Group, Membership
     from rayrdma.actors.replicated.primitives.locks import Election, Lock, Semaphore
     from rayrdma.actors.replicated.primitives.queues import Queue
+    from rayrdma.actors.replicated.steps.step import Step, step
     from rayrdma.checks.observation import Check, Observation, Violation
     from rayrdma.clusters.topology import Topology, make_topology
     from rayrdma.experiment import Experiment, RunConfig, ScalingConfig, replay
@@ -70,6 +71,7 @@ _MODULES = {
     "actors.replicated.api.transactions": "together transaction",
     "actors.replicated.api.local": "local",
     "actors.replicated.api.messages": "cancel send",
+    "actors.replicated.steps.step": "Step step",
     "actors.replicated.api.config": "init",
     "checks.observation": "Check Observation Violation",
     "clusters.topology": "Topology make_topology",
@@ -160,6 +162,8 @@ __all__ = [
     "replay",
     "replicated",
     "static",
+    "step",
+    "Step",
     "cancel",
     "send",
     "MailStatus",

@@ -21,8 +21,8 @@ REPLICATION = (
     *("client", "executor", "lifecycle", "harness"),
 )
 FRAMEWORK = (
-    *("common", "determinism", "outside", "node", "code", "spec", "persistence", "caller/sessions", "caller/refs"),
-    *("caller/remote", "caller", "replica", "hosting", "services", "directory", "api", "primitives"),
+    *("common", "determinism", "outside", "steps", "node", "code", "spec", "persistence", "caller/sessions"),
+    *("caller/refs", "caller/remote", "caller", "replica", "hosting", "services", "directory", "api", "primitives"),
 )
 LAYERS: tuple[tuple[str, ...], ...] = (
     ("model", "version", "legacy", "linux_constants", "process_state", "steady_clock"),

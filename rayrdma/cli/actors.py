@@ -184,7 +184,7 @@ def _status_rows(status: Status) -> Iterator[tuple[str, str]]:
     for failure in messages.failures:
         yield "failed", failure
     for method, reason in status.nondeterministic.items():
-        yield "method", f"{method} {reason}; its calls copy the state (see @rayrdma.by_state)"
+        yield "method", f"{method} {reason}; its calls copy the state (see @rayrdma.step)"
     for method, size in status.copied_bytes.items():
         yield "slow", describe_copying(method, size)
     for job in status.failures:

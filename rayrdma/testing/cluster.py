@@ -12,6 +12,7 @@ from rayrdma.actors.replicated.api.handle import Handle
 from rayrdma.actors.replicated.directory.recovery import restore_all
 from rayrdma.actors.replicated.persistence.storage_config import STORAGE_PATH_VARIABLE
 from rayrdma.actors.replicated.primitives.base import Primitive
+from rayrdma.actors.replicated.steps.step import REPLACEMENTS, Step, without_decorators
 from rayrdma.model.errors import EnvironmentProblem, UsageError, require_integer
 from rayrdma.testing import ended, real_locks, user_locks
 from rayrdma.testing.deadlock import DeadlockDetector, name_permit_holders
@@ -59,6 +60,7 @@ class SimulatedCluster:
             ended.guard_real_ray()
             self._running = world = stack.enter_context(World(self.seed, self._nodes))
             stack.callback(setattr, self, "_running", None)
+            stack.callback(REPLACEMENTS.clear)
             if self._storage:
                 world.kernel.process.environ[STORAGE_PATH_VARIABLE] = str(world.disk.path)
             ended.install(world.linker)
@@ -126,6 +128,23 @@ class SimulatedCluster:
                 coroutine.close()
             raise
         return run_interleaved(kernel, self._deadlocks, callers)
+
+    def replace_step(self, step: Callable[..., Any], replacement: Callable[..., Any]) -> None:
+        """Run another function wherever a step would run, until this cluster ends.
+
+        Args:
+            step: a function with ``@rayrdma.step``.
+            replacement: any callable, such as a closure or a mock. It is not copied, so the test can inspect it. It
+                may be async only if the step is.
+        """
+        kernel = self._world.kernel
+        found = without_decorators(step)
+        if not (isinstance(found, Step) and callable(replacement)):
+            raise UsageError("replace_step needs a function with @rayrdma.step, and a function to run instead")
+        if inspect.iscoroutinefunction(replacement) and not inspect.iscoroutinefunction(found.__wrapped__):
+            raise UsageError(f"the step {found.__name__} is not async; replace it by an ordinary function")
+        kernel.trace(f"the step {found.__name__} is replaced")
+        REPLACEMENTS[found.__module__, found.__name__] = replacement
 
     def kill_leader(self, actor: Handle | Primitive) -> None:
         """Kill the process of an actor's leader, as ``kill -9`` would. Another replica takes over.

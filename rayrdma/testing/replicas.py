@@ -107,8 +107,8 @@ class Replicas:
                 kernel.wait((fiber.finished,), DIGEST_TIMEOUT_S, "a replica's digest")
         for name in sorted(key[1] for key in led if len(digests[key]) > 1):
             raise UsageError(
-                f"the replicas of {name} have different states; do not change the state in a read, and add "
-                "@rayrdma.by_state to a method that is not deterministic"
+                f"the replicas of {name} have different states; do not change the state in a read, and move "
+                "what is not deterministic into a @rayrdma.step"
             )
 
 

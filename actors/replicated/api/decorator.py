@@ -218,7 +218,8 @@ def by_state(method: T) -> T:
 
     Only the leader runs the method, so it need not be deterministic: it may read files, use the network or start
     processes. After a failover it may run again, so its outside effects happen at least once. Each call pickles the
-    actor's whole state, and logs it apart from the large buffers that have not changed.
+    actor's whole state, and logs it apart from the large buffers that have not changed. A `step` does the same
+    work without that cost.
 
     Args:
         method: the method to mark.

@@ -35,6 +35,7 @@ from rayrdma.actors.replicated.directory.ray_proxy import hook_ray_kill, publish
 from rayrdma.actors.replicated.directory.recovery import router_for
 from rayrdma.actors.replicated.node.shared_credentials import share_credentials
 from rayrdma.actors.replicated.outside.calls import add_call
+from rayrdma.actors.replicated.outside.step_context import forbid_own_actor
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
 from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, check_actor_name
@@ -183,6 +184,7 @@ class Handle(Generic[T_co]):
             UsageError: ``kind`` is not a class with public methods; a pending message, timer, callback or waiting
                 coroutine does not fit the new version; or the replicas convert the state differently.
         """
+        forbid_own_actor(self._origin)
         upgrade_actor(self._router, kind, timeout, let_finish, restart, interrupt)
 
     @unless_the_actor_has_it
@@ -191,6 +193,7 @@ class Handle(Generic[T_co]):
 
         If no replica reports that it leads, this waits up to 10 seconds for one.
         """
+        forbid_own_actor(self._origin)
         deadline = monotonic() + LEADER_TIMEOUT_S
         while True:
             status = self._router.with_recovery(lambda router: router.ref.status(), repeatable=True)
@@ -211,6 +214,7 @@ class Handle(Generic[T_co]):
             EnvironmentProblem: the actor's stored state cannot be deleted now.
         """
         forbid_in_method("stop an actor")
+        forbid_own_actor(self._origin)
         router, is_moving = self._router, False
         # Only an actor's own processes delete its stored data, so a stored actor that is not running is restored first.
         if can_restore(self._info):

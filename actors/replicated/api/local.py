@@ -19,7 +19,8 @@ class local(Generic[T]):
 
     Each process creates the value when a method first uses it, and again after a rollback, an upgrade or ``del``.
     A call that uses it is replicated by state, so only the leader runs that call. A read may use it on any replica.
-    Calls run one at a time, but not always on the same thread.
+    Calls run one at a time, but not always on the same thread. Do not keep the value in a variable across an
+    ``await``. A client in a `step` needs no copy of the state.
 
     Args:
         create: a method without arguments that returns the value.

@@ -47,6 +47,7 @@ from rayrdma.actors.replicated.caller.sessions.object_arguments import (
 from rayrdma.actors.replicated.caller.sessions.suspended_calls import wait_for_result
 from rayrdma.actors.replicated.common.fork_hooks import forks
 from rayrdma.actors.replicated.common.threads import in_new_thread
+from rayrdma.actors.replicated.outside.step_context import blocked_actor, forbid_own_actor
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import CLASS_VERSION, TICK
@@ -119,6 +120,8 @@ class CallRouter:
             arguments = pack_settled(args, kwargs, "a call within a pool")
             packed = call_within_pool(self.ref.name, self.ref.method_suffix[1:], method, arguments)
             return unpack(packed, type(current_context().value))
+        if blocked_actor(None):
+            forbid_own_actor(self.ref.spec.origin)
         if has_object_refs(args, kwargs):
             deadline = None if timeout is None else monotonic() + timeout
             args, kwargs = fetch_arguments(args, kwargs, deadline)
@@ -177,6 +180,8 @@ class CallRouter:
     async def call_async(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], stale: bool) -> Any:
         """Call a method wherever the actor is and return its result, without blocking the event loop."""
         forbid_call_in_method()
+        if blocked_actor(None):
+            forbid_own_actor(self.ref.spec.origin)
 
         async def attempt(router: CallRouter, logged: bool) -> Any:
             ref = router.ref
@@ -229,6 +234,8 @@ class CallRouter:
     def submit(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], count: int = 1) -> list[ray.ObjectRef]:
         """Submit a ``.remote()`` call, and return an ObjectRef for each of its ``count`` results, but at least one."""
         forbid_call_in_method()
+        if blocked_actor(None):
+            forbid_own_actor(self.ref.spec.origin)
         forks.require_ray()
         router = self
         while True:  # `with_recovery`, inlined for speed

@@ -16,6 +16,7 @@ from typing import Any
 
 from rayrdma.actors.replicated.determinism.patches import Patch, PatchGroup, replace_attribute
 from rayrdma.actors.replicated.outside.context import IN_METHODS_THREAD, begin_effect, outside_method
+from rayrdma.actors.replicated.outside.step_context import IN_STEPS, blocked_actor
 from rayrdma.replication.state_machine.context import (
     current_context,
     forbid_in_method,
@@ -51,6 +52,8 @@ def redirected(path: str, real: Callable[..., Any]) -> Callable[..., Any]:
 
     @wraps(real)
     def call(*args: Any, **kwargs: Any) -> Any:
+        if path in IN_STEPS and blocked_actor(None) is not None:
+            return IN_STEPS[path](real, *args, **kwargs)
         return (replacement_for(path) if in_replicated_method() else real)(*args, **kwargs)
 
     return call

@@ -9,6 +9,7 @@ import ray
 from rayrdma.actors.ray_support.head import head
 from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.actors.replicated.common.fork_hooks import forks
+from rayrdma.actors.replicated.outside.step_context import namespace_of_step
 from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, check_actor_name
 
 ANONYMOUS_NAMESPACE = re.compile(r"\w{8}(-\w{4}){3}-\w{12}")
@@ -36,6 +37,6 @@ def resolve_namespace(name: str, namespace: str | None = None) -> tuple[str, str
     if NAMESPACE_SEPARATOR in name and not namespace:
         return "", name
     if namespace is None:
-        job_namespace = ray.get_runtime_context().namespace
+        job_namespace = namespace_of_step() or ray.get_runtime_context().namespace
         namespace = "" if ANONYMOUS_NAMESPACE.fullmatch(job_namespace) else job_namespace
     return namespace, name

@@ -19,6 +19,7 @@ from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.serde.calls import error_in
 from rayrdma.replication.serde.references import Reference
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.context import predates_steps
 from rayrdma.replication.state_machine.execution import Launcher
 from rayrdma.replication.state_machine.outbox_records import Cancellation, OutsideCall, Settlement, Withdrawal
 
@@ -120,16 +121,24 @@ def _must_ask_ray(machine: ActorMachine, pending: list[Any], timeout: float | No
 
 def _refusal(machine: ActorMachine, pending: list[Any]) -> str:
     if machine.moment is READ_MOMENT:
-        return "a read-only method cannot wait for an unfinished call; remove @rayrdma.read from the method"
+        return (
+            "a read-only method cannot wait for an unfinished call; remove @rayrdma.read from the method, or make the "
+            "call in a @rayrdma.step"
+        )
     if machine.actor_id:
         return "a pooled actor cannot wait for an unfinished call, which would block its pool; create it without pool="
-    return next((_needs_replicated_actor(ref) for ref in pending if ref.is_of_replicated_actor), "")
+    return next((_cannot_block(machine, ref) for ref in pending if ref.needs_commit), "")
 
 
-def _needs_replicated_actor(ref: Reference) -> str:
+def _cannot_block(machine: ActorMachine, ref: Reference) -> str:
+    if predates_steps(machine):
+        return (
+            f"a method cannot block for {ref.target}, which needs the result of a replicated actor; await it in an "
+            "async method, or put both actors in one pool and call it directly"
+        )
     return (
-        f"a method cannot block for {ref.target}, which needs the result of a replicated actor; await it in an async "
-        "method, or put both actors in one pool and call it directly"
+        f"a method cannot block for {ref.target}, which needs the result of a replicated actor or an awaited step; "
+        "await it in an async method, or block inside a def function with @rayrdma.step, and call that directly"
     )
 
 
@@ -162,8 +171,8 @@ def _start(machine: ActorMachine, pending: list[Any]) -> dict[ray.ObjectRef, tup
     if kind not in _warned_classes:
         _warned_classes.add(kind)
         logger.warning(
-            "a method of %s blocks, so a failover during it can repeat the calls that it has made; await them instead "
-            "if that matters",
+            "a method of %s blocks, so a failover during it can repeat the calls that it has made; await them "
+            "instead, or block inside a @rayrdma.step, which at least does not copy the state",
             kind.__name__,
         )
     launcher = start_calls(machine)
@@ -173,7 +182,7 @@ def _start(machine: ActorMachine, pending: list[Any]) -> dict[ray.ObjectRef, tup
             continue
         outcome = launcher.outcome(ref.name)
         if outcome is None:
-            raise UsageError(_needs_replicated_actor(ref))
+            raise UsageError(_cannot_block(machine, ref))
         if isinstance(outcome, bytes):
             _settle(machine, ref.name, outcome)
         else:

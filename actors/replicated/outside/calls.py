@@ -12,6 +12,7 @@ import ray
 
 from rayrdma.actors.replicated.outside.blocking import waits_of
 from rayrdma.actors.replicated.outside.context import running_machine, writing_machine
+from rayrdma.actors.replicated.outside.options import changed_options
 from rayrdma.actors.replicated.outside.references import DurableRef
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.calls import pack
@@ -39,10 +40,10 @@ def add_call(call: OutsideCall, args: Sequence[Any], kwargs: Mapping[str, Any], 
         kwargs = {name: _by_value(value) for name, value in kwargs.items()}
     call.arguments, pending = noting_pending(pack, args, dict(kwargs))
     call.inputs = dict.fromkeys(sorted(pending), b"")
-    call.digest = crc32(f"{target} {call.receiver.origin}".encode(), _checksum((args, kwargs), call.arguments))
+    call.digest = crc32(f"{target} {call.receiver.origin}".encode(), checksum_of((args, kwargs), call.arguments))
     machine.outgoing.append(call)
     machine.on_outside_call()
-    refs = [DurableRef(call.name, index, count, target, not call.receiver.plain) for index in range(count)]
+    refs = [DurableRef(call.name, index, count, target, not call.has_object_refs) for index in range(count)]
     if call.name != UNMADE_CALL:
         machine.references.add(call.name, refs)
     return refs[0] if count == 1 else refs or None
@@ -60,7 +61,7 @@ def load_argument(ref: DurableRef) -> Any:
         raise FailedInput(error) from None
 
 
-def _checksum(value: Any, packed: bytes) -> int:
+def checksum_of(value: Any, packed: bytes) -> int:
     """Return a hash that is equal for equal values, whose pickles may differ between replicas."""
     if packed[:1] not in PICKLE_PREFIXES:
         return crc32(packed)
@@ -74,8 +75,7 @@ def call_task(function: Any, args: Any = None, kwargs: Any = None, **options: An
     defaults = function._default_options
     if function not in _pickled_functions:
         _pickled_functions[function] = dumps((function._function, defaults))
-    options.pop("serialized_runtime_env_info", None)  # Ray derives it from another option
-    changed = {name: value for name, value in options.items() if name not in defaults or defaults[name] != value}
+    changed = changed_options(function, options)
     call = OutsideCall(
         Receiver(function._function.__name__, plain=True),
         callee=_pickled_functions[function],
@@ -105,7 +105,7 @@ def put(value: Any, **_: Any) -> Any:
     waits = waits_of(machine)
     waits.puts += 1
     name = f"{next_message_name(machine)}-{waits.puts}"
-    return DurableRef(name, checksum=_checksum(value, answer), answer=answer)
+    return DurableRef(name, checksum=checksum_of(value, answer), answer=answer)
 
 
 def cancel(ray_waitable: Any, *, force: bool = False, recursive: bool = True) -> None:

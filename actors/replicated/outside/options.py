@@ -15,3 +15,11 @@ def environment_option(options: Mapping[str, Any], variables: Variables) -> dict
         return {}
     own = dict(options.get("runtime_env") or {})
     return {"runtime_env": own | {"env_vars": {**(own.get("env_vars") or {}), **dict(variables)}}}
+
+
+def changed_options(function: Any, options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return those arguments of a task's ``_remote`` that come from ``.options()``."""
+    defaults = function._default_options
+    changed = {name: value for name, value in options.items() if name not in defaults or defaults[name] != value}
+    changed.pop("serialized_runtime_env_info", None)  # Ray derives it from another option
+    return changed

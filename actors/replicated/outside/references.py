@@ -19,9 +19,10 @@ from rayrdma.actors.replicated.outside.answers import NotReady, as_task_error, f
 from rayrdma.actors.replicated.outside.context import is_loading_for_ray, outside_method
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.serde.calls import error_in
+from rayrdma.replication.serde.calls import error_in, unpack
 from rayrdma.replication.serde.references import INPUTS, PENDING, RAY_REDUCERS, Reference
 from rayrdma.replication.state_machine.context import current_context, in_replicated_method
+from rayrdma.replication.state_machine.outbox_records import names_step
 
 ID_BYTES = 28
 """The size of Ray's ids of objects."""
@@ -34,6 +35,7 @@ class DurableRef(Reference, ray.ObjectRef):  # type: ignore[misc]
     """A reference to item ``index`` of the ``count`` results of a call.
 
     Attributes:
+        needs_commit: whether the call goes to a step or a replicated actor, for which a method cannot block.
         checksum: a hash of the value from ``ray.put``, which each replica computes for itself; otherwise 0.
     """
 
@@ -46,7 +48,7 @@ class DurableRef(Reference, ray.ObjectRef):  # type: ignore[misc]
         index: int = 0,
         count: int = 1,
         target: str = "ObjectRef",
-        is_of_replicated_actor: bool = False,
+        needs_commit: bool = False,
         checksum: int = 0,
         answer: bytes = b"",
     ) -> None:
@@ -55,7 +57,7 @@ class DurableRef(Reference, ray.ObjectRef):  # type: ignore[misc]
         self.index = index
         self.count = count
         self.target = target
-        self.is_of_replicated_actor = is_of_replicated_actor
+        self.needs_commit = needs_commit
         self.checksum = checksum
         self.answer = answer
         self.waiters = []
@@ -65,6 +67,8 @@ class DurableRef(Reference, ray.ObjectRef):  # type: ignore[misc]
         self._unseen_error = ""
         context = current_context(None)
         kind = None if context is None else type(context.value)
+        if names_step(self.target):  # its errors arrive as themselves, without Ray's wrapper
+            return unpack(self.answer, kind)
         return value_of(self.answer, self.index, self.count, self.target, kind)
 
     def settle(self, answer: bytes) -> None:
@@ -182,7 +186,7 @@ def load_durable_ref(identity: tuple[Any, ...], answer: bytes) -> ray.ObjectRef:
 def _reduce_reference(ref: DurableRef) -> Any:
     if not ref.answer:
         PENDING.get({}).setdefault(ref.name, ref)
-    identity = ref.name, ref.index, ref.count, ref.target, ref.is_of_replicated_actor, ref.checksum, bool(ref.answer)
+    identity = ref.name, ref.index, ref.count, ref.target, ref.needs_commit, ref.checksum, bool(ref.answer)
     return load_durable_ref, (identity, ref.answer)
 
 

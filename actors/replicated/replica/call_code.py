@@ -55,8 +55,8 @@ class CallCode:
     def variables(self, sender: str, name: str = "") -> Variables:
         if self._earlier_code(sender, name) == JOB_CODE:
             return ()
-        code = self._code_of(sender, name)
-        if code is not (present := self._code_of(sender, "")):
+        code = self.code_of(sender, name)
+        if code is not (present := self.code_of(sender, "")):
             # After an upgrade was undone, no job could otherwise suit both this call and the actor.
             code = replace(code, data_files=tuple(accepting(present.data_files, code.data_files)))
         namespace = self.namespace(sender)
@@ -71,8 +71,8 @@ class CallCode:
         if not isinstance(self._modules, BundleImporter):  # a process that has joined keeps its own
             yield
             return
-        present = self._code_of(sender, "")
-        code = self._code_of(sender, name)
+        present = self.code_of(sender, "")
+        code = self.code_of(sender, name)
         self._modules.use(code, alone=False)
         try:
             yield
@@ -85,14 +85,15 @@ class CallCode:
         spec = self._supervisor.spec
         if not error or spec.storage is None:  # only a restore can supply what is missing
             return ""
-        missing = find_missing(error, spec.missing, self._code_of(sender, name))
+        missing = find_missing(error, spec.missing, self.code_of(sender, name))
         return missing and f"a task waits for {missing}, which the actor's job lacks; {RESTART_REMEDY}"
 
     def _earlier_code(self, sender: str, name: str) -> bytes | None:
         outbox = self._supervisor.incarnation.machine.outboxes.get(sender)
         return None if outbox is None else outbox.earlier_code.find(name)
 
-    def _code_of(self, sender: str, name: str) -> ClassCode:
+    def code_of(self, sender: str, name: str) -> ClassCode:
+        """Return the code of a pending call or message, or without a name, the sender's."""
         if earlier := self._earlier_code(sender, name):
             return self._read_code(earlier)
         machine = self._supervisor.incarnation.machine

@@ -1,4 +1,4 @@
-"""Starts a leader's calls to Ray, in order, once their commands are committed and stored (rules O1, O3 and O4).
+"""Starts a leader's calls to Ray and its steps, in order, once their commands are stored (rules O1, O3, O4 and S4).
 
 Threads and locks: everything here runs under the replica's lock, except the wait for the storage in the background job.
 """
@@ -19,11 +19,13 @@ from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.actors.replicated.outside.answers import failure
 from rayrdma.actors.replicated.outside.submission import submit, unknown_outcome
 from rayrdma.actors.replicated.replica.call_code import CallCode
-from rayrdma.actors.replicated.replica.call_settler import CallKey, CallSettler, Flight
+from rayrdma.actors.replicated.replica.call_settler import CallKey, CallSettler
 from rayrdma.actors.replicated.replica.directory_protocol import Directory
 from rayrdma.actors.replicated.replica.election import HANDOVER_S
 from rayrdma.actors.replicated.replica.holder_watch import HolderWatch
 from rayrdma.actors.replicated.replica.local_calls import LocalCalls
+from rayrdma.actors.replicated.replica.step_thread import StepThread
+from rayrdma.actors.replicated.replica.step_workers import StepWorkers
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.coroutines.protocol import CallCancelled
@@ -69,6 +71,8 @@ class CallLauncher:
         self.settler = CallSettler(supervisor, calls, code)
         self._supervisor = supervisor
         self._holders = HolderWatch(supervisor, self.settler, directory)
+        self._step_thread = StepThread(supervisor.spec.origin, code)
+        self._step_workers = StepWorkers(supervisor, self.settler, code)
         self._queue: deque[Due] = deque()
         self._withheld: dict[Due, None] = {}  # the calls of actors that have diverged, in order and with slot 0
         self._term: object = None
@@ -109,6 +113,22 @@ class CallLauncher:
             self._act_on(self._queue.popleft())
         return overtaken
 
+    def run_step(self, step: Any, arguments: bytes) -> bytes:
+        incarnation = self._supervisor.incarnation
+        execution = incarnation.machine.execution
+        storage = self._supervisor.spec.storage
+        # Nobody waits for the commands of a background task, so a restore could otherwise repeat many of its steps.
+        if execution.is_first and storage is not None and not storage.flush_seconds:
+            self._is_stored(incarnation.replica.state.applied, STORAGE_WAIT_S)
+        return self._step_thread.run(step, arguments, execution.new_blob)
+
+    def close(self) -> None:
+        """Cancel the calls that the next leader repeats, and log the results of the others. The replica has stopped."""
+        self.settler.abandon_repeated()
+        self._step_workers.close()
+        self._step_thread.close()
+        self.settler.drain(HANDOVER_S)
+
     def outcome(self, name: str) -> bytes | list[Any] | None:
         return self._outcome(("", name))
 
@@ -119,7 +139,7 @@ class CallLauncher:
         if key in self._orphans:  # whoever asks cannot wait for the earlier leader
             self._give_up(key)
         flight = self.settler.flights.get(key)
-        return None if flight is None else flight.refs or flight.answer
+        return None if flight is None else flight.refs or flight.answer or None
 
     def _take_news(self, slot: int) -> None:
         incarnation = self._supervisor.incarnation
@@ -210,7 +230,7 @@ class CallLauncher:
             self._withheld[due._replace(slot=0)] = None
         elif key in self.settler.flights:
             if due.is_cancelled:
-                _cancel(self.settler.flights[key], call)
+                self._cancel(key, call)
         elif call.answer:
             is_withdrawn = call.is_cancelled and raised_in(call.answer, CallCancelled)
             self.settler.add(key, failure(TaskCancelledError()) if is_withdrawn else call.answer)
@@ -226,10 +246,23 @@ class CallLauncher:
                 self._orphans_by_route.setdefault((due.sender, call.receiver), set()).add(key)
 
     def _start(self, key: CallKey, call: OutsideCall) -> None:
+        if call.is_step:
+            self._step_workers.start(key, call)
+            return
         inputs = {name: answer or self._outcome((key[0], name)) for name, answer in call.inputs.items()}
         with self.code.importing(*key):
             outcome = submit(call, inputs, partial(self.code.variables, *key))
         self.settler.add(key, outcome, call)
+
+    def _cancel(self, key: CallKey, call: OutsideCall) -> None:
+        flight = self.settler.flights[key]
+        if flight.answer:
+            return
+        if call.is_step:  # it may hang for good, so the method does not wait for its end
+            self.settler.add(key, failure(TaskCancelledError()))
+            self._step_workers.check_soon()
+        else:
+            ray.cancel(flight.refs[0], force=call.is_forced and not call.method)  # Ray cannot force an actor's call
 
     def _give_up(self, key: CallKey) -> None:
         del self._orphans[key]
@@ -253,6 +286,7 @@ class CallLauncher:
                 self._holders.check(())
                 if not supervisor.is_leader and supervisor.incarnation.omega.is_superseded:
                     self.settler.abandon_repeated()
+                    self._step_workers.check_soon()
                 # A restarted incarnation that finds no calls in its snapshot never calls `on_progress`.
                 return SWEEP_INTERVAL_S if self.settler.may_have_repeatable and self.settler.flights else NEVER
             has_calls = any(self.settler.pending_calls())
@@ -273,8 +307,3 @@ class CallLauncher:
         if not self._queue:  # a pool may execute a member's deferred commands at any time, without news
             self._enqueue(slot, (key for key, call in pending.items() if call.callee and key not in flights), set())
         self._holders.check(call.holder for call in pending.values() if call.holder is not None)
-
-
-def _cancel(flight: Flight, call: OutsideCall) -> None:
-    if flight.refs and not flight.answer:
-        ray.cancel(flight.refs[0], force=call.is_forced and not call.method)  # Ray cannot force an actor's call

@@ -46,7 +46,7 @@ CallKey: TypeAlias = tuple[str, str]
 
 @dataclass(eq=False)
 class Flight:
-    """A call for whose result this process is responsible. It has Ray's references, the answer, or both.
+    """A call for whose result this process is responsible. That of a step has no references.
 
     Attributes:
         is_retried: whether a later leader starts the call again.
@@ -101,6 +101,18 @@ class CallSettler:
             self.may_have_repeatable |= call.is_retried
             self._wait_for(outcome[-1], key)
 
+    def expect(self, key: CallKey) -> Flight:
+        """Return the flight of a step, whose answer `deliver` will bring."""
+        flight = self.flights[key] = Flight([], b"", is_retried=True)
+        self.may_have_repeatable = True
+        return flight
+
+    def deliver(self, key: CallKey, flight: Flight, answer: bytes) -> None:
+        """Log a step's answer, unless its flight has been dropped. Any thread may call this."""
+        if self.flights.get(key) is flight and not flight.answer:
+            flight.answer = answer
+            self._on_arrival(key)
+
     def abandon_repeated(self) -> None:
         """Cancel the unfinished calls that the next leader repeats, so that two attempts do not run side by side."""
         self.may_have_repeatable = False
@@ -114,7 +126,8 @@ class CallSettler:
                 needed.update((key[0], name) for name in flight.inputs)
         # Cancel only now that all are forgotten, or a cancellation would be logged as a call's result.
         for flight in abandoned if forks.has_ray() else ():
-            ray.cancel(flight.refs[0], force=flight.is_task)  # a task ends as if its owner had died
+            if flight.refs:  # a step ends with its worker
+                ray.cancel(flight.refs[0], force=flight.is_task)  # a task ends as if its owner had died
 
     def drain(self, timeout: float) -> None:
         """Wait until the results of all flights are logged, but at most ``timeout`` seconds."""
@@ -177,7 +190,8 @@ class CallSettler:
         size = 0
         for key in sorted(keys, key=lambda key: key[0]):
             flight = self.flights.get(key)
-            if flight is None:
+            if flight is None or not (flight.refs or flight.answer):  # what has arrived was for an earlier flight
+                del keys[key]
                 continue
             try:
                 self._fetch(key, flight)

@@ -115,8 +115,7 @@ class LocalReplica:
     def leave(self) -> None:
         """Stop this replica permanently, and wait until its thread has exited. The actor's other replicas continue."""
         self._supervisor.stop()
-        self._launcher.settler.abandon_repeated()
-        self._launcher.settler.drain(HANDOVER_S)
+        self._launcher.close()
 
     def hand_over(self) -> None:
         """Prepare for a planned exit of this process, which would lose the results of its calls to Ray."""

@@ -156,6 +156,18 @@ class Audit(Record, frozen=True):
 Request = Open | Command | CommandPart | Configure | Upgraded | Expire | Audit
 
 
+class StepInput(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One call of a blocking step: its name, a hash of its arguments, and its packed result or error."""
+
+    step: str
+    checksum: int
+    answer: bytes
+
+
+StepInputs = dict[str, list[StepInput]]
+"""A command's inputs, in order, for each of its calls. A rollback replays the messages of a command one by one."""
+
+
 class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """What a command did when the leader executed it. Followers and restores compare their replay with it.
 
@@ -182,6 +194,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
             It is 0 for other results, and None in the outcomes of release 0.2.0.
         other_results: an outcome for each of the command's `Execution.other_results`.
         had_large_trial: whether the command had a trial on a large state, which a later leader need not repeat.
+        inputs: the command's `Moment.inputs`; None if it has called no blocking step, or has ``new_state``.
     """
 
     result: bytes = b""
@@ -201,6 +214,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     value_digest: int | None = None
     other_results: tuple[Outcome, ...] = ()
     had_large_trial: bool = False
+    inputs: StepInputs | None = None
 
 
 class Batch(Record, frozen=True, omit_defaults=True):

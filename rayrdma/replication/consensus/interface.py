@@ -9,6 +9,7 @@ from msgspec import field
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Record
+from rayrdma.replication.consensus.entries import StepInputs
 from rayrdma.replication.consensus.outages import Outages, downtime_ns
 
 # The next six strings are method names in stored logs, so they must never change.
@@ -52,6 +53,7 @@ class Moment(Record, frozen=True):
         clock_ns: the log time that earlier commands reached by sleeping. The command's clock starts no earlier.
         clock_jumps: where the command's clock caught up with the leader's: the log times before and after each jump.
             The first execution appends to this list, and every replay follows it.
+        inputs: the answers of the command's blocking steps. The first execution adds them, and replays take them.
     """
 
     time_ns: int
@@ -61,6 +63,7 @@ class Moment(Record, frozen=True):
     key: bytes = b""
     clock_ns: int = 0
     clock_jumps: list[tuple[int, int]] = field(default_factory=list)
+    inputs: StepInputs = field(default_factory=dict)
 
     def service_ns(self, since_ns: int) -> int:
         """Return how much log time has passed since ``since_ns``, not counting outages."""

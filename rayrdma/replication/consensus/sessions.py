@@ -49,6 +49,9 @@ from rayrdma.replication.consensus.outages import Outages, with_outage
 POSITIONS_PER_SLOT = 1 << 20
 """An upper bound on the requests in a batch, so that ``slot * POSITIONS_PER_SLOT + position`` identifies a request."""
 
+KEY_SUFFIX = b"\1"
+"""Ends each `Batch.key` after release 0.3.0. A key travels with its command, whose replay must know who logged it."""
+
 OWN_SESSION = -1
 """The session id of the commands that a leader proposes by itself. They are never retried, and have no responses."""
 
@@ -192,7 +195,7 @@ class Sessions:
     def batch_key(self, slot: int) -> bytes:
         """Return the `Batch.key` of this replica's batch in a slot. It reveals nothing about that of another slot."""
         # BLAKE2 allows no length extension, so a secret prefix is as safe as its keyed mode, which hashes twice.
-        return self.key and blake2s(b"%b batch %d" % (self.key, slot)).digest()
+        return self.key and blake2s(b"%b batch %d" % (self.key, slot)).digest() + KEY_SUFFIX
 
     def apply(self, slot: int, batch: Batch) -> list[Any]:
         """Apply the batch of a decided slot, and return the results of its requests in order."""

@@ -39,6 +39,10 @@ class ConstructionLoop(ReplicatedLoop):
         """Return the time of the loop."""
         return self._clock_ns()
 
+    def predates_steps(self) -> bool:
+        """Return False, because a constructor is never replayed."""
+        return False
+
     def call_soon(self, callback: Any, *args: Any, context: Any = None) -> Any:
         if isinstance(
             getattr(callback, "__self__", None), asyncio.Task

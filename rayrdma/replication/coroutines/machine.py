@@ -509,10 +509,12 @@ class CoroutineMachine(ActorMachine):
             with loading_into(ReplicatedLoop()):
                 undo_changes(self.value, load_snapshot(image.state))
         self._adopt(replace(image, tail=(), digest=0))
+        uses_other_inputs = False
         for command in image.tail:
             with self.execution.replaying():
                 self._record(command)
-        if image.digest and not has_digest(self.digest, image.digest):
+                uses_other_inputs |= bool(self.execution.input_difference(command[2].inputs))
+        if image.digest and (uses_other_inputs or not has_digest(self.digest, image.digest)):
             self.execution.unreproduced.append(("", TICK))
 
     # Upgrades

@@ -30,9 +30,9 @@ from rayrdma.replication.serde.calls import error_in, pack, pack_exception
 from rayrdma.replication.serde.inputs import dump_result, with_inputs
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.context import enter_context, next_message_name
+from rayrdma.replication.state_machine.context import enter_context, next_message_name, predates_steps
 from rayrdma.replication.state_machine.interruption import find_interruption
-from rayrdma.replication.state_machine.outbox_records import REPLY, Message, OutsideCall, Receiver, Timer
+from rayrdma.replication.state_machine.outbox_records import REPLY, Message, Receiver, Timer
 
 READING_NS = 250
 """How far ``loop.time()`` advances the command's clock: enough to change a float."""
@@ -168,9 +168,12 @@ class Scheduler:
                 self._abort(task, "its caller has cancelled it")
 
     def on_outside_call(self) -> None:
-        """Record that the running task has made a ``.remote()`` call."""
+        """Record that the running task has made a ``.remote()`` call, or has called a blocking step."""
         current = self.loop.current
-        if current is not None and state_of(current).ticket in self.calls:
+        if current is None:
+            return
+        self.table.restarts.mark_acted(current.number)
+        if state_of(current).ticket in self.calls:
             _update(self.calls[state_of(current).ticket], has_called_outside=True)
 
     def tick(self, tick: Tick) -> None:
@@ -262,12 +265,17 @@ class Scheduler:
             execution.clock_ns = now_ns + READING_NS
         return now_ns
 
+    def predates_steps(self) -> bool:
+        """Return whether a release without steps has logged the running command."""
+        return predates_steps(self._machine)
+
     def mark_beginning(self, task: Task) -> Moment:
         """Record that a task starts now, and return the moment with which it would be run again."""
         if not isinstance(task.origin, CallOrigin):
             self.table.restarts.add(task.number)
         moment = self._machine.moment
-        return replace(moment, clock_ns=max(moment.clock_ns, self._machine.execution.clock_ns))
+        # The inputs are those of the whole command, and would stay in memory for as long as the task waits (S3).
+        return replace(moment, clock_ns=max(moment.clock_ns, self._machine.execution.clock_ns), inputs={})
 
     def before_step(self) -> None:
         """Record how many messages the command has sent before a task's step."""
@@ -283,7 +291,7 @@ class Scheduler:
         # effects, because the leader logs the state after such a command.
         may_have_effect = execution.effect and not execution.is_replay
         sent = self._machine.outgoing[self._outgoing_before_step :]
-        if may_have_effect or (sent and any(isinstance(each, Timer | OutsideCall) for each in sent)):
+        if may_have_effect or (sent and any(isinstance(each, Timer) for each in sent)):
             restarts.mark_acted(task.number)
         elif task.children:
             restarts.add_children(task.number, task.children)

@@ -5,9 +5,10 @@ from __future__ import annotations
 from rayrdma.replication.consensus.interface import Call
 from rayrdma.replication.state_machine.background_copy import BackgroundCopy
 from rayrdma.replication.state_machine.history import History
+from rayrdma.replication.state_machine.step_inputs import weight_of
 
 MAX_TAIL_COMMANDS, MAX_TAIL_BYTES = 50_000, 64 << 20
-"""The limits on a tail: its commands, and the size of their arguments."""
+"""The limits on a tail: its commands, and the size of their arguments and inputs."""
 PENDING_LIMIT_FACTOR = 5
 """By what factor a tail may exceed those limits while a base that is likely to be valid is being checked."""
 STEPS_PER_COMMAND = 8
@@ -42,7 +43,9 @@ class Tail(History[Call]):
     def append(self, command: Call, steps: int) -> None:
         """Add a command that has been executed, and has run this many steps of tasks."""
         self.commands.append(command)
-        weight = 1 + steps // STEPS_PER_COMMAND + len(command[1]) * MAX_TAIL_COMMANDS / MAX_TAIL_BYTES
+        _, arguments, moment = command
+        size = len(arguments) + (weight_of(moment.inputs) if moment.inputs else 0)
+        weight = 1 + steps // STEPS_PER_COMMAND + size * MAX_TAIL_COMMANDS / MAX_TAIL_BYTES
         self.length += weight
         self.weight += weight
 

@@ -32,6 +32,9 @@ class Host(Protocol):
     def now_ns(self, is_reading: bool) -> int:
         """Return the command's time. With ``is_reading``, also advance it slightly, so that two readings differ."""
 
+    def predates_steps(self) -> bool:
+        """Return whether a release without steps has logged the running command."""
+
     def mark_beginning(self, task: Task) -> Any:
         """Record that a task starts now, and return the value for its `Task.began`."""
 
@@ -295,7 +298,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
 
     def call_soon_threadsafe(self, callback: Any, *args: Any, context: Any = None) -> Any:
         if asyncio._get_running_loop() is not self:
-            refuse_waiting("another thread")
+            refuse_waiting(self, "another thread")
         return self.call_soon(callback, *args, context=context)
 
     def call_later(self, delay: float, callback: Any, *args: Any, context: Any = None) -> Any:
@@ -316,7 +319,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
 
     def create_future(self) -> asyncio.Future[Any]:
         if sys._getframe(1).f_code is asyncio.wrap_future.__code__:  # also used to await an ObjectRef
-            refuse_waiting("Ray or another thread")
+            refuse_waiting(self, "Ray or another thread")
         return asyncio.Future(loop=self)
 
     def create_task(self, coro: Any, *, name: Any = None, context: Any = None, **_: Any) -> Task:

@@ -8,21 +8,24 @@ from typing import Any, NoReturn
 
 from rayrdma.model.errors import UsageError
 
+REMEDY = "do that in an async function with @rayrdma.step, and await that"
+RELEASED_REMEDY = "use rayrdma.send(task, ..., then=self.method), or do that work in the caller"
 
-def refuse_waiting(what: str) -> NoReturn:
+
+def refuse_waiting(loop: Any, what: str) -> NoReturn:
     """Raise the error for a method that awaits ``what``, which is outside the actor."""
     # A method may have put this text into its state, so the replay of a release's command needs it unchanged.
+    remedy = RELEASED_REMEDY if loop.host is not None and loop.host.predates_steps() else REMEDY
     raise UsageError(
-        f"a replicated method cannot await {what}, because each replica would get another response; "
-        "use rayrdma.send(task, ..., then=self.method), or do that work in the caller"
+        f"a replicated method cannot await {what}, because each replica would get another response; {remedy}"
     )
 
 
 def _refusal(name: str) -> Callable[..., NoReturn]:
-    def refuse(*args: object, **kwargs: object) -> NoReturn:
+    def refuse(loop: Any, /, *args: object, **kwargs: object) -> NoReturn:
         if name.startswith(("run_", "shutdown_", "set_")) or name in ("stop", "close") or name.endswith("_handler"):
             raise UsageError(f"a replicated method cannot call {name} on the actor's event loop; remove that call")
-        refuse_waiting(f"I/O ({name})")
+        refuse_waiting(loop, f"I/O ({name})")
 
     return refuse
 

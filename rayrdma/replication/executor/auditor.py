@@ -443,6 +443,7 @@ def _findings_of(difference: Difference, is_small: bool) -> tuple[Finding, ...]:
 def _consequence(finding: Finding) -> str:
     if SUSPECT_SEPARATOR in finding.method:
         return "the replica gets the leader's state, and the next divergence will show which method is at fault"
-    if " " in finding.method:  # it describes steps of coroutines, which cannot be declared
-        return "only the leader runs such steps, and each one copies the state"
-    return "from now on only the leader runs it, and each call copies the state; add @rayrdma.by_state if that is right"
+    remedy = "move that work into a function with @rayrdma.step"
+    if " " in finding.method:  # it describes parts of coroutines, and not a method
+        return f"only the leader runs such code, and copies the state each time; {remedy}"
+    return f"from now on only the leader runs it, and each call copies the state; {remedy}"

@@ -98,7 +98,7 @@ def describe_copying(method: str, size: int) -> str:
     """Return the cost of replicating a method by state, and the remedy."""
     return (
         f"each call of {method} pickles {size / 1e6:,.1f} MB of state, because it is replicated by state; to make it "
-        "fast, move its effect or its nondeterministic step to the caller or to a small actor"
+        "fast, move its I/O or its nondeterministic work into a @rayrdma.step"
     )
 
 

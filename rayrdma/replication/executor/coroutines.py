@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
-from rayrdma.replication.consensus.interface import CALL_RESULTS, SETTLE, TICK, Call, Moment
+from rayrdma.replication.consensus.interface import CALL_RESULTS, TICK, Call, Moment
 from rayrdma.replication.consensus.sessions import OWN_SESSION
 from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.coroutines.machine import CoroutineMachine
@@ -40,7 +40,7 @@ CLEANUP_LIMIT_FACTOR, CLEANUP_MARGIN_BYTES = 2, 1 << 16
 
 The factor covers a node without free memory, on which the limit is half of the state's size.
 """
-UNREPEATABLE_STEP = "it waits after work that only the leader can do, such as file access"
+UNREPEATABLE_STEP = "it waits after work that only the leader can do, such as file access outside a @rayrdma.step"
 STATE_ACCEPTED = "the actor's state diverged while the call waited, and was then accepted"
 
 
@@ -216,7 +216,8 @@ class CoroutineExecutor(StandAloneExecutor):
         self, info: MethodInfo, blocker: Task, is_temporary: bool, has_run: bool = False
     ) -> Replaced | None:
         """Return the refusal of a call that only the leader can run. Return None if it only needs verification."""
-        if not (info.is_declared or any(name in self.findings for name in info.names)):
+        is_unfit = any(name in self.findings for name in info.names)
+        if not (info.is_declared or is_unfit or self._execution.has_dropped_inputs):
             return None
         assert self.machine.scheduler is not None
         what = "was rolled back, except for its use of files or the network" if has_run else "was not executed"
@@ -224,7 +225,7 @@ class CoroutineExecutor(StandAloneExecutor):
             (StateNotCopyable if is_temporary else UsageError)(
                 f"{info.names[0]} {what}, because it is replicated by state, and the state cannot be copied "
                 f"while {self.machine.scheduler.name(blocker)} waits{' (try again later)' * is_temporary}; "
-                f"{self.machine.remedy_for(blocker)}"
+                f"move its I/O into a @rayrdma.step, or else: {self.machine.remedy_for(blocker)}"
             )
         )
 
@@ -245,7 +246,8 @@ class CoroutineExecutor(StandAloneExecutor):
         if info.method == TICK and by_state:
             self._prepare_tick_for_logging(self.machine.scheduler, moment)
             return True
-        if info.method == SETTLE and by_state:  # it cannot wait for the blockers, which may need these very results
+        # These cannot wait for the blockers, which may need the very results or the cancellation that they bring.
+        if info.method in LOOP_COMMANDS and by_state:
             self._force_base(moment, STATE_NEEDED, aborts_latest=True)
             return True
         if info.method in LOOP_COMMANDS:

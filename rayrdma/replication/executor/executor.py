@@ -55,6 +55,7 @@ from rayrdma.replication.executor.commands import (
 from rayrdma.replication.executor.trial import TRIAL_DIFFERS, sets_in
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 from rayrdma.replication.state_machine.outcomes import StateDigester, outcome_of, state_digest, with_all_results
+from rayrdma.replication.state_machine.step_inputs import weight_of
 
 MAX_SHARED_SLOT_STATE_BYTES = 1 << 12
 """A method that has logged a larger state than this gets a slot to itself, so that a batch never holds many states."""
@@ -195,6 +196,7 @@ class Executor(Auditor):
     def execute(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         if (outcomes := self._outcomes) is None:
             return self.replay(method, arguments, moment)
+        self._execution.cursor = None
         try:
             result, outcome = self.execute_first((method, arguments, moment))
         except Replaced as replacement:
@@ -211,8 +213,18 @@ class Executor(Auditor):
         if self._execution.has_started_calls:  # a failover during the next command must not repeat these calls too
             self._execution.has_started_calls = False
             self.ends_batch = True
+        if self._execution.cursor is not None:
+            outcome = self._with_inputs(outcome, moment)
         outcomes.append(outcome)
         return result
+
+    def _with_inputs(self, outcome: Outcome | None, moment: Moment) -> Outcome | None:
+        """Return the outcome to log for a command that has called blocking steps (S2)."""
+        self.ends_batch = True  # a failover during the next command must not repeat these steps too
+        if outcome is None or outcome.new_state:  # nobody replays the command
+            return outcome
+        self.size += weight_of(moment.inputs)
+        return replace(outcome, inputs=moment.inputs)
 
     def on_refused(self, method: str, arguments: bytes) -> None:
         """React to a call in whose place this leader logs a refusal."""
@@ -255,16 +267,17 @@ class Executor(Auditor):
         other_results = execution.other_results
         is_sampled = False
         digest = None
+        has_dropped_inputs = execution.cursor is not None and execution.cursor.has_dropped
         if effect and clock_ns:
             # A jump of no length, which tells every later replay of this command how far its clock has got.
             command[2].clock_jumps.append((clock_ns, clock_ns))
         if savepoint is not None:
             savepoint.check(result)
             info.checks += 1
-            if needs_trial and not (effect or info.changes_globals):
+            if needs_trial and not (effect or has_dropped_inputs or info.changes_globals):
                 with suppress(Exception):  # a huge state may not load, which its next stored snapshot reports
                     is_sampled, digest, effect = self._try(addressed, savepoint)
-            elif info.is_user_code and not effect and info.checks.bit_count() == 1:  # check 1, 2, 4 and so on
+            elif info.is_user_code and not (effect or has_dropped_inputs) and info.checks.bit_count() == 1:  # 1, 2, 4
                 is_sampled, digest, effect = self._sample(info, addressed, savepoint)
         participants = self.take_participants()
         actors = participants or addressed
@@ -272,6 +285,7 @@ class Executor(Auditor):
         if effect and not by_state and info.names:
             by_state = True
             findings = self._record_findings([Finding(name, effect) for name in info.names])
+        by_state = by_state or has_dropped_inputs  # S3. That is no finding, because the next call may get less.
         if by_state or self.findings:
             by_state = self.logs_state(info, command[2], by_state)
         if clock_ns > self.clock_ns:
@@ -281,7 +295,7 @@ class Executor(Auditor):
                 self._logs_large_states.add(info.method)
             self._record_copy(info, len(state))
             return result, Outcome(result, clock_ns=clock_ns, actors=participants, new_state=state, findings=findings)
-        if info.is_read:
+        if info.is_read and execution.cursor is None:
             return result, Outcome(clock_ns=clock_ns, findings=findings) if clock_ns or findings else None
         if len(actors) > 1 and not participants:  # a transaction that was rolled back
             return result, outcome_of(info.method, result, clock_ns=clock_ns, findings=findings)

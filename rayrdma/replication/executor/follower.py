@@ -22,6 +22,7 @@ from rayrdma.replication.serde.array_digests import old_array_digests
 from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.outcomes import first_error, state_digest
+from rayrdma.replication.state_machine.step_inputs import weight_of
 from rayrdma.replication.state_machine.verifier import Difference, MethodNames, Replayed, Verifier
 
 MAX_FINDINGS = 256
@@ -145,6 +146,10 @@ class Follower(Sessions, ABC):
             if stored.clock_ns:
                 moment.clock_jumps.extend(stored.clock_jumps)
                 self._execution.logged_clock_ns = stored.clock_ns
+            if stored.inputs:
+                moment.inputs.update(stored.inputs)
+                self.size += weight_of(stored.inputs)
+        self._execution.cursor = None
         self._execution.other_results = []
         self._execution.logged_outcome = stored
         result = self.machine.call(method, arguments, moment)
@@ -157,6 +162,10 @@ class Follower(Sessions, ABC):
         if self.is_deferred(addressed[0], stored, is_command=True):
             self._unchecked.update(addressed if self.must_verify(addressed) else ())
             return stored.result if stored is not None and stored.result else result
+        if (moment.inputs or self._execution.cursor) and (found := self._execution.input_difference(moment.inputs)):
+            text = f"replaying {self.call_label(info, addressed)} {found}"
+            self.verifier.reject_call(text, self._slot, addressed, info.names)
+            return LOST_RESULT
         if stored is not None:
             return self._verify(info, addressed, participants, stored, result)
         # A read that went through the log has no outcome, so nothing shows that the leader had the same result.

@@ -25,8 +25,8 @@ MAX_SEARCHED_PARTS = 200_000
 TABLE_GROWTH_FACTOR = 8
 """By what factor the hash table of a copy's set is enlarged, which changes the order of its elements."""
 TRIAL_DIFFERS = (
-    "leaves a different state when it is repeated on a copy, so it depends on the order of a set, on its process "
-    "(as perf_counter does), or on a global that should be in self"
+    "leaves a different state when it is repeated on a copy, or calls steps differently, so it depends on the order "
+    "of a set, on its process (as perf_counter does), or on a global that should be in self"
 )
 _SHARED_TYPES = type, ModuleType, FunctionType, MethodType, *LOOP_TYPES
 
@@ -54,6 +54,8 @@ def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine, expected: St
     copy.execution = actor.execution
     with actor.execution.replaying():
         copy.call(*call)
+        if actor.execution.input_difference(call[2].inputs):
+            return False
     return state_digest(copy.digest) == expected() or not expected()
 
 

@@ -23,6 +23,7 @@ from rayrdma.replication.serde.awaitables import WithTasks, attributes_of
 from rayrdma.replication.serde.refusals import CannotKeep
 from rayrdma.replication.serde.state import state_pieces, trial_pickler
 
+DEFAULT_ADVICE = "do not keep it across an await, and use connections only in a @rayrdma.step"
 TASK_ATTRIBUTES = (
     *("began", "children", "coroutine", "gate", "is_doomed"),
     *("label", "last_step", "origin", "restarts", "ticket"),
@@ -74,7 +75,7 @@ def find_obstacles(value: Any, loop: ReplicatedLoop) -> dict[int, str]:
             try:
                 dump(part)
             except Exception as error:
-                advice = error.advice if isinstance(error, CannotKeep) else "do not keep it across an await"
+                advice = error.advice if isinstance(error, CannotKeep) else DEFAULT_ADVICE
                 obstacles[number] = f"{name} cannot be copied ({error}); {advice}"
                 break
     return obstacles

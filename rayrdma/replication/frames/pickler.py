@@ -184,7 +184,7 @@ def _is_closure_class(cls: type) -> bool:
 
 def _refuse_local_value(part: Any) -> None:
     if is_local_value(part):
-        raise CannotKeep("it comes from @rayrdma.local", "read that property again after each await")
+        raise CannotKeep("it comes from @rayrdma.local", "read that property again after each await, or use a step")
 
 
 def callbacks_of(future: Any) -> list[Any]:

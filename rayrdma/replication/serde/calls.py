@@ -231,15 +231,20 @@ def _is_own(frame: FrameType) -> bool:
     return str(frame.f_globals.get("__name__")).startswith("rayrdma.")
 
 
+def error_text(error: BaseException) -> str:
+    """Return the `Raised.text` of an exception."""
+    try:
+        return f"{type(error).__name__}: {error}".encode(errors="backslashreplace").decode()
+    except Exception:
+        return type(error).__name__
+
+
 def pack_exception(error: BaseException, max_bytes: int | None = None) -> bytes:
     """Return the packed result of a call that raised ``error``.
 
     If the exception is larger than ``max_bytes``, only the start of its text is kept.
     """
-    try:
-        text = f"{type(error).__name__}: {error}".encode(errors="backslashreplace").decode()
-    except Exception:
-        text = type(error).__name__
+    text = error_text(error)
     user_frames = [line for line in walk_tb(error.__traceback__) if not _is_own(line[0])]
     # The caller gets no traceback from the replica, so add the location in the user's code.
     if user_frames and not hasattr(error, "__notes__"):

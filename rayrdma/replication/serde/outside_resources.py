@@ -50,7 +50,7 @@ def check_not_mapped(array: Any) -> Any:
     if isinstance(owner, _MAP_TYPES) and type(owner) is not PrivateMapping and array.flags.writeable:
         raise _refusal(
             "it is a writable array on a file or on shared memory, which writes to its copies would not reach",
-            "store numpy.array(it), or store the path and open it in a method with @rayrdma.by_state",
+            "store numpy.array(it), or store the path and open it in a @rayrdma.step",
         )
     return NotImplemented
 

@@ -127,10 +127,12 @@ def dumps(
 
 def load_keeping_classes(data: bytes) -> Any:
     """Load a pickle whose classes all exist in this process, without letting cloudpickle overwrite their attributes."""
-    return _KeepingUnpickler(data).load()
+    return KeepingUnpickler(data).load()
 
 
-class _KeepingUnpickler(Unpickler):
+class KeepingUnpickler(Unpickler):
+    """The unpickler of `load_keeping_classes`."""
+
     def find_class(self, module: str, name: str) -> Any:
         found = super().find_class(module, name)
         return (lambda kind, _: kind) if found is cloudpickle.cloudpickle._class_setstate else found

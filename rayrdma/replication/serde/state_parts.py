@@ -72,7 +72,7 @@ def _refuse_text_file(file: Any) -> Any:
     if file not in (sys.stdout, sys.stderr) and not file.closed and file.readable():
         raise LosesDetail(
             "it is an open file, and its copies hold only the text that it has now",
-            "store its path and position, and open it in the method that reads it",
+            "store its path and position, and open it in a @rayrdma.step",
         )
     return NotImplemented
 

@@ -7,6 +7,7 @@ import pickle
 import sys
 from collections.abc import Callable, Sequence
 from functools import _lru_cache_wrapper, cached_property, lru_cache
+from inspect import unwrap
 from itertools import islice
 from types import FunctionType
 from typing import Any, NamedTuple
@@ -174,7 +175,7 @@ def check_copyable(value: Any, is_strict: bool = False) -> None:
     """
     if problem := find_copy_problem(value, is_strict):
         check_globals(type(value))
-        advice = problem.advice or "create it in the method that uses it, or in a property with @rayrdma.local"
+        advice = problem.advice or "create it where it is used, which for a connection is a @rayrdma.step"
         raise UsageError(f"{problem.cause}; {advice}")
 
 
@@ -209,12 +210,14 @@ def check_globals(cls: type) -> None:
     functions = [each for member in members if isinstance(each := getattr(member, "__func__", member), FunctionType)]
     for function in functions:  # the loop appends the functions that they call
         for name, value in used_globals(function).items():
+            value = unwrap(value) if callable(value) else value  # a step or a cached function has globals too
             if isinstance(value, FunctionType) and value not in functions and not is_importable(value):
                 functions.append(value)
             elif not callable(value) and _copy_error(value) == problem:
                 raise UsageError(
                     f"{function.__qualname__} uses the global {name}, which cannot be copied to other replicas: "
-                    f"{problem.cause}; create it in the method, or move it to another module and write module.{name}"
+                    f"{problem.cause}; create it in the method or in a @rayrdma.step, or move it to another module and "
+                    f"write module.{name}"
                 )
 
 

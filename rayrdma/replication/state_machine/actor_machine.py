@@ -243,7 +243,7 @@ class ActorMachine:
         """Execute `WITHDRAW`. Without an event loop, the call has already finished."""
 
     def on_outside_call(self) -> None:
-        """Record that the running method has made a ``.remote()`` call."""
+        """Record that the running method has made a ``.remote()`` call, or has called a blocking step."""
 
     @contextmanager
     def method_context(self, moment: Moment) -> Iterator[None]:

@@ -93,6 +93,8 @@ class AtomicMachine(ExecutionUnit):
         except BaseException:
             self.roll_back()
             raise
+        if self.execution.has_dropped_inputs:  # the command's next message may be rolled back
+            self.forget_calls()
         if self.checkpoint:  # an upgrade has dropped the history, and is never replayed
             self.remember(method, arguments, result)
         return result

@@ -51,6 +51,8 @@ _CONTEXT: ContextVar[MethodContext] = ContextVar("the context of the running rep
 _SYSTEM_RANDOM = Random()
 RELEASED_KEY_SIZES = 0, 16
 """The sizes of `Moment.key` up to release 0.2.0. A key travels with its command into every history and snapshot."""
+KEY_SIZES_BEFORE_STEPS = *RELEASED_KEY_SIZES, 32
+"""Those sizes up to release 0.3.0."""
 
 # Every command calls the next functions, so for speed they are bound methods of `_CONTEXT` and not wrappers.
 enter_context = _CONTEXT.set
@@ -139,6 +141,11 @@ def may_call_outside(context: MethodContext) -> bool:
     return context.moment is READ_MOMENT or len(context.moment.key) not in RELEASED_KEY_SIZES
 
 
+def predates_steps(context: MethodContext) -> bool:
+    """Return whether a command needs the error texts of a release, because its method may have kept one."""
+    return context.moment is not READ_MOMENT and len(context.moment.key) in KEY_SIZES_BEFORE_STEPS
+
+
 def next_message_name(context: MethodContext) -> str:
     """Return the name for the next entry of ``outgoing``. It is equal in every replay."""
     return f"{context.moment.time_ns:016x}-{context.moment.seed:020x}-{len(context.outgoing):05x}"
@@ -196,7 +203,8 @@ def forbidden_call_error(context: MethodContext, what: str) -> UsageError:
     """
     # A method may have put this text into its state, so a release's command gets that release's.
     remedy = "other.method.remote(...)" if may_call_outside(context) else "rayrdma.send(other.method, ...)"
+    other = "return a value and let the caller make the call" if predates_steps(context) else "a @rayrdma.step"
     return UsageError(
         f"a method of {type(context.value).__name__} cannot call {what}, because every replica would repeat the call; "
-        f"use {remedy}, or return a value and let the caller make the call"
+        f"use {remedy}, or {other}"
     )

@@ -7,9 +7,10 @@ from contextlib import contextmanager
 from typing import Any, Protocol
 
 from rayrdma.replication.blobs.blob import NewBlob
-from rayrdma.replication.consensus.entries import Outcome
+from rayrdma.replication.consensus.entries import Outcome, StepInputs
 from rayrdma.replication.serde.digest import WorkMeter
 from rayrdma.replication.state_machine.outside_calls import CallNews
+from rayrdma.replication.state_machine.step_inputs import InputCursor
 
 
 class CallContext(Protocol):
@@ -45,6 +46,9 @@ class Launcher(Protocol):
             By sender and name, the errors with which to settle an earlier leader's calls that may have been overtaken.
         """
 
+    def run_step(self, step: Any, arguments: bytes) -> bytes:
+        """Run a blocking step with packed arguments, and return its answer (S2)."""
+
     def outcome(self, name: str) -> bytes | list[Any] | None:
         """Return the answer or the ObjectRefs of a stand-alone actor's call; None if it has not been started."""
 
@@ -67,6 +71,7 @@ class Execution:
             neither read the clock nor slept. The next command starts no earlier.
         logged_clock_ns: in a replay, how far the leader's execution of the command got; 0 if that is unknown.
         sources: the random generators of the running call. They are created on first use, and reset for each call.
+        cursor: the command's position in its inputs; None until it calls a blocking step.
         other_results: the packed results that the command has produced for others than its caller: those of suspended
             calls that it has finished, and of messages with ``then``.
         unreproduced: the actor id and method of each earlier call that a rollback has replayed with another result.
@@ -82,6 +87,7 @@ class Execution:
         "blocks_effects",
         "call_news",
         "clock_ns",
+        "cursor",
         "digest_work",
         "effect",
         "has_started_calls",
@@ -107,6 +113,7 @@ class Execution:
         self.clock_ns = 0
         self.logged_clock_ns = 0
         self.sources: Any = None
+        self.cursor: InputCursor | None = None
         self.other_results: list[bytes] = []
         self.unreproduced: list[tuple[str, str]] = []
         self.log_time_ns: Callable[[], int] | None = None
@@ -115,16 +122,27 @@ class Execution:
         self.has_started_calls = False
         self.launcher: Launcher | None = None
 
+    @property
+    def has_dropped_inputs(self) -> bool:
+        """Whether the command has got too much from its steps, so that it must be replicated by state (S3)."""
+        return self.cursor is not None and self.cursor.has_dropped
+
+    def input_difference(self, inputs: StepInputs) -> str:
+        """Return how the replay that has just ended has departed from its inputs; empty if it has not (S2)."""
+        cursor = self.cursor or InputCursor()
+        return cursor.difference or cursor.left_over(inputs)
+
     @contextmanager
     def replaying(self) -> Iterator[None]:
         """Replay an earlier call in the ``with`` block, without disturbing the record of the running one."""
-        saved = self.is_replay, self.effect, self.clock_ns, self.sources, self.other_results
+        saved = self.is_replay, self.effect, self.clock_ns, self.sources, self.other_results, self.cursor
         self.is_replay = True
         self.clock_ns = 0
         self.sources = None
+        self.cursor = None
         self.other_results = []
         self.effect = ""  # after an effect a replay's clock follows real time, which would change the earlier call
         try:
             yield
         finally:
-            self.is_replay, self.effect, self.clock_ns, self.sources, self.other_results = saved
+            self.is_replay, self.effect, self.clock_ns, self.sources, self.other_results, self.cursor = saved

@@ -10,11 +10,13 @@ import sys
 from itertools import pairwise
 from traceback import walk_stack, walk_tb
 
+from rayrdma.replication.state_machine.step_inputs import InputMissing
+
 
 def find_interruption(error: BaseException) -> BaseException | None:
     """Return the interruption that an exception is or was converted from, or None. It must still be being handled."""
     # A method that runs an event loop may raise CancelledError itself.
-    if not isinstance(error, Exception) and type(error).__module__ != "asyncio.exceptions":
+    if not isinstance(error, Exception | InputMissing) and type(error).__module__ != "asyncio.exceptions":
         return error
     running = {frame for frame, _ in walk_stack(sys._getframe())}
     while not _is_from_signal_handler(error):

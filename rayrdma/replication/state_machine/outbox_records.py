@@ -19,6 +19,14 @@ OUTBOX_PREFIX = "the mail: "
 REPLY, WITHDRAW = "take a reply", "withdraw a call"
 """The methods of two built-in messages: a suspended call's result for its sender, and that sender's cancellation."""
 
+STEP_PREFIX = "step "
+"""Precedes a step's name in its `Receiver` and its references. Stored states contain it."""
+
+
+def names_step(target: str) -> bool:
+    """Return whether the target of a call is a step. Others are the name of a task, or ``actor.method``."""
+    return target.startswith(STEP_PREFIX) and "." not in target
+
 
 class Receiver(Record, frozen=True):
     """The address of a message.
@@ -124,6 +132,16 @@ class OutsideCall(msgspec.Struct, array_like=True):
     is_forced: bool = False
     answer: bytes = b""
     holder: Receiver | None = None
+
+    @property
+    def is_step(self) -> bool:
+        """Whether it is an awaited step."""
+        return not self.method and names_step(self.receiver.name)
+
+    @property
+    def has_object_refs(self) -> bool:
+        """Whether Ray has references to its results, for which a method or another such call can wait."""
+        return self.receiver.plain and not self.is_step
 
 
 class Withdrawal(Record, frozen=True):

@@ -150,7 +150,7 @@ class OutsideCalls:
         """Return whether a call has its inputs, apart from those for which Ray itself can wait."""
         sources = map(self.pending.get, _missing_inputs(call))
         return all(
-            each is None or (call.receiver.plain and each.receiver.plain and not each.is_held) for each in sources
+            each is None or (call.has_object_refs and each.has_object_refs and not each.is_held) for each in sources
         )
 
 

@@ -21,6 +21,7 @@ from rayrdma.replication.state_machine.interruption import find_interruption
 from rayrdma.replication.state_machine.old_rollbacks import is_from_release, was_reproduced
 from rayrdma.replication.state_machine.outbox import removed_positions
 from rayrdma.replication.state_machine.outcomes import is_reproduced
+from rayrdma.replication.state_machine.step_inputs import inputs_of_call, weight_of
 
 CALL_WEIGHT_BYTES = 256
 """The weight of a call in a history, besides its arguments and its result."""
@@ -136,6 +137,8 @@ class ExecutionUnit(ActorMachine, ABC):
         call = PastCall(method, arguments, self.moment, cancellations, self.pending_at_start, result)
         self.history.commands.append(call)
         self.history.weight += len(result or b"")
+        if self.moment.inputs:
+            self.history.weight += weight_of(inputs_of_call(self.moment))  # S3
 
     def roll_back(self) -> None:
         """Undo the running call, with the messages that it has sent.
@@ -163,13 +166,14 @@ class ExecutionUnit(ActorMachine, ABC):
             self.moment = moment
 
     def _replay(self, call: PastCall) -> bytes | None:
-        """Execute an earlier call again, and return its packed result, or None if it raises."""
+        """Execute an earlier call again. Return its packed result, or None if it raises or departs from its inputs."""
         self.outbox.replayed_cancellations = {*call.cancellations}
         try:
             with self.execution.replaying(), self.method_context(call.moment):
                 if call.pending_messages is not None:
                     self.pending_at_start = call.pending_messages
-                return ActorMachine.execute(self, call.method, call.arguments)
+                result = ActorMachine.execute(self, call.method, call.arguments)
+                return None if self.execution.input_difference(inputs_of_call(call.moment)) else result
         except BaseException as error:
             # A method's own SystemExit looks like a signal's, but then the call has raised originally too.
             is_interrupted = call.result is not None and self.is_interruptible() and find_interruption(error)

@@ -135,6 +135,11 @@ class Verifier:
             self._add(f"replaying {describe()} {found}", slot, (*actors, *others), names, has_returned)
         return result_differs
 
+    def reject_call(self, text: str, slot: int, actors: Sequence[str], names: MethodNames) -> None:
+        """Record that the replay of a command has diverged, whatever its result."""
+        self.record_call(actors, names)
+        self._add(text, slot, actors, names)
+
     def check_digest(self, actor: str, stored: Outcome, state: StateDigester, slot: int) -> None:
         """Compare an actor's state with the digest that an `Audit` has logged."""
         if stored.format != DIGEST_FORMAT:

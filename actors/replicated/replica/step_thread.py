@@ -1,0 +1,51 @@
+"""Runs a replica's blocking steps, all on one thread, while the calling method waits (rules S1 and S2).
+
+Methods run on varying threads. With a thread of their own, steps can keep a connection that is bound to one, as
+SQLite's is. They also see nothing of the method's event loop, its context or its signals.
+
+Threads and locks: the method's thread holds the replica's lock throughout.
+"""
+
+from __future__ import annotations
+
+from asyncio import CancelledError
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context
+from typing import Any
+
+from rayrdma.actors.replicated.outside.step_context import BLOCKED_ACTOR, BlockedActor
+from rayrdma.actors.replicated.replica.call_code import CallCode
+from rayrdma.actors.replicated.steps.answers import pack_error, pack_result
+from rayrdma.actors.replicated.steps.functions import StepFunctions
+from rayrdma.actors.replicated.steps.step import Step
+from rayrdma.replication.blobs.blob import NewBlob
+from rayrdma.replication.serde.values import load_received
+
+
+class StepThread:
+    """The thread of one actor's blocking steps in this process. It starts with the first of them."""
+
+    def __init__(self, actor_id: str, code: CallCode) -> None:
+        self._actor = BlockedActor(actor_id, code)
+        self._code = code
+        self._executor = ThreadPoolExecutor(1, "rayrdma-step")
+        self._functions = StepFunctions(b"")
+
+    def run(self, step: Step[..., Any], arguments: bytes, new_blob: NewBlob | None) -> bytes:
+        """Run a step with packed arguments, and return its answer."""
+        pickled_class = self._code.code_of("", "").kind
+        if pickled_class != self._functions.pickled_class:
+            self._functions = StepFunctions(pickled_class)
+        return self._executor.submit(Context().run, self._run, step, arguments, new_blob).result()
+
+    def close(self) -> None:
+        """Let the thread exit."""
+        self._executor.shutdown(wait=False)
+
+    def _run(self, step: Step[..., Any], arguments: bytes, new_blob: NewBlob | None) -> bytes:
+        BLOCKED_ACTOR.set(self._actor)
+        try:
+            args, kwargs = load_received(arguments)
+            return pack_result(step.__name__, self._functions.find(step)(*args, **kwargs), new_blob)
+        except (Exception, SystemExit, KeyboardInterrupt, CancelledError) as error:
+            return pack_error(step.__name__, error)

@@ -1,0 +1,250 @@
+"""Runs a leader's awaited steps in step workers, and replaces a worker that is lost (rule S4).
+
+The steps of one version of the code share a worker, so one that kills it takes the others with it. A step's last
+attempt therefore runs alone in a worker, and only a step that has lost that one fails.
+
+Threads and locks: everything runs under the replica's lock, except the callbacks of Ray's threads, which only store
+their results and wake a job.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, NamedTuple
+
+import ray
+from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
+
+from rayrdma.actors.ray_support.nodes import this_node_id
+from rayrdma.actors.replicated.common.fork_hooks import forks
+from rayrdma.actors.replicated.common.scheduler import NEVER, Job
+from rayrdma.actors.replicated.outside.answers import failure
+from rayrdma.actors.replicated.outside.options import Variables, environment_option
+from rayrdma.actors.replicated.replica.call_code import CallCode
+from rayrdma.actors.replicated.replica.call_settler import CallKey, CallSettler, Flight
+from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
+from rayrdma.actors.replicated.steps.worker import MAX_RUNNING_STEPS, StepWorkerActor
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.serde.inputs import with_inputs
+from rayrdma.replication.state_machine.outbox_records import STEP_PREFIX, OutsideCall
+from rayrdma.steady_clock import monotonic
+
+MAX_LOST_WORKERS = 3
+MAX_LONE_WORKERS = 4
+"""How many last attempts of one version run at once."""
+CANCEL_TIMEOUT_S = 30.0
+"""A worker that does not take a cancellation within this time is replaced, because a step blocks its event loop."""
+CHECK_INTERVAL_S = 1.0
+SEND_SLICE_S = 0.02
+"""How long queued steps are sent at a time. The leader's heartbeats and callers need the same lock."""
+
+logger = logging.getLogger(__name__)
+
+
+class WorkerKind(NamedTuple):
+    """A version of the actor's code, and whether its workers take only one step at a time."""
+
+    pickled_class: bytes
+    variables: Variables
+    is_lone: bool = False
+
+
+@dataclass(eq=False)
+class StepRun:
+    """A step for whose answer a flight waits."""
+
+    key: CallKey
+    flight: Flight
+    call: OutsideCall
+    lost_workers: int = 0
+
+
+@dataclass(eq=False)
+class Worker:
+    """A step worker.
+
+    Attributes:
+        runs: the steps that it was sent, and has not answered.
+        error: why it is lost; None while it is not.
+        deadline: the monotonic time by which it must have taken a cancellation.
+    """
+
+    kind: WorkerKind
+    actor: Any
+    runs: dict[StepRun, None] = field(default_factory=dict)
+    has_started: bool = False
+    error: BaseException | None = None
+    deadline: float = math.inf
+
+    @property
+    def has_capacity(self) -> bool:
+        """Whether it can be sent another step now."""
+        limit = 1 if self.kind.is_lone else MAX_RUNNING_STEPS
+        return self.has_started and self.error is None and len(self.runs) < limit
+
+
+class StepWorkers:
+    """The step workers of one replica. Ray ends them with its process."""
+
+    def __init__(self, supervisor: ReplicaSupervisor, settler: CallSettler, code: CallCode) -> None:
+        self._supervisor = supervisor
+        self._settler = settler
+        self._code = code
+        self._workers: list[Worker] = []
+        self._queues: dict[WorkerKind, deque[StepRun]] = {}
+        self._start_error = ""
+        self._job = Job(supervisor.spec.origin, "running steps", self._run, CHECK_INTERVAL_S)
+
+    def start(self, key: CallKey, call: OutsideCall) -> None:
+        """Run the step of a call that is committed and stored. Dropping its flight cancels it."""
+        assert all(call.inputs.values()), "S4: a step is released only with the values of its arguments"
+        kind = self._kind_of(call.name)
+        run = StepRun(key, self._settler.expect(key), call)
+        worker = None if kind in self._queues else self._find_worker(kind)
+        if worker is None:
+            self._queues.setdefault(kind, deque()).append(run)
+            self._job.run_in(SEND_SLICE_S)
+        else:
+            self._send(worker, run)
+
+    def check_soon(self) -> None:
+        """Cancel the steps whose flights were dropped, in the background."""
+        if self._workers:
+            self._job.run_in(0)
+
+    def close(self) -> None:
+        """End all workers, because the replica has stopped. This needs no lock."""
+        self._job.cancel()
+        for worker in [*self._workers] if forks.has_ray() else ():
+            ray.kill(worker.actor)
+
+    def _kind_of(self, call: str) -> WorkerKind:
+        return WorkerKind(self._code.code_of("", call).kind, self._code.variables("", call))
+
+    def _find_worker(self, kind: WorkerKind) -> Worker | None:
+        return next((each for each in self._workers if each.kind == kind and each.has_capacity), None)
+
+    def _is_wanted(self, run: StepRun) -> bool:
+        return self._settler.flights.get(run.key) is run.flight
+
+    def _send(self, worker: Worker, run: StepRun) -> None:
+        call = run.call
+        name = call.receiver.name.removeprefix(STEP_PREFIX)
+        worker.runs[run] = None
+        ref = worker.actor.run.remote(call.name, name, call.callee, with_inputs(call.arguments, call.inputs))
+        self._when_done(worker, ref, partial(self._on_answer, worker, run))
+
+    def _send_cancellations(self, worker: Worker, runs: list[StepRun]) -> None:
+        ref = worker.actor.cancel.remote([run.call.name for run in runs])
+        self._when_done(worker, ref, partial(self._on_response, worker))
+
+    # The callbacks on Ray's threads
+
+    def _when_done(self, worker: Worker, ref: ray.ObjectRef, on_result: Callable[[Any], None]) -> None:
+        def finish(future: Any) -> None:
+            if future.exception() is None:
+                on_result(future.result())
+            else:
+                worker.error = future.exception()
+                self._job.run_in(0)
+
+        ref.future().add_done_callback(finish)
+
+    def _on_answer(self, worker: Worker, run: StepRun, answer: bytes) -> None:
+        worker.runs.pop(run, None)
+        self._settler.deliver(run.key, run.flight, answer)
+        if self._queues:
+            self._job.run_in(SEND_SLICE_S)
+
+    def _on_response(self, worker: Worker, _: None) -> None:
+        worker.has_started = True
+        worker.deadline = math.inf
+        self._start_error = ""
+        self._job.run_in(0)
+
+    # The background job
+
+    def _run(self) -> float:
+        with self._supervisor.lock:
+            has_failed_to_start = any(each.error is not None and not each.has_started for each in self._workers)
+            for worker in [*self._workers]:
+                self._check(worker)
+            deadline = monotonic() + SEND_SLICE_S
+            for kind in () if has_failed_to_start else [*self._queues]:  # pause before another start
+                self._serve_queue(kind, deadline)
+            if self._queues and self._start_error:
+                raise EnvironmentProblem(f"steps wait, because Ray cannot start their worker: {self._start_error}")
+            if any(map(self._find_worker, self._queues)):
+                return SEND_SLICE_S
+            return CHECK_INTERVAL_S if self._workers or self._queues else NEVER
+
+    def _check(self, worker: Worker) -> None:
+        """Cancel a worker's unwanted steps, and remove it if it is lost, blocked or no longer needed."""
+        unwanted = [run for run in [*worker.runs] if not self._is_wanted(run)]
+        for run in unwanted:
+            worker.runs.pop(run, None)
+        if worker.deadline < monotonic():
+            logger.warning("an async step blocks its worker, which is replaced; make it a def step, and use .remote()")
+            self._remove(worker)
+        # A cancelled step may still run, so the next last attempt would not be alone.
+        elif worker.error is not None or not self._is_needed(worker) or (unwanted and worker.kind.is_lone):
+            self._remove(worker)
+        elif unwanted:
+            worker.deadline = min(worker.deadline, monotonic() + CANCEL_TIMEOUT_S)
+            self._send_cancellations(worker, unwanted)
+
+    def _is_needed(self, worker: Worker) -> bool:
+        if worker.runs or worker.kind in self._queues:
+            return True
+        return self._supervisor.is_leader and worker.kind == self._kind_of("")  # it keeps the steps' connections
+
+    def _remove(self, worker: Worker) -> None:
+        self._workers.remove(worker)
+        if worker.error is not None and not worker.has_started:
+            self._start_error = str(worker.error).strip().rpartition("\n")[2]
+        for run in [*worker.runs]:
+            run.lost_workers += 1
+            if run.lost_workers < MAX_LOST_WORKERS:
+                kind = worker.kind._replace(is_lone=run.lost_workers == MAX_LOST_WORKERS - 1)
+                self._queues.setdefault(kind, deque()).append(run)
+            else:
+                self._settler.deliver(run.key, run.flight, failure(_too_many_losses(run.call)))
+        ray.kill(worker.actor)
+
+    def _serve_queue(self, kind: WorkerKind, deadline: float) -> None:
+        queue = self._queues[kind]
+        while queue and monotonic() < deadline:
+            if queue[0].flight.answer or not self._is_wanted(queue[0]):
+                queue.popleft()
+            elif (worker := self._find_worker(kind)) is not None:
+                self._send(worker, queue.popleft())
+            else:
+                self._add_worker(kind)
+                return
+        if not queue:
+            del self._queues[kind]
+
+    def _add_worker(self, kind: WorkerKind) -> None:
+        """Start a worker, unless one of its kind is starting or there are enough."""
+        alike = [each for each in self._workers if each.kind == kind]
+        if len(alike) >= (MAX_LONE_WORKERS if kind.is_lone else 1) or not all(each.has_started for each in alike):
+            return
+        # The affinity is soft, because a draining node starts no actor. Ray ignores it without a resource.
+        strategy = NodeAffinitySchedulingStrategy(this_node_id(), soft=True)
+        options = {"scheduling_strategy": strategy, "memory": 1, **environment_option({}, kind.variables)}
+        worker = Worker(kind, StepWorkerActor.options(**options).remote(kind.pickled_class))
+        self._workers.append(worker)
+        # It gets steps only after this response, so that a failed start counts against none of them.
+        self._send_cancellations(worker, [])
+
+
+def _too_many_losses(call: OutsideCall) -> EnvironmentProblem:
+    return EnvironmentProblem(
+        f"the {call.receiver.name} was given up, because its process died {MAX_LOST_WORKERS} times while it ran; "
+        "check whether it exits, crashes or runs out of memory"
+    )

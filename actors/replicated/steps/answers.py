@@ -1,0 +1,96 @@
+"""Packs what a step has returned or raised as its *answer*. That always succeeds, because the step has already run."""
+
+from __future__ import annotations
+
+import inspect
+import traceback
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.blobs.blob import NewBlob
+from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS
+from rayrdma.replication.serde.calls import MethodError, Raised, error_text, pack_exception
+from rayrdma.replication.serde.pickling import Reduced, recreate_exception
+from rayrdma.replication.serde.values import dump, load_own
+
+MAX_RESULT_BYTES = 256 << 20
+"""The size limit of a pickled result. Every replica, every log copy and the storage get that result."""
+
+
+def pack_result(name: str, value: Any, new_blob: NewBlob | None = None) -> bytes:
+    """Return the answer of a step that has returned a value."""
+    if inspect.iscoroutine(value):
+        value.close()
+        return pack_exception(UsageError(f"the step {name} returned a coroutine; make it async def, and await that"))
+    # Refuse a huge buffer before it is copied.
+    size = len(value) if isinstance(value, bytes | bytearray | str) else 0
+    if size <= MAX_RESULT_BYTES:
+        try:
+            answer = dump(value, "its result", False, RESULT_REDUCERS, new_blob)
+        except UsageError as error:
+            return _refusal(name, f"{error}; return plain data, and keep a connection in a functools.cache")
+        size = len(answer)
+    if size > MAX_RESULT_BYTES:
+        sizes = f"{size >> 20:,} MiB, and the limit is {MAX_RESULT_BYTES >> 20}"
+        return _refusal(name, f"its result takes {sizes}; write it to a file or a bucket, and return its name")
+    return answer
+
+
+def _refusal(name: str, reason: str) -> bytes:
+    return pack_exception(UsageError(f"the step {name} has run, but {reason}"))
+
+
+def pack_error(name: str, error: BaseException) -> bytes:
+    """Return the answer of a step that has raised. The exception loads with its class, and its traceback as a note."""
+    frames = error.__traceback__
+    while frames is not None and str(frames.tb_frame.f_globals.get("__name__")).startswith("rayrdma."):
+        frames = frames.tb_next
+    note = f"In the step {name}:\n{''.join(traceback.format_exception(type(error), error, frames))}".rstrip()
+    if not isinstance(error, Exception):  # in the method, it would be taken for a signal or a cancellation
+        error = RuntimeError(f"the step {name} raised {error!r}")
+    text = error_text(error)
+    noted = Reduced(with_note, _loadable_error(error), note)
+    return dump(Raised(text, dump(noted, text)), text)
+
+
+def _loadable_error(error: Exception) -> Any:
+    if _is_copyable(error):
+        return error
+    # The errors of network clients often hold a connection, and the method must still be able to catch them by class.
+    attributes = {name: _copyable_part(value) for name, value in vars(error).items()}
+    stripped = Reduced(rebuild_error, type(error), _copyable_part(error.args), attributes)
+    return stripped if _is_copyable(stripped) else MethodError(error_text(error))
+
+
+def _copyable_part(value: Any) -> Any:
+    """Return as much of a value as can be copied, or None."""
+    if _is_copyable(value):
+        return value
+    if isinstance(value, tuple):
+        return getattr(value, "_make", tuple)(map(_copyable_part, value))
+    # A read-only view of headers cannot be pickled, but its copy can, and ignores the case of names as well.
+    if isinstance(value, Mapping) and hasattr(value, "copy") and _is_copyable(copied := value.copy()):
+        return copied
+    return None
+
+
+def _is_copyable(value: Any) -> bool:
+    with suppress(Exception):
+        load_own(dump(value, "it"))
+        return True
+    return False
+
+
+def rebuild_error(kind: type[Exception], args: tuple[Any, ...], attributes: dict[str, Any]) -> BaseException:
+    """Return an exception with these parts. Stored pickles name this function."""
+    error = recreate_exception(kind, args)
+    vars(error).update(attributes)
+    return error
+
+
+def with_note(error: Exception, note: str) -> Exception:
+    """Add a note, which the exception's own ``__reduce__`` might have dropped. Stored pickles name this function."""
+    vars(error).setdefault("__notes__", []).append(note)  # `add_note` fails for a frozen dataclass
+    return error

@@ -1,0 +1,61 @@
+"""A method's side of a blocking step: the first execution has it run, and a replay takes its input (rule S2)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from rayrdma.actors.replicated.determinism.written_bytes import as_output
+from rayrdma.actors.replicated.outside.calls import checksum_of
+from rayrdma.actors.replicated.outside.context import outside_method, running_machine
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.entries import StepInput
+from rayrdma.replication.consensus.interface import READ_MOMENT
+from rayrdma.replication.serde.calls import unpack
+from rayrdma.replication.serde.inputs import pack_settled
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.step_inputs import InputCursor, InputMissing
+
+
+def stepping_machine(name: str) -> ActorMachine:
+    """Return the state machine of the method that calls a step. Raise UsageError if it must not."""
+    machine = running_machine(f"the step {name}")
+    if machine.actor_id:
+        raise UsageError(f"a pooled actor cannot call the step {name}; create the actor without pool=")
+    return machine
+
+
+def call_blocking(step: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    """Return the result of a ``def`` step to the running method, or raise its error."""
+    name = step.__name__
+    machine = stepping_machine(name)
+    arguments = pack_settled(args, kwargs, f"the step {name}")
+    if machine.moment is not READ_MOMENT:
+        answer = _logged_answer(machine, step, arguments, checksum_of((args, kwargs), arguments))
+    elif machine.execution.is_replay:  # the dry run of a read ends here, so that the step runs only once
+        raise InputMissing(name)
+    else:
+        answer = _run(machine, step, arguments)
+    return unpack(answer, type(machine.value))
+
+
+def _logged_answer(machine: ActorMachine, step: Any, arguments: bytes, checksum: int) -> bytes:
+    execution = machine.execution
+    name = step.__name__
+    if not (execution.is_first or execution.is_replay):
+        raise UsageError(f"the step {name} cannot run in an upgrade or a restore; call it from a method afterwards")
+    cursor = execution.cursor = execution.cursor or InputCursor()
+    if execution.is_replay:
+        answer = cursor.take(machine.moment, name, checksum)
+    else:
+        assert not execution.blocks_effects, "S3: a coroutine that is restored or discarded runs no step"
+        answer = _run(machine, step, arguments)
+        cursor.record(machine.moment, StepInput(name, checksum, answer))
+    machine.on_outside_call()
+    return answer
+
+
+def _run(machine: ActorMachine, step: Any, arguments: bytes) -> bytes:
+    launcher = machine.execution.launcher
+    assert launcher is not None
+    with as_output():  # what the step prints would otherwise hide a write of the method itself
+        return outside_method(launcher.run_step, step, arguments)
