@@ -69,6 +69,7 @@ def sections(figures: Figures) -> dict[str, str]:
         "guarantees": "\n".join(f"* **{label(name)}** {text}." for name, text in GUARANTEES.items()),
         "waits": paired_table(figures, "from ", "µs"),
         "steps": group_table(figures, "an awaited step", "Step, ms"),
+        "workflows": group_table(figures, "steps a second", "Steps per second"),
         "awaited": group_table(figures, "awaited calls", "Awaited calls per second"),
         "kills": failover_table(figures),
         "starts": group_table(figures, "to start", "Start, ms"),

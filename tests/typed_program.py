@@ -193,3 +193,22 @@ async def handles(annotated: rayrdma.Handle[Inventory]) -> None:
     Box.remote()  # error: mypy
     replicated(Plain).remote()  # error: mypy
     Inventory.options(name=3)  # error: mypy, pyright
+
+
+@rayrdma.step
+def save(row: str) -> int:
+    return len(row)
+
+
+@rayrdma.step
+async def fetch(url: str) -> bytes:
+    return url.encode()
+
+
+async def steps() -> None:
+    assert_type(save("row"), int)
+    assert_type(await fetch("url"), bytes)
+    assert_type(await save.remote("row"), int)
+    assert_type(await fetch.remote(url="url"), bytes)
+    save(3)  # error: mypy, pyright
+    fetch.remote()  # error: mypy, pyright

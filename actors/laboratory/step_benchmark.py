@@ -1,4 +1,4 @@
-"""The plain and replicated actors whose awaited tasks and awaited calls are timed."""
+"""The plain and replicated actors whose steps, awaited tasks and awaited calls are timed."""
 
 from __future__ import annotations
 
@@ -11,9 +11,40 @@ from typing import Any
 import ray
 
 from rayrdma.actors.replicated.api.decorator import replicated
+from rayrdma.actors.replicated.steps.step import step
 
 Workflow = Callable[[int], int]
 """A function that runs the given number of steps, and returns how many were completed."""
+
+
+@step
+def blocking_increment(value: int) -> int:
+    """Perform one blocking step."""
+    return value + 1
+
+
+@step
+async def awaited_increment(value: int) -> int:
+    """Perform one awaited step."""
+    return value + 1
+
+
+def _step_class() -> type:
+    class Steps:
+        """Runs steps, each of which is synced before the next one of its workflow starts."""
+
+        __module__ = "__main__"
+
+        def block(self, value: int) -> int:
+            return blocking_increment(value)
+
+        async def run(self, count: int) -> int:
+            value = 0
+            for _ in range(count):
+                value = await awaited_increment(value)
+            return value
+
+    return Steps
 
 
 def _stepper_class() -> type:
@@ -78,6 +109,27 @@ def task_workflows(folder: Path) -> Iterator[tuple[Workflow, Workflow]]:
         stored = stored_class.options(name="stored workflow").remote()
         stack.callback(stored.stop)
         yield _workflow(plain), _workflow(stored)
+
+
+@contextlib.contextmanager
+def step_workflows(folder: Path, at_once: int) -> Iterator[tuple[Workflow, Workflow, Workflow]]:
+    """Yield a loop of blocking steps, one of awaited steps, and ``at_once`` of those, in a stored actor."""
+    stored_class: Any = replicated(storage_path=folder, flush_seconds=0)(_step_class())
+    actor = stored_class.options(name="stored steps").remote()
+
+    def blocking(count: int) -> int:
+        value = 0
+        for _ in range(count):  # the steps of one call would share a sync
+            value = ray.get(actor.block.remote(value))
+        return value
+
+    def concurrent(count: int) -> int:
+        return sum(ray.get([actor.run.remote(count // at_once) for _ in range(at_once)]))
+
+    try:
+        yield blocking, _workflow(actor), concurrent
+    finally:
+        actor.stop()
 
 
 @contextlib.contextmanager

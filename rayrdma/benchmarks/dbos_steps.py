@@ -17,8 +17,8 @@ def increment(value: int) -> int:
 
 
 @contextlib.contextmanager
-def dbos_workflow(folder: Path) -> Iterator[Workflow]:
-    """Launch DBOS with a database in ``folder``, and yield its workflow. Shut DBOS down on exit."""
+def dbos_workflow(folder: Path, at_once: int) -> Iterator[tuple[Workflow, Workflow]]:
+    """Launch DBOS with a database in ``folder``, and yield one workflow and ``at_once`` of them, until exit."""
     DBOS(
         config={
             "name": "compare",
@@ -35,8 +35,13 @@ def dbos_workflow(folder: Path) -> Iterator[Workflow]:
         return value
 
     workflow = DBOS.workflow()(run)
+
+    def concurrent(count: int) -> int:
+        handles = [DBOS.start_workflow(workflow, count // at_once) for _ in range(at_once)]
+        return sum(handle.get_result() for handle in handles)
+
     try:
         DBOS.launch()
-        yield workflow
+        yield workflow, concurrent
     finally:
         DBOS.destroy(destroy_registry=True)

@@ -1,4 +1,4 @@
-"""Measure the awaited steps of a workflow, against a plain actor, DBOS and Temporal."""
+"""Measure the steps of a workflow, against a plain actor, DBOS and Temporal."""
 
 from __future__ import annotations
 
@@ -12,13 +12,15 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from rayrdma.actors.laboratory.step_benchmark import Workflow, call_workflows, task_workflows
+from rayrdma.actors.laboratory.step_benchmark import Workflow, call_workflows, step_workflows, task_workflows
 
 from .figures import Figure, against, figure
 
 STEPS = 50
+WORKFLOWS_AT_ONCE, STEPS_OF_EACH = 100, 10
 CALLS_IN_FLIGHT = 1000
 ROUNDS = 10
+DBOS = "DBOS on SQLite"
 SETTLE_S = 0.2
 """The pause between two systems' turns, so that neither pays for the other's background work."""
 
@@ -39,7 +41,9 @@ def peer_versions() -> dict[str, str]:
 
 
 def steps(folder: Path, count: int = STEPS, rounds: int = ROUNDS) -> list[Figure]:
-    """Measure the time per step of a workflow of ``count`` steps. The systems store their results under ``folder``.
+    """Measure the time per step of a workflow of ``count`` steps, and the steps per second of many workflows.
+
+    The systems store their results under ``folder``.
 
     Raises:
         EnvironmentProblem: Temporal's server is installed but did not start.
@@ -48,18 +52,29 @@ def steps(folder: Path, count: int = STEPS, rounds: int = ROUNDS) -> list[Figure
     with contextlib.ExitStack() as stack:
         plain, stored = stack.enter_context(task_workflows(folder / "workflows"))
         workflows = {"a plain Ray actor": plain, "a replicated actor on disk": stored}
+        blocking, awaited, many = stack.enter_context(step_workflows(folder / "workflows", WORKFLOWS_AT_ONCE))
+        workflows |= {"a blocking @rayrdma.step on disk": blocking, "an awaited @rayrdma.step on disk": awaited}
+        concurrent = {"awaited @rayrdma.step on disk": many}
         # The peers are optional, and their modules cannot be imported without them.
         if "dbos" in peers:
             from .dbos_steps import dbos_workflow
 
-            workflows["DBOS on SQLite"] = stack.enter_context(dbos_workflow(folder))
+            workflows[DBOS], concurrent[DBOS] = stack.enter_context(dbos_workflow(folder, WORKFLOWS_AT_ONCE))
         if "temporalio" in peers:
             from .temporal_steps import temporal_workflow
 
             workflows["Temporal's development server"] = stack.enter_context(temporal_workflow(folder))
         times = time_in_turns(workflows, count, rounds)
+        concurrent_times = time_in_turns(concurrent, WORKFLOWS_AT_ONCE * min(count, STEPS_OF_EACH), rounds)
     baseline, *others = (_of_means(f"an awaited step: {name}", steps_s, "ms", 1e3) for name, steps_s in times.items())
-    return [baseline, *(against(each, "a plain Ray actor", baseline) for each in others)]
+    return [baseline, *(against(each, "a plain Ray actor", baseline) for each in others), *_rates(concurrent_times)]
+
+
+def _rates(times: Mapping[str, list[float]]) -> list[Figure]:
+    """Return the steps per second of DBOS, if it was measured, and of a replicated actor."""
+    group = f"steps a second, {WORKFLOWS_AT_ONCE} workflows at once"
+    own, *peers = (_of_means(f"{group}: {name}", [1 / each for each in times[name]], "1/s", 1) for name in times)
+    return [*peers, against(own, DBOS, peers[0]) if peers else own]
 
 
 def awaited_calls(count: int = CALLS_IN_FLIGHT, rounds: int = ROUNDS) -> list[Figure]:

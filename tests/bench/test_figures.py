@@ -96,11 +96,13 @@ def test_large_arrays_are_measured_beside_a_plain_actor(on_ray: str) -> None:
 @pytest.mark.live
 @pytest.mark.slow
 def test_awaited_steps_are_measured_beside_a_plain_actor_and_the_installed_peers(on_ray: str, tmp_path: Path) -> None:
-    plain, stored, *peers = steps(tmp_path, count=3, rounds=1)
+    figures = steps(tmp_path, count=3, rounds=1)
+    plain, stored, blocking, awaited, *peers = (each for each in figures if each.unit == "ms")
+    assert figures[-1].name == "steps a second, 100 workflows at once: awaited @rayrdma.step on disk"
     assert plain.name == "an awaited step: a plain Ray actor"
     assert stored.name == "an awaited step: a replicated actor on disk"
     assert len(peers) == len(peer_versions())
-    for each in stored, *peers:
+    for each in stored, blocking, awaited, *peers:
         assert each.ratio == pytest.approx(each.p50 / plain.p50)
 
 

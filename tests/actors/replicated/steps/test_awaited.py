@@ -14,6 +14,8 @@ from tests.actors.replicated.outside.callees import Async, create, double
 from tests.actors.replicated.outside.test_versions import release  # noqa: F401
 from tests.actors.replicated.steps.samples import count, do, do_async, note, note_later
 
+pytestmark = pytest.mark.world
+
 
 def workers(cluster):
     return [each for each in cluster._world.kernel.processes.values() if each.name.startswith("StepWorker")]
@@ -44,7 +46,7 @@ def test_only_the_step_in_flight_is_repeated_and_it_keeps_its_key(cluster, runs,
 @pytest.mark.parametrize("start", [note_later, note.remote], ids=["async", "def"])
 def test_steps_run_side_by_side_while_the_actor_serves_calls(cluster, runs, start):
     actor = create(Async, 7)
-    call = actor.wait.remote(lambda self: asyncio.gather(*[start(number, 3600) for number in range(100)]))
+    call = actor.wait.remote(lambda self: asyncio.gather(*[start(number, 60) for number in range(100)]))
     cluster.advance(5)
     assert (len(runs), actor.get()) == (100, 7)
     assert sorted(ray.get(call)) == [*range(1, 101)]

@@ -18,6 +18,8 @@ from rayrdma.replication.state_machine.context import current_context
 from tests.actors.replicated.outside.callees import Async, Plain, create
 from tests.actors.replicated.steps.samples import do, note
 
+pytestmark = pytest.mark.world
+
 
 @pytest.fixture
 def outcomes(monkeypatch):
