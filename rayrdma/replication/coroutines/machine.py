@@ -69,7 +69,7 @@ from rayrdma.replication.coroutines.resumption import OldChanges, check_same_cha
 from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
 from rayrdma.replication.coroutines.tail import Tail
 from rayrdma.replication.coroutines.upgrade import CannotRunAgain, CarryOver, Conversion
-from rayrdma.replication.coroutines.validation import can_restart, validate
+from rayrdma.replication.coroutines.validation import can_restart, still_differs, validate
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.event_loop.origins import Origin
 from rayrdma.replication.event_loop.tasks import Task
@@ -80,6 +80,7 @@ from rayrdma.replication.serde.calls import error_in, pack_exception, raised_in
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.instance import load_state, pack_state
+from rayrdma.replication.serde.load_check import checked_pickle
 from rayrdma.replication.serde.references import UNMADE_CALL
 from rayrdma.replication.serde.state import portable_pieces
 from rayrdma.replication.serde.values import check_copyable, dump, load, load_snapshot
@@ -134,6 +135,7 @@ class CoroutineMachine(ActorMachine):
         super()._set_state(value, version)
         self.tail, self._base, self._blockers = Tail(), None, None
         self.obstacles: dict[Task, str] = {}
+        self._differing: Sequence[tuple[int, int]] = ()  # from the last `Rejection`
         self.scheduler = self._run_on_loop = None
         cls: type = type(value)
         if offers_async_methods(cls) or (record is not None and (record.table.last_ticket or record.roots)):
@@ -288,6 +290,14 @@ class CoroutineMachine(ActorMachine):
             self._blockers = self._rebase(may_use_frames=True)
         return self._blockers
 
+    def base_for_log(self) -> Image | None:
+        """Return a base of the current state that is known to load; None if it is blocked. Raise as `blockers` does."""
+        assert self.scheduler is not None
+        if not self.scheduler.loop.is_idle:
+            return None if self.blockers() else self._base
+        self._adopt(self._capture([], is_checked=True))
+        return self._base
+
     def _try_rebase(self) -> None:
         try:
             is_blocked = bool(self._blockers or self._rebase(self.tail.is_at_limit))
@@ -358,8 +368,12 @@ class CoroutineMachine(ActorMachine):
     def _find_base(self, may_use_frames: bool) -> Image | list[Task]:
         """Return a valid base of the current state, or else the roots that prevent one."""
         assert self.scheduler is not None
+        may_use_frames = may_use_frames and layout.is_supported()
+        if may_use_frames and still_differs(self._differing, self.scheduler.loop):
+            with suppress(Exception):  # the search below finds the cause
+                return self._capture_frames()
         found = self._find_ordinary_base()
-        if isinstance(found, Image) or not (may_use_frames and layout.is_supported()):
+        if isinstance(found, Image) or not may_use_frames:
             return found
         with suppress(Exception):  # the search below finds the cause
             return self._capture_frames()
@@ -372,8 +386,7 @@ class CoroutineMachine(ActorMachine):
     def _capture_frames(self) -> Image:
         assert self.scheduler is not None
         state = join_pickle(frame_pieces(self.value, self.scheduler.loop), self.execution.new_blob)
-        with loading_into(ReplicatedLoop()):
-            load_snapshot(state)  # a base that does not load would stop every follower and every restore
+        _load_aside(state)  # a base that does not load would stop every follower and every restore
         return Image(record_frames(self.scheduler), state, self.outbox.snapshot())
 
     def _find_ordinary_base(self) -> Image | list[Task]:
@@ -388,17 +401,23 @@ class CoroutineMachine(ActorMachine):
             check_copyable(self.value)
             return [task for task in roots if not can_restart(self.value, task)] or roots
         undoes_changes = self._base is not None and self._base.loop.undoes_changes
-        return validate(base, self.value, scheduler, self._restored_copy, undoes_changes)
+        found = validate(base, self.value, scheduler, self._restored_copy, undoes_changes)
+        self._differing = () if isinstance(found, Image) else found.differing
+        return found if isinstance(found, Image) else found.roots
 
-    def _capture(self, roots: Sequence[Task]) -> Image:
+    def _capture(self, roots: Sequence[Task], is_checked: bool = False) -> Image:
         assert self.scheduler is not None
+        pickle = partial(self._pickle_with_origins, roots)
+        state = checked_pickle(self.value, pickle, _load_aside) if is_checked else pickle()
+        return Image(record_loop(self.scheduler.loop, self.scheduler.table, roots), state, self.outbox.snapshot())
+
+    def _pickle_with_origins(self, roots: Sequence[Task]) -> bytes:
         self.drop_values_cached_by_reads()
         try:
-            state = join_pickle(portable_pieces(with_origins(self.value, roots)(self.value)), self.execution.new_blob)
+            return join_pickle(portable_pieces(with_origins(self.value, roots)(self.value)), self.execution.new_blob)
         except Exception as error:
             check_copyable(self.value)
             raise UsageError(f"the arguments of a background task cannot be pickled: {error}") from error
-        return Image(record_loop(self.scheduler.loop, self.scheduler.table, roots), state, self.outbox.snapshot())
 
     def _adopt(self, base: Image) -> None:
         self._base, self.tail = base, Tail(len(base.state), len(base.loop.roots))
@@ -681,6 +700,11 @@ class CoroutineMachine(ActorMachine):
         state = join_pickle(portable_pieces(WithTasks(value, origins)), self.execution.new_blob)
         self.version = version
         return self.install(Image(replace(record, undoes_changes=True), state, self.outbox.snapshot()))
+
+
+def _load_aside(state: bytes) -> None:
+    with loading_into(ReplicatedLoop()):
+        load_snapshot(state)
 
 
 def _called_methods(tasks: list[Task]) -> list[str]:

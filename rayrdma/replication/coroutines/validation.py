@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
@@ -24,9 +24,21 @@ Restore: TypeAlias = Callable[[Image], AbstractContextManager[tuple[Any, Replica
 """Restores a base for the duration of a ``with`` block, and yields the copy's instance and event loop."""
 
 
+class Rejection(NamedTuple):
+    """The roots that prevent a base, and the tasks that are known to differ in its copy, with their latest steps."""
+
+    roots: list[Task]
+    differing: Sequence[tuple[int, int]] = ()
+
+
+def still_differs(differing: Sequence[tuple[int, int]], loop: ReplicatedLoop) -> bool:
+    """Return whether one of `Rejection.differing` still waits where it did, so that another validation is futile."""
+    return any(number in loop.tasks and loop.tasks[number].last_step == step for number, step in differing)
+
+
 def validate(
     base: Image, value: Any, scheduler: Scheduler, restore: Restore, undoes_changes: bool
-) -> Image | list[Task]:
+) -> Image | Rejection:
     """Return the variant of a base from which a copy equals the live actor, or else the roots that prevent that.
 
     Args:
@@ -44,7 +56,8 @@ def validate(
         raise UsageError(f"the event loop of {type(value).__name__} is still running callbacks; try again")
     numbers, roots = min(differing, key=len), [family[0] for family in families]
     blamed = [family[0] for family in families if any(task.number in numbers for task in family)]
-    return blamed or _changing_the_state(base, value, roots, restore) or roots
+    steps = [(number, scheduler.loop.tasks[number].last_step) for number in numbers]
+    return Rejection(blamed or _changing_the_state(base, value, roots, restore) or roots, steps)
 
 
 def _fingerprint_of(base: Image, restore: Restore) -> Fingerprint:

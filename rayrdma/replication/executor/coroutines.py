@@ -169,8 +169,16 @@ class CoroutineExecutor(StandAloneExecutor):
 
     # Savepoints and trials
 
-    def _image(self) -> Image | None:
-        return self.machine.image()
+    def _save(self, is_for_log: bool = False) -> SavedState:
+        # A state for the log needs a new base anyway, so that is its only pickle.
+        base = self.machine.base_for_log() if is_for_log and self.machine.scheduler is not None else None
+        if base is None:
+            return super()._save(is_for_log)
+        saved = SavedState(b"", b"", base)
+        if saved.size > self._limit:  # the limit applies to the instance, without its class and its coroutines
+            return super()._save(is_for_log)._replace(image=base)
+        self.record_size(saved.size)
+        return saved
 
     def _savepoint_image(self) -> Image | None:
         # Few savepoints are ever loaded, so the instance is digested only then, from its pickle.
@@ -206,7 +214,9 @@ class CoroutineExecutor(StandAloneExecutor):
     # Replication by state
 
     def _blockers(self) -> list[Task]:
-        """Take a new base if that is possible, and return the calls and tasks that prevent it."""
+        """Return the calls and tasks that prevent a new base. If any are waiting, that tries to take one."""
+        if self.machine.scheduler is None or self.machine.scheduler.loop.is_idle:  # `_save` takes that base
+            return []
         try:
             return self.machine.blockers()
         except UsageError:  # the savepoint reports a state that cannot be pickled

@@ -78,7 +78,10 @@ MAX_KNOWN_METHODS = 1024
 
 
 class SavedState(NamedTuple):
-    """An actor's instance, pickled without its class, its serialized outbox, and its coroutines if it has any."""
+    """An actor's instance, pickled without its class, its serialized outbox, and its coroutines if it has any.
+
+    The first two are empty if the image is a base without a tail, which has them too.
+    """
 
     state: bytes
     outbox: bytes
@@ -87,7 +90,8 @@ class SavedState(NamedTuple):
     @property
     def size(self) -> int:
         """The size of the instance and the outbox in bytes."""
-        return len(self.state) + len(self.outbox)
+        holder = self if self.state or self.image is None else self.image
+        return len(holder.state) + len(holder.outbox)
 
 
 class StandAloneExecutor(Executor):
@@ -181,11 +185,8 @@ class StandAloneExecutor(Executor):
         self._instance_cost = copy_cost(saved.state) - len(saved.state)
         return saved
 
-    def _image(self) -> Image | None:
-        return None
-
     def _savepoint_image(self) -> Image | None:
-        """Return a cheaper `_image`, which only `_roll_back` and `_reproduces` can use."""
+        """Return the coroutines with their tail, in a form that only `_roll_back` and `_reproduces` can use."""
         return None
 
     def _roll_back(self, before: SavedState) -> None:
@@ -205,7 +206,7 @@ class StandAloneExecutor(Executor):
 
     def export_state(self, actors: Actors) -> bytes:
         try:
-            saved = (self._saved or self._save(is_for_log=True))._replace(image=self._image())
+            saved = self._saved or self._save(is_for_log=True)
         except UsageError:
             return b""
         self.machine.forget_calls()
@@ -326,7 +327,8 @@ class StandAloneExecutor(Executor):
             return None
         cls = type(self.machine.value)
         try:
-            before = (self._saved or self._save())._replace(image=self._savepoint_image())
+            before = self._saved or self._save(is_for_log=by_state)
+            before = before._replace(image=before.image or self._savepoint_image())
         except UsageError as error:
             if not is_checked:
                 return None

@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-import pickle
 from collections.abc import Callable, Container
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
-from rayrdma.model.errors import UsageError
 from rayrdma.replication.blobs.blob import NewBlob
-from rayrdma.replication.blobs.bundle import as_bundle, is_bundle
 from rayrdma.replication.blobs.pickles import join_pickle
 from rayrdma.replication.serde import pickling
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.definitions import is_importable
-from rayrdma.replication.serde.digest import PICKLE_HOOKS, digest
+from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.load_check import checked_pickle
 from rayrdma.replication.serde.state import PICKLERS
 from rayrdma.replication.serde.values import check_copyable, dump_state, load, load_own
 
-_LOADING_HOOKS = PICKLE_HOOKS | {"__setstate__", "__getattr__", "__hash__"}
 _LOADING_CLASS: ContextVar[type] = ContextVar("the class of the state that is loaded")
 
 
@@ -66,23 +63,7 @@ def pack_state(value: Any, is_strict: bool = False, new_blob: NewBlob | None = N
 
 def pack_loadable_state(value: Any, new_blob: NewBlob | None = None) -> bytes:
     """Pickle an instance as `pack_state` does, and check that it loads, or no replica could ever restore it."""
-    state = pack_state(value, new_blob=new_blob)
-    if _is_sure_to_load(state, type(value)):
-        return state
-    try:
-        load_state(state, type(value))
-    except Exception as error:
-        check_copyable(value)
-        raise UsageError(f"{type(value).__name__} cannot be copied to other replicas: {error}") from error
-    return state
-
-
-def _is_sure_to_load(state: bytes, kind: type) -> bool:
-    """Return whether loading a pickle runs no code: it names only the instance's class, and that has no hooks."""
-    outline = as_bundle(state).outline() if is_bundle(state) else state
-    if outline.count(pickle.STACK_GLOBAL + pickle.MEMOIZE) != 1:
-        return False
-    return all(_LOADING_HOOKS.isdisjoint(vars(each)) for each in kind.__mro__[:-1])
+    return checked_pickle(value, partial(pack_state, value, new_blob=new_blob), partial(load_state, kind=type(value)))
 
 
 def pack_initial_state(value: Any) -> bytes:

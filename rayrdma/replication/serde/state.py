@@ -59,9 +59,14 @@ from rayrdma.replication.serde.views import VIEW_TYPES, reduce_view, refuse_writ
 NewPickler = Callable[[Any, int], Any]
 """Creates a `Pickler` or a `CloudPickler`, given a file and a protocol."""
 PICKLERS: Sequence[NewPickler] = Pickler, CloudPickler
+PICKLED_TYPES: ContextVar[set[type]] = ContextVar("collects the classes in the states that are pickled")
 
 
 class _TooLarge(Exception):
+    pass
+
+
+class _NamesScript(Exception):
     pass
 
 
@@ -131,6 +136,8 @@ class _Pass(dict[type, Reducer | None]):
             reducer = self._reduce_sentinel
         elif is_ordinary(kind):
             self.ordinary.add(kind)
+        elif issubclass(kind, type):
+            reducer = _note_class
         self[kind] = reducer
         return reducer
 
@@ -206,6 +213,11 @@ class _Pass(dict[type, Reducer | None]):
         return with_attributes(part.__reduce_ex__(pickle.HIGHEST_PROTOCOL), added)
 
 
+def _note_class(cls: type) -> Any:
+    PICKLED_TYPES.get(set()).add(cls)
+    return NotImplemented
+
+
 def _warn_separated(what: str) -> None:
     warn_safely(
         f"{what} in the state shares memory with another array, but will not in the state's copies; "
@@ -222,8 +234,12 @@ def _write(value: Any, new_pickler: NewPickler, reducers: _Pass, max_bytes: floa
             raise _TooLarge
         # A view would keep a method from resizing a bytearray, so copy that. This does not copy a bytes object.
         pieces.append(piece.raw() if type(piece) is pickle.PickleBuffer else bytes(piece))
+        # Stop at once, so that a script's large state is not pickled twice.
+        if is_by_name and type(pieces[-1]) is bytes and b"__main__" in pieces[-1]:
+            raise _NamesScript
 
     pickler = _pickler(new_pickler, write, reducers)
+    is_by_name = not isinstance(pickler, CloudPickler | _Measure)
     root = value.value if isinstance(value, Flattened) else value
     root = root.value if isinstance(root, WithTasks) else root
     reducers.instance, cls = (None, root) if isinstance(root, type) else (root, type(root))
@@ -231,6 +247,7 @@ def _write(value: Any, new_pickler: NewPickler, reducers: _Pass, max_bytes: floa
     try:
         without_collections(pickler.dump, value)
     finally:
+        PICKLED_TYPES.get(set()).update(reducers)
         reducers.clear()  # its own methods are in it, and that cycle would keep arrays that the state has dropped
     return pieces
 
@@ -307,10 +324,7 @@ def portable_pieces(value: Any, picklers: Sequence[NewPickler] = PICKLERS, is_st
     The standard pickler is faster, but refers to a script's classes as members of ``__main__``.
     """
     with suppress(Exception):  # if the second pickler fails too, its error is raised
-        pieces = state_pieces(value, picklers[0], is_strict=is_strict)
-        if not any(type(piece) is bytes and piece.find(b"__main__") >= 0 for piece in pieces):
-            return pieces
-    pieces = []  # free the first attempt's memory
+        return state_pieces(value, picklers[0], is_strict=is_strict)
     return state_pieces(value, picklers[1], is_strict=is_strict)
 
 
