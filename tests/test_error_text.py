@@ -15,7 +15,7 @@ CUTS = {"partition", "rpartition", "split", "rsplit"}
 """These may cut a message into lines or words, which does not depend on its wording."""
 ALLOWED = [
     *[("actors/replicated/replica/missing_environment.py", "Ray keeps only the text of an error in an import")] * 4,
-    ("actors/replicated/services/ray_delivery.py", "Ray reports a failed import as a RuntimeError"),
+    ("actors/replicated/replica/message_calls.py", "Ray reports a failed import as a RuntimeError"),
     ("actors/ray_support/cluster.py", "older versions of Ray have no class for an authentication error"),
     ("actors/ray_support/cluster.py", "Ray reports a node that did not start in time as a plain Exception"),
     ("clusters/files.py", "a hint about networkx's own API is cut from its message"),

@@ -31,19 +31,25 @@ def fetch_answer(refs: Sequence[ray.ObjectRef], timeout: float | None = None) ->
         NotReady: one of those values is missing after ``timeout`` seconds.
         LocalRayletDiedError: this node is shutting down, which says nothing about the call.
     """
-    values = []
     try:
-        for ref in refs:
-            values.append(ray.get(ref, timeout=timeout))
-        data, nested = noting_pending(
-            dump, values if len(refs) > 1 else values[0], "the result", False, RESULT_REDUCERS
-        )
-    except LocalRayletDiedError:
+        return pack_results(refs, timeout)
+    except (NotReady, LocalRayletDiedError):
         raise
     except Exception as error:
-        if type(error) is GetTimeoutError:  # one that the task has raised has a subclass
-            raise NotReady(ref) from None
         return failure(error)
+
+
+def pack_results(refs: Sequence[ray.ObjectRef], timeout: float | None) -> bytes:
+    """Do what `fetch_answer` does, but raise the error of a call that has failed."""
+    values = []
+    for ref in refs:
+        try:
+            values.append(ray.get(ref, timeout=timeout))
+        except GetTimeoutError as error:
+            if type(error) is not GetTimeoutError:  # the task has raised it
+                raise
+            raise NotReady(ref) from None
+    data, nested = noting_pending(dump, values[0] if len(refs) == 1 else values, "the result", False, RESULT_REDUCERS)
     return with_inputs(data, {name: fetch_answer([each], timeout) for name, each in nested.items()})
 
 

@@ -32,34 +32,34 @@ _function_of = per_process(lambda: lru_cache(maxsize=256)(_load_function))
 
 
 def submit(
-    call: OutsideCall, inputs: Mapping[str, Any], variables: Callable[[], Variables]
-) -> bytes | list[ray.ObjectRef]:
-    """Start a call to a task or a plain actor. Return its ObjectRefs, or its answer if that is already known.
+    call: OutsideCall, inputs: Mapping[str, Any], variables: Callable[[], Variables], **extra: Any
+) -> list[ray.ObjectRef]:
+    """Start a call to a task or a plain actor, and return its ObjectRefs, if it has any.
 
     Args:
-        inputs: for each reference that was pending in the arguments, what this function has returned for its call.
-        variables: returns what selects the code of a task's worker. If that fails, so does the call.
+        inputs: for each reference that was pending in the arguments, the answer or the ObjectRefs of its call.
+        variables: returns what selects the code of a task's worker.
+        extra: further keyword arguments for the callee.
     """
+    options = load(call.options) if call.options else {}
+    if call.method == KILL:
+        ray.kill(real_handle(call.callee), **options)
+        return []
+    if call.method:
+        target = getattr(real_handle(call.callee), call.method)
+    else:
+        target = _function_of(call.callee, variables())
+        if "runtime_env" in options:  # it replaces the function's
+            options |= environment_option(options, variables())
+    token = INPUTS.set(inputs)
     try:
-        options = load(call.options) if call.options else {}
-        if call.method == KILL:
-            ray.kill(real_handle(call.callee), **options)
-            return NO_RESULT
-        if call.method:
-            target = getattr(real_handle(call.callee), call.method)
-        else:
-            target = _function_of(call.callee, variables())
-            if "runtime_env" in options:  # it replaces the function's
-                options |= environment_option(options, variables())
-        token = INPUTS.set(inputs)
-        try:
-            args, kwargs = load_received(call.arguments)
-        finally:
-            INPUTS.reset(token)
-        refs = (target.options(**options) if options else target).remote(*args, **kwargs)
-    except Exception as error:
-        return failure(error)
-    return [refs] if isinstance(refs, ray.ObjectRef) else refs or NO_RESULT
+        args, kwargs = load_received(call.arguments)
+    finally:
+        INPUTS.reset(token)
+    refs = (target.options(**options) if options else target).remote(*args, **kwargs, **extra)
+    if refs is None:
+        return []
+    return refs if isinstance(refs, list) else [refs]
 
 
 def unknown_outcome(call: OutsideCall) -> bytes:

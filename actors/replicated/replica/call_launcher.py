@@ -17,7 +17,7 @@ from ray.exceptions import TaskCancelledError
 
 from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.actors.replicated.outside.answers import failure
-from rayrdma.actors.replicated.outside.submission import submit, unknown_outcome
+from rayrdma.actors.replicated.outside.submission import NO_RESULT, submit, unknown_outcome
 from rayrdma.actors.replicated.replica.call_code import CallCode
 from rayrdma.actors.replicated.replica.call_settler import CallKey, CallSettler
 from rayrdma.actors.replicated.replica.directory_protocol import Directory
@@ -249,10 +249,17 @@ class CallLauncher:
         if call.is_step:
             self._step_workers.start(key, call)
             return
-        inputs = {name: answer or self._outcome((key[0], name)) for name, answer in call.inputs.items()}
-        with self.code.importing(*key):
-            outcome = submit(call, inputs, partial(self.code.variables, *key))
+        try:
+            outcome = self.submit(key, call) or NO_RESULT
+        except Exception as error:
+            outcome = failure(error)
         self.settler.add(key, outcome, call)
+
+    def submit(self, key: CallKey, call: OutsideCall, **extra: Any) -> list[ray.ObjectRef]:
+        """Hand a call or a message to Ray, with the code that made it."""
+        with self.code.importing(*key):
+            inputs = {name: answer or self._outcome((key[0], name)) for name, answer in call.inputs.items()}
+            return submit(call, inputs, partial(self.code.variables, *key), **extra)
 
     def _cancel(self, key: CallKey, call: OutsideCall) -> None:
         flight = self.settler.flights[key]

@@ -180,9 +180,14 @@ class CallSettler:
         with self._supervisor.lock, self._code.importing(key[0]):
             flight.answer = flight.answer or fetch_answer(flight.refs, timeout=0)
             call = self.find(key)
-            may_wait = call is not None and not call.method and call.is_retried and not call.is_cancelled
-            if may_wait and (reason := self._code.reason_to_wait(*key, error_in(flight.answer))):
+            if call is not None and (reason := self.reason_to_wait(key, call, error_in(flight.answer))):
                 self._waiting[key] = reason
+
+    def reason_to_wait(self, key: CallKey, call: OutsideCall, error: str) -> str:
+        """Return why a call that has failed with this error must stay pending; empty if the error is its result."""
+        if call.method or call.is_cancelled or not call.is_retried:
+            return ""
+        return self._code.reason_to_wait(*key, error)
 
     def _batches(self, keys: dict[CallKey, None]) -> Iterator[dict[CallKey, bytes]]:
         """Yield the answers of some calls, one sender's at a time. Remove the keys of those that have none yet."""

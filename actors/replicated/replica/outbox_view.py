@@ -1,26 +1,25 @@
 """Gives the outbox dispatcher read access to a replica's pending messages and timers.
 
-`poll`, `importing`, `reason_to_wait` and `is_cancelled` take the replica's lock. The others read the state without it.
-That state may be uncommitted, which is harmless: the dispatcher gets the messages themselves only through the log.
+`poll`, `check_loads`, `deliver_to_ray` and `is_cancelled` take the replica's lock. The others read without it.
+The state may be uncommitted, which is harmless: the dispatcher gets the messages themselves only through the log.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import chain
 from typing import TypeAlias
 
-from rayrdma.actors.replicated.outside.options import Variables
-from rayrdma.actors.replicated.replica.call_code import CallCode
+from rayrdma.actors.replicated.replica.message_calls import MessageLauncher, deliver
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.pools.pool_machine import Pool
+from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outbox_records import Receiver
+from rayrdma.replication.state_machine.outbox_records import Message, Receipt, Receiver
 
 PendingWork: TypeAlias = tuple[Sequence[Receiver], float]
 """The receivers for which a sender has due messages, and the log time of its next timer in nanoseconds, or infinity."""
@@ -32,8 +31,8 @@ class OutboxView:
     A *sender* identifies an outbox: it is the actor id of a pooled actor, or an empty string for a stand-alone actor.
     """
 
-    def __init__(self, supervisor: ReplicaSupervisor, name: str, code: CallCode) -> None:
-        self._code = code
+    def __init__(self, supervisor: ReplicaSupervisor, name: str, launcher: MessageLauncher) -> None:
+        self._launcher = launcher
         self._name = name
         self._supervisor = supervisor
 
@@ -100,25 +99,20 @@ class OutboxView:
         """Return the outbox of a sender, or None if it has none. This does not take the replica's lock."""
         return self._supervisor.incarnation.machine.outboxes.get(sender)
 
-    @contextmanager
-    def importing(self, sender: str, number: int = 0) -> Iterator[Callable[[], Variables]]:
-        """Import the modules of a due message in the block, or without a number, those of its sender.
+    def check_loads(self, sender: str, answer: bytes) -> None:
+        """Raise the error with which a sender would fail to load a message's result."""
+        with self._supervisor.lock, self._launcher.code.importing(sender):
+            load(answer)
 
-        Yields:
-            A function that returns the environment variables with which a worker imports the same modules.
-        """
+    def deliver_to_ray(self, sender: str, receiver: Receiver, message: Message) -> Receipt:
+        """Pass a due message to the launcher, and return or raise what `message_calls.deliver` does."""
         with self._supervisor.lock:
             outbox = self.outbox(sender)
-            name = "" if outbox is None else outbox.name_of(number)
-            if number and not name and not self.is_leader:  # it may lag behind the upgrade that precedes the message
+            name = "" if outbox is None else outbox.name_of(message.number)
+            if not name and not self.is_leader:  # it may lag behind the upgrade that precedes the message
                 raise EnvironmentProblem("this replica no longer leads")
-            with self._code.importing(sender, name):
-                yield partial(self._code.variables, sender, name)
-
-    def reason_to_wait(self, sender: str, error: str) -> str:
-        """Return why a message whose task has failed with this error must stay pending; empty if it need not."""
-        with self._supervisor.lock:
-            return self._code.reason_to_wait(sender, "", error)
+        is_cancelled = partial(self.is_cancelled, sender, receiver, message.number)
+        return deliver(self._supervisor, self._launcher, (sender, name), receiver, message, is_cancelled)
 
     def is_cancelled(self, sender: str, receiver: Receiver, number: int) -> bool:
         """Return whether a committed call has cancelled the message that is being delivered to a receiver."""

@@ -138,7 +138,7 @@ class LocalReplica:
             if machine.outboxes:
                 supervisor = self._supervisor
                 self._dispatcher = self._dispatcher or self._directory.start_dispatcher(
-                    OutboxView(supervisor, self._name, self._launcher.code),
+                    OutboxView(supervisor, self._name, self._launcher),
                     self.calls,
                     supervisor.log_dir,
                     supervisor.spec,

@@ -15,16 +15,15 @@ from typing import Any, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
+from rayrdma.actors.replicated.replica.message_calls import Undelivered
 from rayrdma.actors.replicated.replica.outbox_view import OutboxView
 from rayrdma.actors.replicated.services.destinations import Address, Destination, Request
-from rayrdma.actors.replicated.services.ray_delivery import Undelivered, deliver_to_ray
 from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.consensus.interface import REFUSE, StateTooLarge
 from rayrdma.replication.coroutines.protocol import StateNotCopyable
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, may_import, pack, pack_exception
-from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.delivery_attempt import Outcome, attempt_commands
 from rayrdma.replication.state_machine.outbox_records import (
     ITSELF,
@@ -135,7 +134,7 @@ class Delivery:
         if isinstance(target, Exception):
             return [failure_receipt(message, target) for message in command.messages]
         if target is None:
-            return [deliver_to_ray(first, self._outboxes, *self.route)]
+            return [self._outboxes.deliver_to_ray(*self.route, first)]
         if any(message.call or message.method == WITHDRAW for message in command.messages):
             command = replace(command, addresses=(self._outboxes.address(self.route[0]), target.address))
         try:
@@ -163,8 +162,7 @@ class Delivery:
         """Return the receipt, or a failure receipt if its result cannot be stored in the sender's state."""
         try:
             if message.then and may_import(receipt.answer):
-                with self._outboxes.importing(self.route[0]):
-                    load(receipt.answer)
+                self._outboxes.check_loads(self.route[0], receipt.answer)
         except Exception as error:
             return failure_receipt(
                 message, UsageError(f"the message was executed, but its result cannot be stored: {error}")

@@ -15,9 +15,9 @@ from typing import Any
 
 from ray.exceptions import GetTimeoutError
 
+from rayrdma.actors.replicated.replica.message_calls import Undelivered
 from rayrdma.actors.replicated.services.delivery import Delivery
 from rayrdma.actors.replicated.services.destinations import Request, send_together
-from rayrdma.actors.replicated.services.ray_delivery import Undelivered
 from rayrdma.replication.state_machine.outbox_records import Collect, FallDue, Forget, Receive
 from rayrdma.steady_clock import monotonic
 
