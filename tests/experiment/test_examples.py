@@ -160,6 +160,19 @@ def test_a_scheduler_finishes_across_a_kill_and_a_restart_of_ray(private: tuple[
 
 @pytest.mark.slow
 @pytest.mark.live
+def test_an_agent_finishes_across_a_kill_and_repeats_no_request(on_ray: str, tmp_path: Path) -> None:
+    assert re.findall(r"(?:model|agent|person, after the kill): .*", run("agent.py", tmp_path)) == [
+        "model: {'price_of': 'lamp'}",
+        "model: {'question': 'May I refund $45?'}",
+        "agent: May I refund $45?",
+        "person, after the kill: yes",
+        "model: {'answer': 'You will get $45 back.'}",
+        "agent: You will get $45 back.",
+    ]
+
+
+@pytest.mark.slow
+@pytest.mark.live
 def test_a_web_service_loses_no_count(on_ray: str, tmp_path: Path) -> None:
     said = run("quota.py", tmp_path, "300", str(free_port()))
     assert re.search(r"(?m)^300 of 300 requests were granted, 300 are counted; [1-9]\d* kills$", said), said
