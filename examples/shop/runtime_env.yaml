@@ -2,3 +2,4 @@
 env_vars:
   RAYRDMA_STORAGE_PATH: /var/tmp/shop/actors
   SHOP_PROVIDERS_DIR: /var/tmp/shop/providers
+  SHOP_PAYMENTS_URL: http://127.0.0.1:8400

@@ -1,8 +1,12 @@
 """``examples/shop`` takes orders on three machines through upgrades, kills of its leader and restarts of the cluster.
 
-It needs an otherwise idle host, so no suite runs it::
+It verifies that under kills, a lost node and a restore, the HTTP service sees a request twice only if it was in flight,
+and then with the same key. A request is in flight until its result is logged.
+
+It needs an otherwise idle host, so no suite runs it. The second command is the shortest run with each type of failure::
 
     python -m tests.machines.shop --upgrades 10 --kills 10 --restarts 1
+    python -m tests.machines.shop --upgrades 1 --kills 3 --restarts 1
 """
 
 from __future__ import annotations
@@ -23,12 +27,13 @@ from typing import Any
 
 from tests.actors.leftovers import wait_for
 from tests.machines.hosts import CLUSTER, ENVIRONMENT, MACHINES, NOTICING, machines, on_machines
-from tests.machines.shop_checks import Loss, Record
-from tests.shop.releases import EXAMPLE, JOB_OPTIONS, Release, read_lines
+from tests.machines.shop_checks import PAYMENT_S, Loss, Record
+from tests.shop.payments import payment_service
+from tests.shop.releases import EXAMPLE, JOB_OPTIONS, PAYMENTS_PORT, Release, read_lines
 
 TIMEOUT_S = 300
 ORPHAN_S = 0.5
-"""How long Ray may take to stop the tasks of a killed process."""
+"""How long the steps and tasks of a killed process may take to stop."""
 CUSTOMER = str(Path(__file__).with_name("shop_customer.py"))
 DEPLOY_AND_STAY = "import threading; from shop.__main__ import deploy; deploy(2); threading.Event().wait()"
 """Ray stops the idle workers of a finished job, so that most tasks would have to start a worker."""
@@ -98,26 +103,32 @@ class Operator:
                 self._kill_process(**leader)
             self._wait(job.has_succeeded, "the upgrade")
 
-    def kill(self, with_machine: bool) -> None:
-        """Kill the leader while a task runs, and optionally its whole machine, unless that is Ray's head."""
+    def kill(self) -> None:
+        """Kill the leader's process while a payment is in flight."""
         leader = self._healthy_status()["healthy_leader"]
-        with_machine = with_machine and leader["machine"] != 0
-        with self._event("machine kill" if with_machine else "kill", f"machine {leader['machine']}"):
+        with self._event("kill", f"machine {leader['machine']}"):
             self._wait_for_request("payment")
-            if with_machine:
-                with self._loss():
-                    on_machines("kill", str(leader["machine"]))
-                on_machines("join", str(leader["machine"]), **NOTICING)
-            else:
-                self._kill_process(**leader)
+            self._kill_process(**leader)
+
+    def lose_node(self) -> None:
+        """Kill the leader's whole machine while a payment is in flight. Replace it once the others take payments."""
+        # The loss of Ray's head would end the cluster, so an extra kill moves the leader away from it.
+        while (machine := self._healthy_status()["healthy_leader"]["machine"]) == 0:
+            self.kill()
+        with self._event("node loss", f"machine {machine}"):
+            self._wait_for_request("payment")
+            with self._loss("node loss"):
+                on_machines("kill", str(machine))
+            self._wait_for_request("payment")
+            on_machines("join", str(machine), **NOTICING)
 
     def restart(self) -> None:
         """Kill all machines, and with them the customer. Restore the shop in a new cluster."""
         with self._event("restart", "all machines"):
+            leader = self._healthy_status()["healthy_leader"]
             self._wait_for_request("payment")
             self._customer = None
-            leader = self._last_status()["healthy_leader"]
-            with self._loss():
+            with self._loss("restart"):
                 # The leader dies last, so that no successor repeats its tasks before the next cluster does.
                 for machine in sorted(range(3), key=lambda machine: machine == leader["machine"]):
                     on_machines("kill", str(machine))
@@ -153,13 +164,13 @@ class Operator:
         self.events.append((name, began, time.time()))
 
     @contextlib.contextmanager
-    def _loss(self) -> Iterator[None]:
+    def _loss(self, cause: str) -> Iterator[None]:
         began = time.time()
         yield
-        self.losses.append(Loss(began, time.time() + ORPHAN_S))
+        self.losses.append(Loss(began, time.time() + ORPHAN_S, cause))
 
     def _kill_process(self, machine: int, pid: int) -> None:
-        with self._loss():
+        with self._loss("kill"):
             on_machines("exec", str(machine), "kill", "-9", str(pid))
 
     def _check_in_service(self) -> None:
@@ -172,11 +183,11 @@ class Operator:
         self._wait_for_request("mail", release.reminder)
 
     def _wait_for_request(self, provider: str, text: str = "") -> None:
-        """Wait until a task sends a new request that contains a text."""
+        """Wait until the shop sends a new request that contains a text."""
         directory = self.folder / "providers" / provider
         known = set(directory.glob("*"))
         self._wait(
-            lambda: any(text in new.read_text() for new in set(directory.glob("*")) - known), f"a {provider} task"
+            lambda: any(text in new.read_text() for new in set(directory.glob("*")) - known), f"a {provider} request"
         )
 
     def _healthy_status(self) -> dict[str, Any]:
@@ -229,6 +240,19 @@ def _is_in_dry_run(machine: int, pid: int) -> bool:
     return False
 
 
+@contextlib.contextmanager
+def payment_services(folder: Path) -> Iterator[None]:
+    """Serve payments on each machine's loopback address, with one shared record.
+
+    The servers share only the network of their machines, so they survive every kill.
+    """
+    with contextlib.ExitStack() as services:
+        for machine in range(3):
+            in_network = ("ip", "netns", "exec", f"{CLUSTER}-{machine}")
+            services.enter_context(payment_service(folder, PAYMENTS_PORT, PAYMENT_S, in_network))
+        yield
+
+
 def run_shop(folder: Path, upgrades: int, kills: int, restarts: int, busy_host: bool) -> None:
     """Run rounds of one upgrade and one kill, with the restarts spread among them. Print the figures, and check.
 
@@ -237,7 +261,7 @@ def run_shop(folder: Path, upgrades: int, kills: int, restarts: int, busy_host: 
     """
     rounds = max(upgrades, kills, 1)
     restart_rounds = [rounds * (number + 1) // (restarts + 1) for number in range(restarts)]
-    with contextlib.ExitStack() as cleanup, machines(**NOTICING):
+    with contextlib.ExitStack() as cleanup, machines(**NOTICING), payment_services(folder):
         operator = Operator(folder, cleanup)
         operator.deploy()
         for number in range(rounds):
@@ -249,22 +273,39 @@ def run_shop(folder: Path, upgrades: int, kills: int, restarts: int, busy_host: 
                 continue
             if number < upgrades:
                 operator.upgrade(edit)
-            if number < kills:
-                operator.kill(with_machine=number % 3 == 2)
+            if number < kills and number % 3 == 2:
+                operator.lose_node()
+            elif number < kills:
+                operator.kill()
         operator.close()
     record = Record(folder)
     depositions = record.depositions(operator.losses)
     print(describe(record, operator.events))
+    print(describe_payments(record, sorted(operator.losses + depositions)))
     print(f"{len(depositions)} leaders were deposed without a kill")
     record.check_orders()
     record.check_versions(operator.releases)
+    record.check_keys()
+    record.check_interruptions(operator.losses)
     record.check_repeats(sorted(operator.losses + depositions) if busy_host else operator.losses)
+
+
+def describe_payments(record: Record, losses: list[Loss]) -> str:
+    """Return what the payment service has seen, in total and at each loss."""
+    keys = [run["key"] for runs in record.payments.values() for run in runs]
+    lines = [f"the payment service saw {len(keys)} requests with {len(set(keys))} keys"]
+    for loss in losses:
+        at = time.strftime("%X", time.localtime(loss.began))
+        in_flight, repeated = record.payments_in_flight(loss), record.payments_repeated(loss)
+        lines.append(f"{at} {loss.cause}: at least {len(in_flight)} payments in flight, {len(repeated)} sent again")
+    return "\n".join(lines)
 
 
 def describe(record: Record, events: list[tuple[str, float, float]]) -> str:
     """Return the counts of a run, and how long the customer's calls took."""
-    repeats = sum(len(runs) - 1 for runs in record.runs.values())
-    lines = [f"{len(record.orders)} orders were placed; {len(record.runs)} tasks ran, with {repeats} repeats"]
+    tasks = [runs for (provider, _), runs in record.runs.items() if provider != "payment"]
+    repeats = sum(len(runs) - 1 for runs in tasks)
+    lines = [f"{len(record.orders)} orders were placed; {len(tasks)} tasks ran, with {repeats} repeats"]
     groups = {"all": record.calls, "writes": [call for call in record.calls if call["method"] in ("place", "decide")]}
     names = [name for name, _, _ in events]
     for name, began, ended in events:
@@ -280,14 +321,14 @@ def describe(record: Record, events: list[tuple[str, float, float]]) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description="Upgrade, kill and restart the shop while it takes orders.")
     parser.add_argument("--upgrades", type=int, default=10)
-    parser.add_argument("--kills", type=int, default=10)
+    parser.add_argument("--kills", type=int, default=10, help="every third one kills the leader's whole node")
     parser.add_argument("--restarts", type=int, default=1)
     parser.add_argument("--busy-host", action="store_true", help="allow repeats after a stalled leader was deposed")
     options = parser.parse_args()
     folder = Path(tempfile.mkdtemp(prefix="shop-"))
     print(f"a failed run leaves its logs and records in {folder}", flush=True)
     run_shop(folder, options.upgrades, options.kills, options.restarts, options.busy_host)
-    print("every order was shipped, and only tasks in flight were repeated")
+    print("every order was shipped, and only payments and tasks in flight were repeated, each with the same key")
     shutil.rmtree(folder)
 
 

@@ -100,12 +100,14 @@ def record_status(shop: rayrdma.Handle, file: Path) -> None:
     began = time.time()
     status = shop.status()
     leader = None
+    name = next((name for name, replica in status.replicas.items() if replica and replica is status.leader), None)
     if status.whole:
-        name = next(name for name, replica in status.replicas.items() if replica is status.leader)
         leader = {"machine": machine_of(name, status.leader.pid), "pid": status.leader.pid}
     append(
         file,
         began=began,
+        ended=time.time(),
+        leader=name and [name, status.leader.pid],
         healthy_leader=leader,
         elections=status.leaders,
         version=status.version,

@@ -21,6 +21,7 @@ from rayrdma.benchmarks.ports import free_port
 from tests import commands
 from tests.actors import heads
 from tests.actors.leftovers import processes, wait_for, wait_until_gone
+from tests.shop.payments import payment_service
 from tests.shop.releases import EXAMPLE, JOB_OPTIONS, Release, read_requests
 from tests.test_wheel import build, copy_checkout
 
@@ -56,6 +57,14 @@ def installation(authenticated: Path, tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", "0")  # keeps Ray on the loopback address, on Linux too
     return root
+
+
+@pytest.fixture
+def payments_port(tmp_path: Path) -> Iterator[int]:
+    """The port of a payment service that outlives the clusters."""
+    port = free_port()
+    with payment_service(tmp_path, port):
+        yield port
 
 
 class Terminal:
@@ -113,11 +122,13 @@ def check_runs_the_wheel(pid: int, installation: Path) -> None:
     assert all(f" {installation}/" in line for line in extensions), extensions
 
 
-def test_the_shop_is_deployed_fixed_killed_and_resumed(private: tuple[str, Path], installation: Path, tmp_path: Path):
+def test_the_shop_is_deployed_fixed_killed_and_resumed(
+    private: tuple[str, Path], installation: Path, payments_port: int, tmp_path: Path
+):
     def reminders() -> set[str]:
         return {key for provider, key in read_requests(tmp_path) if provider == "mail"}
 
-    source = Release().write(tmp_path)
+    source = Release().write(tmp_path, payments_port)
     with cluster(*private, source) as terminal:
         assert terminal.run("python", "-c", "import rayrdma; print(rayrdma.__file__)").startswith(str(installation))
         terminal.shop("deploy", "--remind-every-s", "30")
@@ -127,7 +138,7 @@ def test_the_shop_is_deployed_fixed_killed_and_resumed(private: tuple[str, Path]
         shown = orders_in(terminal.shop("orders"))
         terminal.shop("place", "eve-1", "desk", "lamp")
 
-        Release(shipping_cents=390).write(tmp_path)
+        Release(shipping_cents=390).write(tmp_path, payments_port)
         terminal.shop("upgrade")
         assert "\n64390 cents\n" in terminal.shop("quote", "desk")
 
@@ -151,10 +162,10 @@ def test_the_shop_is_deployed_fixed_killed_and_resumed(private: tuple[str, Path]
     assert shown == orders_in((EXAMPLE / "README.md").read_text())
     requests = read_requests(tmp_path)
     assert {task: [run["body"] for run in runs] for task, runs in requests.items() if task[0] != "mail"} == {
-        ("payment", "ada-1"): [{"cents": 2890}],
-        ("payment", "bob-1"): [{"cents": 64390}],
-        ("payment", "eve-1"): [{"cents": 68890}],
-        ("carrier", "ada-1"): [{"grams": 800}],
-        ("carrier", "bob-1"): [{"grams": 28000}],
-        ("carrier", "eve-1"): [{"grams": 29800}],
+        ("payment", "ada-1"): [{"order": "ada-1", "cents": 2890, "shipping_cents": 490}],
+        ("payment", "bob-1"): [{"order": "bob-1", "cents": 64390, "shipping_cents": 390}],
+        ("payment", "eve-1"): [{"order": "eve-1", "cents": 68890, "shipping_cents": 390}],
+        ("carrier", "ada-1"): [{"grams": 800, "postage_cents": 490}],
+        ("carrier", "bob-1"): [{"grams": 28000, "postage_cents": 390}],
+        ("carrier", "eve-1"): [{"grams": 29800, "postage_cents": 390}],
     }

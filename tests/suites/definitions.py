@@ -219,6 +219,7 @@ _SUITES = (
             "tests/actors/replicated/replica/test_failures_in_status.py",
             "tests/actors/process/test_sweeper.py",
             "tests/machines",
+            "tests/shop/payments.py",
             "tests/shop/releases.py",
         ),
     ),

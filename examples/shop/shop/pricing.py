@@ -1,4 +1,4 @@
-"""The price of a cart, which the actor quotes and the payment task charges."""
+"""The price of a cart, which the actor quotes and charges."""
 
 from shop.models import Cart, Catalog
 

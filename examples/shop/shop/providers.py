@@ -17,23 +17,23 @@ class Request(BaseModel):
     received_at: float
 
 
-def send(provider: str, key: str, **body: Any) -> Request:
+def send(provider: str, key: str, body: dict[str, Any], latency_s: float = LATENCY_S) -> Request:
     """Record a request, and return the one that counts: the first with this idempotency key."""
     request = Request(provider=provider, key=key, body=body, received_at=time.time())
-    path = _directory() / provider / f"{key}.jsonl"
+    path = directory() / provider / f"{key}.jsonl"
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.open("a", encoding="utf-8") as file:
         file.write(request.model_dump_json() + "\n")
-    time.sleep(LATENCY_S)
+    time.sleep(latency_s)
     return _read(path)[0]
 
 
 def read_requests() -> list[Request]:
     """Return all requests, including repeated ones."""
-    return [request for path in sorted(_directory().glob("*/*.jsonl")) for request in _read(path)]
+    return [request for path in sorted(directory().glob("*/*.jsonl")) for request in _read(path)]
 
 
-def _directory() -> Path:
+def directory() -> Path:
     return Path(os.environ["SHOP_PROVIDERS_DIR"])
 
 

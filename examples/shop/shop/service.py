@@ -4,10 +4,11 @@ import asyncio
 import logging
 import uuid
 
+import httpx
 from ray.exceptions import RayError
 
 import rayrdma
-from shop import pricing, tasks
+from shop import payments, pricing, tasks
 from shop.models import Cart, Catalog, Order, Stage
 
 APPROVAL_FROM_CENTS = 50_000
@@ -76,13 +77,14 @@ class Shop:
             if order.id in self.decisions:
                 await self._wait_for_decision(order)
             if order.stage is Stage.ACCEPTED:
-                order.charged_cents = await tasks.charge.remote(order, self.catalog)
+                key = str(uuid.uuid4())  # drawn outside the step, so that a repeat of the step has the same key
+                order.charged_cents = await payments.charge(order.id, self.quote(order.cart), key)
                 order.stage = Stage.PAID
                 order.parcel = await tasks.ship.remote(order)
                 order.stage = Stage.SHIPPED
-        except RayError as error:
+        except (httpx.HTTPError, rayrdma.EnvironmentProblem, RayError) as error:
             order.stage = Stage.FAILED
-            order.error = str(error)
+            order.error = f"{type(error).__name__}: {error}"
         finally:
             del self.workflows[order.id]
 
