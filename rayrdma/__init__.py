@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from rayrdma.actors.replicated.api.messages import cancel, send
     from rayrdma.actors.replicated.api.replicated_class import ReplicatedClass
     from rayrdma.actors.replicated.api.status_types import MailStatus, PoolStatus, ReplicaStatus, Status, TaskStatus
+    from rayrdma.actors.replicated.api.steps import Step, step
     from rayrdma.actors.replicated.api.transactions import together, transaction
     from rayrdma.actors.replicated.primitives.barriers import Barrier
     from rayrdma.actors.replicated.primitives.collections import Agreement, Counter, Dict
@@ -28,7 +29,6 @@ if TYPE_CHECKING:
     from rayrdma.actors.replicated.primitives.group import Group, Membership
     from rayrdma.actors.replicated.primitives.locks import Election, Lock, Semaphore
     from rayrdma.actors.replicated.primitives.queues import Queue
-    from rayrdma.actors.replicated.steps.step import Step, step
     from rayrdma.checks.observation import Check, Observation, Violation
     from rayrdma.clusters.topology import Topology, make_topology
     from rayrdma.experiment import Experiment, RunConfig, ScalingConfig, replay
@@ -71,7 +71,7 @@ _MODULES = {
     "actors.replicated.api.transactions": "together transaction",
     "actors.replicated.api.local": "local",
     "actors.replicated.api.messages": "cancel send",
-    "actors.replicated.steps.step": "Step step",
+    "actors.replicated.api.steps": "Step step",
     "actors.replicated.api.config": "init",
     "checks.observation": "Check Observation Violation",
     "clusters.topology": "Topology make_topology",

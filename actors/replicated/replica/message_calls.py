@@ -144,7 +144,7 @@ def _final_error(call: OutsideCall, error: Exception, restarts: int) -> BaseExce
     """Return the result of a message whose call has failed, or raise as `deliver` does."""
     if isinstance(error, RayTaskError):
         cause: BaseException = error.cause
-        if isinstance(cause, RaySystemError) or "failed to import on the worker" in str(cause):
+        if isinstance(cause, RaySystemError) or "failed to import on the worker" in str(error.cause):
             # The call never started, so it is safe to retry until the workers have the missing modules.
             raise Undelivered(f"Ray's workers cannot load the call: {str(cause).strip().splitlines()[-1]}") from error
         return cause

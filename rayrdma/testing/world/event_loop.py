@@ -67,6 +67,12 @@ class EventLoop(asyncio.BaseEventLoop):
     def remove_writer(self, fd: int | HasDescriptor) -> bool:
         return self._set_handle(fd, POLLOUT, None)
 
+    def _refuse_io(self, *args: Any, **kwargs: Any) -> Any:
+        raise UsageError("a simulated cluster cannot await real I/O; put it in a step, and use cluster.replace_step")
+
+    create_connection = create_unix_connection = getaddrinfo = sock_connect = _refuse_io
+    subprocess_exec = subprocess_shell = _refuse_io
+
     def run_in_executor(self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
         if executor is None:
             executor = self._executor = self._executor or ThreadPoolExecutor(self._kernel, None, "asyncio")

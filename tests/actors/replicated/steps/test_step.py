@@ -221,3 +221,13 @@ def test_a_replacement_ends_with_its_cluster():
     mock.assert_called_once_with(abs, -1)
     with SimulatedCluster():
         assert create(Async).wait(lambda self: do_async(abs, -1)) == 1
+
+
+@rayrdma.step
+async def spawn():
+    await asyncio.create_subprocess_exec("true")
+
+
+def test_real_io_in_a_simulated_step_names_the_remedy(cluster):
+    with pytest.raises(UsageError, match=r"use cluster\.replace_step"):
+        create(Async).wait(lambda self: spawn())
