@@ -8,10 +8,13 @@ from __future__ import annotations
 import dis
 import gc
 from asyncio import TaskGroup
-from types import CoroutineType
+from collections import deque
+from types import CellType, CoroutineType
 from typing import Any
 
 from rayrdma.replication.frames.control_flow import reachable, successors_of
+from rayrdma.replication.frames.pickler import live_frame
+from rayrdma.replication.frames.set_order import variable_names
 
 PAUSES = "sleep", "Event.wait", "Condition.wait"
 _MAY_TAKE_A_JOB = "SEND", "FOR_ITER", "STORE_FAST", "STORE_DEREF"
@@ -22,6 +25,8 @@ def is_between_rounds(coroutine: Any) -> bool:
     while type(coroutine) is CoroutineType and coroutine.cr_suspended:
         if any(type(each) is TaskGroup and vars(each)["_tasks"] for each in gc.get_referents(coroutine)):
             return False  # a cancellation would reach those tasks
+        if _may_hold_a_batch(coroutine):
+            return False
         steps = [*dis.get_instructions(coroutine.cr_code)]
         sends = [index for index, step in enumerate(steps) if step.opname == "SEND"]
         offset = coroutine.cr_frame.f_lasti  # type: ignore[union-attr]
@@ -35,6 +40,14 @@ def is_between_rounds(coroutine: Any) -> bool:
             return awaited in PAUSES and _leads_straight_to(steps[min(later)].offset, steps[send:])
         coroutine = coroutine.cr_await
     return False
+
+
+def _may_hold_a_batch(coroutine: Any) -> bool:
+    """Return whether a coroutine will use a container of its own that is not empty. A restart keeps only arguments."""
+    code = coroutine.cr_code
+    slots = live_frame(coroutine).slots[code.co_argcount + code.co_kwonlyargcount : len(variable_names(code))]
+    in_cells = gc.get_referents(*(each for each in slots if type(each) is CellType))
+    return any(isinstance(each, list | dict | set | deque | bytearray) and each for each in (*slots, *in_cells))
 
 
 def _asyncio_function(awaited: Any) -> str:

@@ -198,3 +198,37 @@ def test_a_restart_waits_for_the_job_in_progress(world, interrupt, done):
     worker.put(2)
     time.sleep(1)
     assert worker.finished() == done
+
+
+def test_a_restart_waits_for_a_batch_in_a_local_variable(world):
+    class Batcher:
+        def __init__(self):
+            self.jobs = asyncio.Queue()
+            self.done = []
+            self.task = asyncio.create_task(self.work())
+
+        def put(self, job):
+            self.jobs.put_nowait(job)
+            return self.done
+
+        async def work(self):
+            batch = []
+            while True:
+                batch.append(await self.jobs.get())
+                if len(batch) == 2:
+                    self.done.append(batch)
+                    batch = []
+
+    class Single(Batcher):
+        async def work(self):
+            while True:
+                self.done.append(await self.jobs.get())
+
+    batcher = rayrdma.replicated(Batcher).remote()
+    batcher.put(1)
+    with pytest.raises(rayrdma.UsageError, match="in the middle of a round"):
+        batcher.upgrade(Single, timeout=2, restart=["work"])
+    batcher.put(2)
+    batcher.upgrade(Single, restart=["work"])
+    batcher.put(3)
+    assert batcher.put(4) == [[1, 2], 3]
