@@ -107,11 +107,22 @@ class CallLauncher:
         if self._queue and not self._is_stored(applied, STORAGE_WAIT_S):
             raise EnvironmentProblem("the method cannot wait for its calls while the storage fails; see status()")
         overtaken: dict[CallKey, bytes] = {}
+        # A step's arguments may hold an idempotency key, which the method would draw anew if it ran again (S4).
+        uncommitted_steps = []
         while self._queue:
+            if self._queue[0].slot > applied and self._is_step(self._queue[0]):
+                uncommitted_steps.append(self._queue.popleft())
+                continue
             if (route := self._route_with_orphans(self._queue[0])) is not None:
                 overtaken |= self._give_up_all(self._orphans_by_route.pop(route))
             self._act_on(self._queue.popleft())
+        self._step_workers.flush()
+        self._queue.extend(uncommitted_steps)
         return overtaken
+
+    def _is_step(self, due: Due) -> bool:
+        call = self.settler.find((due.sender, due.name))
+        return call is not None and call.is_step
 
     def run_step(self, step: Any, arguments: bytes) -> bytes:
         incarnation = self._supervisor.incarnation
@@ -177,6 +188,10 @@ class CallLauncher:
                 self._queue.appendleft(due._replace(slot=slot))
 
     def _start_due(self) -> None:
+        self._act_on_due()
+        self._step_workers.flush()
+
+    def _act_on_due(self) -> None:
         replica = self._supervisor.incarnation.replica
         visible = min(replica.state.applied, next(iter(replica.state.sessions.unverified), math.inf) - 1)
         deadline = monotonic() + START_SLICE_S
@@ -247,7 +262,7 @@ class CallLauncher:
 
     def _start(self, key: CallKey, call: OutsideCall) -> None:
         if call.is_step:
-            self._step_workers.start(key, call)
+            self._step_workers.add(key, call)
             return
         try:
             outcome = self.submit(key, call) or NO_RESULT

@@ -3,8 +3,8 @@
 The steps of one version of the code share a worker, so one that kills it takes the others with it. A step's last
 attempt therefore runs alone in a worker, and only a step that has lost that one fails.
 
-Threads and locks: everything runs under the replica's lock, except the callbacks of Ray's threads, which only store
-their results and wake a job.
+Threads and locks: everything runs under the replica's lock, except the receipt of answers. The callbacks on Ray's
+threads only store their results and wake a job.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import count
 from typing import Any, NamedTuple
 
 import ray
@@ -28,7 +29,7 @@ from rayrdma.actors.replicated.outside.options import Variables, environment_opt
 from rayrdma.actors.replicated.replica.call_code import CallCode
 from rayrdma.actors.replicated.replica.call_settler import CallKey, CallSettler, Flight
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
-from rayrdma.actors.replicated.steps.worker import MAX_RUNNING_STEPS, StepWorkerActor
+from rayrdma.actors.replicated.steps.worker import MAX_RUNNING_STEPS, StepCall, StepWorkerActor
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.serde.inputs import with_inputs
 from rayrdma.replication.state_machine.outbox_records import STEP_PREFIX, OutsideCall
@@ -40,8 +41,6 @@ MAX_LONE_WORKERS = 4
 CANCEL_TIMEOUT_S = 30.0
 """A worker that does not take a cancellation within this time is replaced, because a step blocks its event loop."""
 CHECK_INTERVAL_S = 1.0
-SEND_SLICE_S = 0.02
-"""How long queued steps are sent at a time. The leader's heartbeats and callers need the same lock."""
 
 logger = logging.getLogger(__name__)
 
@@ -82,10 +81,18 @@ class Worker:
     deadline: float = math.inf
 
     @property
-    def has_capacity(self) -> bool:
-        """Whether it can be sent another step now."""
+    def capacity(self) -> int:
+        """How many more steps it can be sent now."""
         limit = 1 if self.kind.is_lone else MAX_RUNNING_STEPS
-        return self.has_started and self.error is None and len(self.runs) < limit
+        return limit - len(self.runs) if self.has_started and self.error is None else 0
+
+
+class SentGroup(NamedTuple):
+    """The unanswered steps of one request to a worker, by the names of their calls."""
+
+    worker: Worker
+    number: int
+    runs: dict[str, StepRun]
 
 
 class StepWorkers:
@@ -98,23 +105,25 @@ class StepWorkers:
         self._workers: list[Worker] = []
         self._queues: dict[WorkerKind, deque[StepRun]] = {}
         self._start_error = ""
+        self._numbers = count()
+        self._unfinished: deque[SentGroup] = deque()  # the groups whose next answers have yet to be requested
+        self._collector = Job(supervisor.spec.origin, "collecting the results of steps", self._collect)
         self._job = Job(supervisor.spec.origin, "running steps", self._run, CHECK_INTERVAL_S)
 
-    def start(self, key: CallKey, call: OutsideCall) -> None:
-        """Run the step of a call that is committed and stored. Dropping its flight cancels it."""
+    def add(self, key: CallKey, call: OutsideCall) -> None:
+        """Queue the step of a call that is committed and stored. Dropping its flight cancels it."""
         assert all(call.inputs.values()), "S4: a step is released only with the values of its arguments"
-        kind = self._kind_of(call.name)
-        run = StepRun(key, self._settler.expect(key), call)
-        worker = None if kind in self._queues else self._find_worker(kind)
-        if worker is None:
-            self._queues.setdefault(kind, deque()).append(run)
-            self._job.run_in(SEND_SLICE_S)
-        else:
-            self._send(worker, run)
+        self._queues.setdefault(self._kind_of(call.name), deque()).append(StepRun(key, self._settler.expect(key), call))
+
+    def flush(self) -> None:
+        """Send the queued steps. If some need a new worker, start that in the background."""
+        self._send_queued()
+        if self._queues:
+            self._job.run_in(CHECK_INTERVAL_S if self._start_error else 0)
 
     def check_soon(self) -> None:
         """Cancel the steps whose flights were dropped, in the background."""
-        if self._workers:
+        if self._workers or self._queues:
             self._job.run_in(0)
 
     def close(self) -> None:
@@ -126,24 +135,29 @@ class StepWorkers:
     def _kind_of(self, call: str) -> WorkerKind:
         return WorkerKind(self._code.code_of("", call).kind, self._code.variables("", call))
 
-    def _find_worker(self, kind: WorkerKind) -> Worker | None:
-        return next((each for each in self._workers if each.kind == kind and each.has_capacity), None)
-
     def _is_wanted(self, run: StepRun) -> bool:
-        return self._settler.flights.get(run.key) is run.flight
+        return self._settler.flights.get(run.key) is run.flight and not run.flight.answer
 
-    def _send(self, worker: Worker, run: StepRun) -> None:
-        call = run.call
-        name = call.receiver.name.removeprefix(STEP_PREFIX)
-        worker.runs[run] = None
-        ref = worker.actor.run.remote(call.name, name, call.callee, with_inputs(call.arguments, call.inputs))
-        self._when_done(worker, ref, partial(self._on_answer, worker, run))
+    def _send_queued(self) -> None:
+        for worker in self._workers:
+            queue = self._queues.get(worker.kind)
+            runs = {}
+            while queue and worker.capacity:
+                run = queue.popleft()
+                if self._is_wanted(run):
+                    runs[run.call.name] = run
+                    worker.runs[run] = None
+            if runs:
+                group = SentGroup(worker, next(self._numbers), runs)
+                steps = {name: _step_call(run.call) for name, run in runs.items()}
+                self._when_done(worker, worker.actor.start.remote(group.number, steps), partial(self._receive, group))
+        self._queues = {kind: queue for kind, queue in self._queues.items() if any(map(self._is_wanted, queue))}
 
     def _send_cancellations(self, worker: Worker, runs: list[StepRun]) -> None:
         ref = worker.actor.cancel.remote([run.call.name for run in runs])
         self._when_done(worker, ref, partial(self._on_response, worker))
 
-    # The callbacks on Ray's threads
+    # Receiving answers
 
     def _when_done(self, worker: Worker, ref: ray.ObjectRef, on_result: Callable[[Any], None]) -> None:
         def finish(future: Any) -> None:
@@ -155,11 +169,22 @@ class StepWorkers:
 
         ref.future().add_done_callback(finish)
 
-    def _on_answer(self, worker: Worker, run: StepRun, answer: bytes) -> None:
-        worker.runs.pop(run, None)
-        self._settler.deliver(run.key, run.flight, answer)
+    def _receive(self, group: SentGroup, answers: dict[str, bytes]) -> None:
+        for name, answer in answers.items():
+            run = group.runs.pop(name)
+            group.worker.runs.pop(run, None)
+            self._settler.deliver(run.key, run.flight, answer)
+        if group.runs:
+            self._unfinished.append(group)
+            self._collector.run_in(0)
         if self._queues:
-            self._job.run_in(SEND_SLICE_S)
+            self._job.run_in(0)
+
+    def _collect(self) -> None:
+        while self._unfinished:
+            group = self._unfinished.popleft()
+            worker = group.worker
+            self._when_done(worker, worker.actor.collect.remote(group.number), partial(self._receive, group))
 
     def _on_response(self, worker: Worker, _: None) -> None:
         worker.has_started = True
@@ -174,13 +199,11 @@ class StepWorkers:
             has_failed_to_start = any(each.error is not None and not each.has_started for each in self._workers)
             for worker in [*self._workers]:
                 self._check(worker)
-            deadline = monotonic() + SEND_SLICE_S
+            self._send_queued()
             for kind in () if has_failed_to_start else [*self._queues]:  # pause before another start
-                self._serve_queue(kind, deadline)
+                self._add_worker(kind)
             if self._queues and self._start_error:
                 raise EnvironmentProblem(f"steps wait, because Ray cannot start their worker: {self._start_error}")
-            if any(map(self._find_worker, self._queues)):
-                return SEND_SLICE_S
             return CHECK_INTERVAL_S if self._workers or self._queues else NEVER
 
     def _check(self, worker: Worker) -> None:
@@ -216,19 +239,6 @@ class StepWorkers:
                 self._settler.deliver(run.key, run.flight, failure(_too_many_losses(run.call)))
         ray.kill(worker.actor)
 
-    def _serve_queue(self, kind: WorkerKind, deadline: float) -> None:
-        queue = self._queues[kind]
-        while queue and monotonic() < deadline:
-            if queue[0].flight.answer or not self._is_wanted(queue[0]):
-                queue.popleft()
-            elif (worker := self._find_worker(kind)) is not None:
-                self._send(worker, queue.popleft())
-            else:
-                self._add_worker(kind)
-                return
-        if not queue:
-            del self._queues[kind]
-
     def _add_worker(self, kind: WorkerKind) -> None:
         """Start a worker, unless one of its kind is starting or there are enough."""
         alike = [each for each in self._workers if each.kind == kind]
@@ -241,6 +251,10 @@ class StepWorkers:
         self._workers.append(worker)
         # It gets steps only after this response, so that a failed start counts against none of them.
         self._send_cancellations(worker, [])
+
+
+def _step_call(call: OutsideCall) -> StepCall:
+    return call.receiver.name.removeprefix(STEP_PREFIX), call.callee, with_inputs(call.arguments, call.inputs)
 
 
 def _too_many_losses(call: OutsideCall) -> EnvironmentProblem:

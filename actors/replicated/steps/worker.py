@@ -1,6 +1,7 @@
 """The step worker: the Ray actor in which a leader's awaited steps run (rule S4).
 
 Async steps share its event loop, and so can share a connection pool. Each ``def`` step gets a thread.
+A call through Ray costs more than a quick step, so the steps that start together travel as one *group*.
 """
 
 from __future__ import annotations
@@ -10,8 +11,8 @@ import inspect
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
-from functools import cached_property, lru_cache
-from typing import Any
+from functools import cached_property, lru_cache, partial
+from typing import Any, TypeAlias
 
 import cloudpickle
 import ray
@@ -24,6 +25,18 @@ MAX_RUNNING_STEPS = 10_000
 MAX_THREADS = 1024
 """How many steps run at once, and how many of those may be ``def`` steps. Further ones wait."""
 
+StepCall: TypeAlias = tuple[str, bytes, bytes]
+"""A step's name, its pickle and its packed arguments."""
+
+
+class Group:
+    """Steps that have started together, and those of their answers that have yet to be returned."""
+
+    def __init__(self, size: int) -> None:
+        self.unfinished = size
+        self.answers: dict[str, bytes] = {}
+        self.has_answers = asyncio.Event()
+
 
 class StepWorker:
     """Runs the steps of one version of an actor's class, given that class's pickle."""
@@ -32,11 +45,38 @@ class StepWorker:
         self._pickled_class = pickled_class
         self._function_of = lru_cache(maxsize=256)(self._load_function)
         self._threads = ThreadPoolExecutor(MAX_THREADS, "rayrdma-step")
-        self._running: dict[str, Any] = {}
+        self._running: dict[str, asyncio.Task[bytes]] = {}
+        self._groups: dict[int, Group] = {}
 
-    async def run(self, call: str, name: str, callee: bytes, arguments: bytes) -> bytes:
-        """Run the step ``name`` for the outside call ``call``, and return its answer."""
-        self._running[call] = asyncio.current_task()
+    async def start(self, number: int, steps: dict[str, StepCall]) -> dict[str, bytes]:
+        """Start a group of steps, given by the names of their calls, and return what `collect` does."""
+        group = self._groups[number] = Group(len(steps))
+        for call, step in steps.items():
+            task = self._running[call] = asyncio.create_task(self._run(*step))
+            task.add_done_callback(partial(self._finish, group, call, step[0]))
+        return await self.collect(number)
+
+    async def collect(self, number: int) -> dict[str, bytes]:
+        """Wait for a group's next answers, and return them by the names of their calls."""
+        group = self._groups[number]
+        await group.has_answers.wait()
+        group.has_answers.clear()
+        answers = group.answers
+        group.answers = {}
+        if not group.unfinished:
+            del self._groups[number]
+        return answers
+
+    def _finish(self, group: Group, call: str, name: str, task: asyncio.Task[bytes]) -> None:
+        self._running.pop(call, None)
+        try:
+            group.answers[call] = task.result()
+        except BaseException as error:  # every step needs an answer, even if it was cancelled before its first line
+            group.answers[call] = pack_error(name, error)
+        group.unfinished -= 1
+        group.has_answers.set()
+
+    async def _run(self, name: str, callee: bytes, arguments: bytes) -> bytes:
         try:
             function = self._function_of(callee)
             args, kwargs = load_received(arguments)
@@ -46,10 +86,8 @@ class StepWorker:
                 return pack_result(name, await function(*args, **kwargs))
             loop = asyncio.get_running_loop()
             return await loop.run_in_executor(self._threads, Context().run, _run_def, name, function, args, kwargs)
-        except (Exception, SystemExit, KeyboardInterrupt, asyncio.CancelledError) as error:
+        except (SystemExit, KeyboardInterrupt) as error:  # these would stop the event loop
             return pack_error(name, error)
-        finally:
-            self._running.pop(call, None)
 
     async def cancel(self, calls: list[str]) -> None:
         """Cancel the steps of some calls, if they are running. A thread runs to its end all the same."""

@@ -162,3 +162,14 @@ def test_a_running_step_keeps_its_version_through_an_upgrade(release, cluster, l
     cluster.advance(120)
     assert desk.given() == [[10, 20, 20]]
     assert len(workers(cluster)) == 1
+
+
+def test_a_method_that_blocks_does_not_start_its_steps_before_its_commit(cluster, runs):
+    actor = create(Async)
+    actor.wait(lambda self: note_later("warm"))
+    call = actor.run.remote(lambda self: note.remote("late") and ray.get(double.remote(1, 10)))
+    cluster.advance(5)
+    assert runs == ["warm"]
+    ray.get(call)
+    cluster.advance(0.1)
+    assert runs == ["warm", "late"]
