@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from rayrdma.actors.replicated.api.messages import cancel, send
     from rayrdma.actors.replicated.api.replicated_class import ReplicatedClass
     from rayrdma.actors.replicated.api.status_types import MailStatus, PoolStatus, ReplicaStatus, Status, TaskStatus
+    from rayrdma.actors.replicated.api.steps import Step, step
     from rayrdma.actors.replicated.api.transactions import together, transaction
     from rayrdma.actors.replicated.primitives.barriers import Barrier
     from rayrdma.actors.replicated.primitives.collections import Agreement, Counter, Dict
@@ -70,6 +71,7 @@ _MODULES = {
     "actors.replicated.api.transactions": "together transaction",
     "actors.replicated.api.local": "local",
     "actors.replicated.api.messages": "cancel send",
+    "actors.replicated.api.steps": "Step step",
     "actors.replicated.api.config": "init",
     "checks.observation": "Check Observation Violation",
     "clusters.topology": "Topology make_topology",
@@ -160,6 +162,8 @@ __all__ = [
     "replay",
     "replicated",
     "static",
+    "step",
+    "Step",
     "cancel",
     "send",
     "MailStatus",

@@ -12,7 +12,7 @@ Rules:
         batch: the calls of earlier commands are then always committed.
     O5  Creating or looking up a Ray actor is an effect too.
     O6  A Ray actor is never created again. In another cluster, its handle finds it by its name, or not at all.
-    O7  ``rayrdma.send`` keeps its behaviour, and shares the outbox.
+    O7  ``rayrdma.send`` keeps its behaviour, and shares the outbox and the launcher.
 """
 
 from __future__ import annotations
@@ -150,7 +150,7 @@ class OutsideCalls:
         """Return whether a call has its inputs, apart from those for which Ray itself can wait."""
         sources = map(self.pending.get, _missing_inputs(call))
         return all(
-            each is None or (call.receiver.plain and each.receiver.plain and not each.is_held) for each in sources
+            each is None or (call.has_object_refs and each.has_object_refs and not each.is_held) for each in sources
         )
 
 

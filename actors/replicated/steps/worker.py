@@ -1,0 +1,122 @@
+"""The step worker: the Ray actor in which a leader's awaited steps run (rule S4).
+
+Async steps share its event loop, and so can share a connection pool. Each ``def`` step gets a thread.
+A call through Ray costs more than a quick step, so the steps that start together travel as one *group*.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context
+from functools import cached_property, lru_cache, partial
+from typing import Any, TypeAlias
+
+import cloudpickle
+import ray
+
+from rayrdma.actors.replicated.steps.answers import pack_error, pack_result
+from rayrdma.actors.replicated.steps.functions import StepFunctions
+from rayrdma.replication.serde.values import load_received
+
+MAX_RUNNING_STEPS = 10_000
+MAX_THREADS = 1024
+"""How many steps run at once, and how many of those may be ``def`` steps. Further ones wait."""
+
+StepCall: TypeAlias = tuple[str, bytes, bytes]
+"""A step's name, its pickle and its packed arguments."""
+
+
+class Group:
+    """Steps that have started together, and those of their answers that have yet to be returned."""
+
+    def __init__(self, size: int) -> None:
+        self.unfinished = size
+        self.answers: dict[str, bytes] = {}
+        self.has_answers = asyncio.Event()
+
+
+class StepWorker:
+    """Runs the steps of one version of an actor's class, given that class's pickle."""
+
+    def __init__(self, pickled_class: bytes) -> None:
+        self._pickled_class = pickled_class
+        self._function_of = lru_cache(maxsize=256)(self._load_function)
+        self._threads = ThreadPoolExecutor(MAX_THREADS, "rayrdma-step")
+        self._running: dict[str, asyncio.Task[bytes]] = {}
+        self._groups: dict[int, Group] = {}
+
+    async def start(self, number: int, steps: dict[str, StepCall]) -> dict[str, bytes]:
+        """Start a group of steps, given by the names of their calls, and return what `collect` does."""
+        group = self._groups[number] = Group(len(steps))
+        for call, step in steps.items():
+            task = self._running[call] = asyncio.create_task(self._run(*step))
+            task.add_done_callback(partial(self._finish, group, call, step[0]))
+        return await self.collect(number)
+
+    async def collect(self, number: int) -> dict[str, bytes]:
+        """Wait for a group's next answers, and return them by the names of their calls."""
+        group = self._groups[number]
+        await group.has_answers.wait()
+        group.has_answers.clear()
+        answers = group.answers
+        group.answers = {}
+        if not group.unfinished:
+            del self._groups[number]
+        return answers
+
+    def _finish(self, group: Group, call: str, name: str, task: asyncio.Task[bytes]) -> None:
+        self._running.pop(call, None)
+        try:
+            group.answers[call] = task.result()
+        except BaseException as error:  # every step needs an answer, even if it was cancelled before its first line
+            group.answers[call] = pack_error(name, error)
+        group.unfinished -= 1
+        group.has_answers.set()
+
+    async def _run(self, name: str, callee: bytes, arguments: bytes) -> bytes:
+        try:
+            function = self._function_of(callee)
+            args, kwargs = load_received(arguments)
+            args = [await _value_of(each) for each in args]
+            kwargs = {key: await _value_of(each) for key, each in kwargs.items()}
+            if inspect.iscoroutinefunction(function):
+                return pack_result(name, await function(*args, **kwargs))
+            loop = asyncio.get_running_loop()
+            return await loop.run_in_executor(self._threads, Context().run, _run_def, name, function, args, kwargs)
+        except (SystemExit, KeyboardInterrupt) as error:  # these would stop the event loop
+            return pack_error(name, error)
+
+    async def cancel(self, calls: list[str]) -> None:
+        """Cancel the steps of some calls, if they are running. A thread runs to its end all the same."""
+        for call in calls:
+            if call in self._running:
+                self._running[call].cancel()
+
+    @cached_property
+    def _functions(self) -> StepFunctions:
+        # The constructor does not load this, so that a failed import becomes the error of a step.
+        self._class = cloudpickle.loads(self._pickled_class)
+        return StepFunctions(self._pickled_class)
+
+    def _load_function(self, callee: bytes) -> Callable[..., Any]:
+        return self._functions.find(load_received(callee))
+
+
+async def _value_of(argument: Any) -> Any:
+    return await argument if isinstance(argument, ray.ObjectRef) else argument
+
+
+def _run_def(name: str, function: Callable[..., Any], args: Any, kwargs: Any) -> bytes:
+    try:
+        return pack_result(name, function(*args, **kwargs))
+    except Exception as error:  # an asyncio future would replace or reject some classes
+        return pack_error(name, error)
+
+
+# Ray's own limit is higher, so that a cancellation does not wait behind the steps.
+_OPTIONS = {"num_cpus": 0, "max_concurrency": 2 * MAX_RUNNING_STEPS, "enable_task_events": False}
+StepWorkerActor: Any = ray.remote(**_OPTIONS)(StepWorker)
+"""`StepWorker` as a Ray actor."""
