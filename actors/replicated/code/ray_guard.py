@@ -88,7 +88,7 @@ def _refused(path: str, real: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
-def _with_context(start: Callable[[Thread], None]) -> Callable[[Thread], None]:
+def with_method_context(start: Callable[[Thread], None]) -> Callable[[Thread], None]:
     """Wrap `Thread.start` so that a thread that a replicated method starts can never call Ray."""
 
     @wraps(start)
@@ -112,7 +112,7 @@ def _ray_patches(ray: ModuleType) -> Iterator[Patch]:
         # A class that did `from ray import get` looks it up in the defining module when it is unpickled.
         if isinstance(owner, ModuleType):
             yield replace_attribute(sys.modules[function.__module__], name, function)
-    yield replace_attribute(Thread, "start", _with_context(Thread.start))
+    yield replace_attribute(Thread, "start", with_method_context(Thread.start))
 
 
 _PATCHES = PatchGroup({"ray": _ray_patches})

@@ -44,8 +44,13 @@ def _read_ns(context: MethodContext) -> int | None:
     execution = context.execution
     if context.moment is READ_MOMENT:
         return (execution.log_time_ns or system.time_ns)()
+    return advance_clock(context)
+
+
+def advance_clock(context: MethodContext) -> int:
+    """Read a command's clock. Do that after it has blocked, or its next timeout would count from before the wait."""
     now_ns = _catch_up(context)
-    execution.clock_ns = now_ns + TICK_NS
+    context.execution.clock_ns = now_ns + TICK_NS
     return now_ns
 
 

@@ -11,6 +11,7 @@ from weakref import WeakSet
 import ray
 from ray.exceptions import GetTimeoutError
 
+from rayrdma.actors.replicated.determinism.clock import advance_clock
 from rayrdma.actors.replicated.outside.answers import fetch_answer
 from rayrdma.actors.replicated.outside.context import begin_effect, outside_method, running_machine
 from rayrdma.model.errors import UsageError
@@ -41,6 +42,7 @@ class Waits:
         own: the names of the method's calls that were started, and are not settled.
         settled: how many of its calls are.
         puts: how often it has called ``ray.put``.
+        steps: how many steps it has called, if it is a read.
     """
 
     def __init__(self) -> None:
@@ -49,6 +51,7 @@ class Waits:
         self.own: set[str] = set()
         self.settled = 0
         self.puts = 0
+        self.steps = 0
 
 
 def get(object_refs: Any, *, timeout: float | None = None, **_: Any) -> Any:
@@ -196,6 +199,7 @@ def _collect(machine: ActorMachine, real: dict[Any, tuple[str, list[Any]]], coun
         ready, _ = outside_method(ray.wait, [*real], num_returns=count, timeout=timeout, fetch_local=False)
         for name, refs in dict(map(real.__getitem__, ready)).items():
             _settle(machine, name, outside_method(fetch_answer, refs))
+        advance_clock(machine)
 
 
 def _settle(machine: ActorMachine, name: str, answer: bytes) -> None:

@@ -156,7 +156,7 @@ def _final_error(call: OutsideCall, error: Exception, restarts: int) -> BaseExce
     if entry is not None and entry["State"] == "DEAD":
         return ActorDiedError()  # type: ignore[no-any-return]
     if not call.is_retried:
-        return error
+        return error  # type: ignore[no-any-return]
     if entry is not None or isinstance(error, WorkerCrashedError | OutOfMemoryError):
         raise Undelivered(str(error)) from error
     raise error

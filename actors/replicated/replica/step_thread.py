@@ -8,7 +8,6 @@ Threads and locks: the method's thread holds the replica's lock throughout.
 
 from __future__ import annotations
 
-from asyncio import CancelledError
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
 from typing import Any
@@ -36,7 +35,9 @@ class StepThread:
         pickled_class = self._code.code_of("", "").kind
         if pickled_class != self._functions.pickled_class:
             self._functions = StepFunctions(pickled_class)
-        return self._executor.submit(Context().run, self._run, step, arguments, new_blob).result()
+        future = self._executor.submit(Context().run, self._run, step, arguments, new_blob)
+        error = future.exception()
+        return future.result() if error is None else pack_error(step.__name__, error)
 
     def close(self) -> None:
         """Let the thread exit."""
@@ -44,8 +45,5 @@ class StepThread:
 
     def _run(self, step: Step[..., Any], arguments: bytes, new_blob: NewBlob | None) -> bytes:
         BLOCKED_ACTOR.set(self._actor)
-        try:
-            args, kwargs = load_received(arguments)
-            return pack_result(step.__name__, self._functions.find(step)(*args, **kwargs), new_blob)
-        except (Exception, SystemExit, KeyboardInterrupt, CancelledError) as error:
-            return pack_error(step.__name__, error)
+        args, kwargs = load_received(arguments)
+        return pack_result(step.__name__, self._functions.find(step)(*args, **kwargs), new_blob)

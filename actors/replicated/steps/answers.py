@@ -17,6 +17,8 @@ from rayrdma.replication.serde.values import dump, load_own
 
 MAX_RESULT_BYTES = 256 << 20
 """The size limit of a pickled result. Every replica, every log copy and the storage get that result."""
+_RUNNERS = "rayrdma.", "concurrent.futures."
+"""The modules whose frames precede the step's own in a traceback."""
 
 
 def pack_result(name: str, value: Any, new_blob: NewBlob | None = None) -> bytes:
@@ -44,8 +46,15 @@ def _refusal(name: str, reason: str) -> bytes:
 
 def pack_error(name: str, error: BaseException) -> bytes:
     """Return the answer of a step that has raised. The exception loads with its class, and its traceback as a note."""
+    try:
+        return _pack_with_traceback(name, error)
+    except Exception:  # its class has a hook that raises, such as a __getattr__ that looks into a dict
+        return pack_exception(MethodError(error_text(error)))
+
+
+def _pack_with_traceback(name: str, error: BaseException) -> bytes:
     frames = error.__traceback__
-    while frames is not None and str(frames.tb_frame.f_globals.get("__name__")).startswith("rayrdma."):
+    while frames is not None and str(frames.tb_frame.f_globals.get("__name__")).startswith(_RUNNERS):
         frames = frames.tb_next
     note = f"In the step {name}:\n{''.join(traceback.format_exception(type(error), error, frames))}".rstrip()
     if not isinstance(error, Exception):  # in the method, it would be taken for a signal or a cancellation
@@ -68,6 +77,10 @@ def _copyable_part(value: Any) -> Any:
     """Return as much of a value as can be copied, or None."""
     if _is_copyable(value):
         return value
+    if isinstance(value, Exception):  # as in an ExceptionGroup
+        return _loadable_error(value)
+    if isinstance(value, list):
+        return [*map(_copyable_part, value)]
     if isinstance(value, tuple):
         return getattr(value, "_make", tuple)(map(_copyable_part, value))
     # A read-only view of headers cannot be pickled, but its copy can, and ignores the case of names as well.
@@ -92,5 +105,5 @@ def rebuild_error(kind: type[Exception], args: tuple[Any, ...], attributes: dict
 
 def with_note(error: Exception, note: str) -> Exception:
     """Add a note, which the exception's own ``__reduce__`` might have dropped. Stored pickles name this function."""
-    vars(error).setdefault("__notes__", []).append(note)  # `add_note` fails for a frozen dataclass
+    vars(error)["__notes__"] = [*vars(error).get("__notes__", ()), note]  # `add_note` fails for a frozen dataclass
     return error

@@ -4,20 +4,24 @@ from __future__ import annotations
 
 from typing import Any
 
+from rayrdma.actors.replicated.determinism.clock import advance_clock
 from rayrdma.actors.replicated.determinism.written_bytes import as_output
+from rayrdma.actors.replicated.outside.blocking import waits_of
 from rayrdma.actors.replicated.outside.calls import checksum_of
-from rayrdma.actors.replicated.outside.context import outside_method, running_machine
+from rayrdma.actors.replicated.outside.context import IN_METHODS_THREAD, outside_method, running_machine
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import StepInput
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.serde.calls import unpack
 from rayrdma.replication.serde.inputs import pack_settled
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.step_inputs import InputCursor, InputMissing
+from rayrdma.replication.state_machine.step_inputs import InputCursor
 
 
 def stepping_machine(name: str) -> ActorMachine:
     """Return the state machine of the method that calls a step. Raise UsageError if it must not."""
+    if IN_METHODS_THREAD.get():
+        raise UsageError(f"a method's thread cannot call the step {name}; await {name}.remote(...) in the method")
     machine = running_machine(f"the step {name}")
     if machine.actor_id:
         raise UsageError(f"a pooled actor cannot call the step {name}; create the actor without pool=")
@@ -29,13 +33,20 @@ def call_blocking(step: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> A
     name = step.__name__
     machine = stepping_machine(name)
     arguments = pack_settled(args, kwargs, f"the step {name}")
-    if machine.moment is not READ_MOMENT:
-        answer = _logged_answer(machine, step, arguments, checksum_of((args, kwargs), arguments))
-    elif machine.execution.is_replay:  # the dry run of a read ends here, so that the step runs only once
-        raise InputMissing(name)
-    else:
-        answer = _run(machine, step, arguments)
-    return unpack(answer, type(machine.value))
+    get_answer = _answer_for_read if machine.moment is READ_MOMENT else _logged_answer
+    return unpack(get_answer(machine, step, arguments, checksum_of((args, kwargs), arguments)), type(machine.value))
+
+
+def _answer_for_read(machine: ActorMachine, step: Any, arguments: bytes, checksum: int) -> bytes:
+    answers = machine.execution.read_answers
+    if answers is None:
+        return _run(machine, step, arguments)
+    waits = waits_of(machine)
+    waits.steps += 1
+    key = waits.steps, step.__name__, checksum
+    if key not in answers:
+        answers[key] = _run(machine, step, arguments)
+    return answers[key]
 
 
 def _logged_answer(machine: ActorMachine, step: Any, arguments: bytes, checksum: int) -> bytes:
@@ -51,6 +62,7 @@ def _logged_answer(machine: ActorMachine, step: Any, arguments: bytes, checksum:
         answer = _run(machine, step, arguments)
         cursor.record(machine.moment, StepInput(name, checksum, answer))
     machine.on_outside_call()
+    advance_clock(machine)
     return answer
 
 

@@ -114,7 +114,10 @@ def without_decorators(value: Any) -> Any:
 
 def find_step(module: str, name: str) -> Any:
     """Return the step of this name. Stored pickles name this function."""
-    return without_decorators(getattr(import_module(module), name))
+    found = getattr(import_module(module), name, None)
+    if found is None:
+        raise AttributeError(f"this version lacks the step {module}.{name}; keep it as an alias while it is in use")
+    return without_decorators(found)
 
 
 def is_exported(step: Step[..., Any]) -> bool:
@@ -137,7 +140,7 @@ async def awaited_step(step: Step[..., Any], args: Any, kwargs: Any) -> Any:
         result = function_of(step)(*args, **kwargs)
         return await result if inspect.isawaitable(result) else result  # a replacement need not be async
     ref = step.remote(*args, **kwargs)
-    del step, args, kwargs  # the outbox has copies, and an upgrade may remove the step meanwhile
+    del step, args, kwargs  # the outbox has copies
     try:
         return await ref
     except asyncio.CancelledError:

@@ -271,13 +271,13 @@ def close_coroutine(coroutine: Any) -> None:
         for argument in filter(inspect.iscoroutine, inspect.getcoroutinelocals(coroutine).values()):
             close_coroutine(argument)
     for _ in range(MAX_CLOSE_ATTEMPTS):
-        with suppress(Exception, asyncio.CancelledError):
+        with suppress(Discarded, Exception, asyncio.CancelledError):
             return coroutine.close()  # type: ignore[no-any-return]
     return None
 
 
-class _Discarded(BaseException):
-    """Ends a coroutine whose loop is discarded."""
+class Discarded(BaseException):
+    """Ends a coroutine whose loop is discarded, or that cannot continue in a replay."""
 
 
 def discard_coroutine(coroutine: Any) -> None:
@@ -289,8 +289,8 @@ def discard_coroutine(coroutine: Any) -> None:
     for _ in range(MAX_DISCARDED_AWAITS):
         if not getattr(coroutine, "cr_suspended", False):
             break
-        with suppress(_Discarded, Exception, asyncio.CancelledError, BaseExceptionGroup):
-            coroutine.throw(_Discarded())
+        with suppress(Discarded, Exception, asyncio.CancelledError, BaseExceptionGroup):
+            coroutine.throw(Discarded())
     close_coroutine(coroutine)
 
 

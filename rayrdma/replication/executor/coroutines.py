@@ -29,6 +29,7 @@ from rayrdma.replication.serde.calls import error_in, pack_exception, raised_in
 from rayrdma.replication.serde.instance import load_state, pack_state
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.background_copy import copy_cost
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outcomes import LOOP_COMMANDS, StateDigester, method_names
 from rayrdma.replication.state_machine.verifier import Difference
@@ -178,6 +179,7 @@ class CoroutineExecutor(StandAloneExecutor):
         if saved.size > self._limit:  # the limit applies to the instance, without its class and its coroutines
             return super()._save(is_for_log)._replace(image=base)
         self.record_size(saved.size)
+        self._instance_cost = copy_cost(base.state) - len(base.state)
         return saved
 
     def _savepoint_image(self) -> Image | None:
@@ -226,10 +228,16 @@ class CoroutineExecutor(StandAloneExecutor):
         self, info: MethodInfo, blocker: Task, is_temporary: bool, has_run: bool = False
     ) -> Replaced | None:
         """Return the refusal of a call that only the leader can run. Return None if it only needs verification."""
-        is_unfit = any(name in self.findings for name in info.names)
-        if not (info.is_declared or is_unfit or self._execution.has_dropped_inputs):
-            return None
         assert self.machine.scheduler is not None
+        if self._execution.has_dropped_inputs:  # this refusal is final, because each retry would repeat the steps
+            return refusal(
+                UsageError(
+                    f"{info.names[0]} was rolled back, except for its steps: their results are too large to log, and "
+                    f"the state cannot be copied while {self.machine.scheduler.name(blocker)} waits; await the steps"
+                )
+            )
+        if not (info.is_declared or any(name in self.findings for name in info.names)):
+            return None
         what = "was rolled back, except for its use of files or the network" if has_run else "was not executed"
         return refusal(
             (StateNotCopyable if is_temporary else UsageError)(
@@ -253,7 +261,7 @@ class CoroutineExecutor(StandAloneExecutor):
         if by_state:  # a write to an open file is noticed only after the command, so any of its steps may have made it
             for task in filter(self.machine.has_just_run, self.machine.scheduler.loop.tasks.values()):
                 self.machine.scheduler.table.restarts.mark_acted(task.number)
-        if info.method == TICK and by_state:
+        if info.method == TICK and by_state and not self._execution.has_dropped_inputs:
             self._prepare_tick_for_logging(self.machine.scheduler, moment)
             return True
         # These cannot wait for the blockers, which may need the very results or the cancellation that they bring.

@@ -384,10 +384,19 @@ class StandAloneExecutor(Executor):
         if self.verifier.differences and method != CLASS_VERSION and (error := self.divergence_error(ITSELF)):
             return pack_exception(error)
         calls = self._read_counts[method] = self._read_counts.get(method, 0) + 1
-        if check_policy.needs_dry_run(calls, self.size) and (refused := self.machine.try_read(method, arguments)):
-            self._read_counts[method] = 0
-            return self.machine.call(REFUSE, refused, READ_MOMENT)
+        if check_policy.needs_dry_run(calls, self.size):
+            return self._read_after_dry_run(method, arguments)
         return self.machine.call(method, arguments, READ_MOMENT)
+
+    def _read_after_dry_run(self, method: str, arguments: bytes) -> bytes:
+        self._execution.read_answers = {}
+        try:
+            if refused := self.machine.try_read(method, arguments):
+                self._read_counts[method] = 0
+                return self.machine.call(REFUSE, refused, READ_MOMENT)
+            return self.machine.call(method, arguments, READ_MOMENT)
+        finally:
+            self._execution.read_answers = None
 
 
 def _method_info(cls: type, method: str) -> MethodInfo:

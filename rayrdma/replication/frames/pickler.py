@@ -27,9 +27,11 @@ from rayrdma.replication.serde.pickling import CloudPickler, Reduced
 from rayrdma.replication.serde.references import Reference
 from rayrdma.replication.serde.refusals import CannotKeep
 from rayrdma.replication.serde.script_classes import was_pickled
+from rayrdma.replication.serde.values import dump_state
 
 _FUNCTION_ATTRIBUTES = "__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__"
 _MUTABLE_BUILTINS = dict, list, set, bytearray
+_ONLY_IN_FRAMES = frozenset({*layout.PREFIXES, Token, TracebackType})
 _EXCEPTION_LINKS = "__cause__", "__context__", "__suppress_context__"
 
 
@@ -50,6 +52,7 @@ class FramePickler(CloudPickler):
         self._loop = loop
         self._definitions = Definitions(cls)
         self._is_strict = False
+        self._is_instance_checked = False
         self._deferred_variables: list[Reduced] = []
         self._owners: dict[int, Any] = {}  # instances by the id of their __dict__; empty until a frame may hold one
 
@@ -67,6 +70,10 @@ class FramePickler(CloudPickler):
                 return _filled(type, (part.__name__, part.__bases__, {"__qualname__": part.__qualname__}), members)
             if kind is ContextVar:
                 return reduce_held_variable(part, self._actor_class)
+        elif kind in _ONLY_IN_FRAMES and not self._is_instance_checked:
+            # Only a waiter's callback may lead here. The instance itself must remain fit for an ordinary pickle.
+            self._is_instance_checked = True
+            dump_state(self.reducers.instance)  # type: ignore[union-attr]
         if reduce := library_reducer(kind, self._is_strict):
             return reduce(part)
         if issubclass(kind, Reference) and part.waiters:

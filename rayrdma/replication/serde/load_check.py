@@ -51,6 +51,9 @@ def _is_plain(kind: type) -> bool:
     # An exception is loaded by its constructor, and a bound method by its name.
     if issubclass(kind, BaseException | MethodType) or kind in copyreg.dispatch_table:
         return False
+    # A member is looked up by a copy of its value, which may not equal the original.
+    if issubclass(kind, Enum) and not all(type(member._value_) in (int, str) for member in kind):
+        return False
     own = [base for base in kind.__mro__ if base.__module__ not in _DATA_MODULES]
     hooks = _LOADING_HOOKS - {"__new__"} if issubclass(kind, Enum) else _LOADING_HOOKS
     # The inherited hook of a container may call the subclass's constructor.

@@ -72,6 +72,7 @@ class Execution:
         logged_clock_ns: in a replay, how far the leader's execution of the command got; 0 if that is unknown.
         sources: the random generators of the running call. They are created on first use, and reset for each call.
         cursor: the command's position in its inputs; None until it calls a blocking step.
+        read_answers: the answers of the steps that a read shares with its dry runs; None if it has no dry run.
         other_results: the packed results that the command has produced for others than its caller: those of suspended
             calls that it has finished, and of messages with ``then``.
         unreproduced: the actor id and method of each earlier call that a rollback has replayed with another result.
@@ -99,6 +100,7 @@ class Execution:
         "logged_outcome",
         "new_blob",
         "other_results",
+        "read_answers",
         "sources",
         "unreproduced",
     )
@@ -114,6 +116,7 @@ class Execution:
         self.logged_clock_ns = 0
         self.sources: Any = None
         self.cursor: InputCursor | None = None
+        self.read_answers: dict[object, bytes] | None = None
         self.other_results: list[bytes] = []
         self.unreproduced: list[tuple[str, str]] = []
         self.log_time_ns: Callable[[], int] | None = None

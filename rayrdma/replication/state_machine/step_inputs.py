@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from rayrdma.replication.consensus.entries import StepInput, StepInputs
 from rayrdma.replication.consensus.interface import Moment
+from rayrdma.replication.event_loop.tasks import Discarded
 
 MAX_INPUT_BYTES = 32 << 20
 """The weight of a command's inputs beyond which it drops them, and is replicated by state."""
@@ -11,7 +12,7 @@ INPUT_OVERHEAD_BYTES = 256
 """The weight of an input besides its answer."""
 
 
-class InputMissing(BaseException):
+class InputMissing(Discarded):
     """Ends a replay that calls a step for which there is no input. As an Exception, it would make a retry loop spin."""
 
 

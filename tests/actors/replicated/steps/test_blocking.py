@@ -1,7 +1,10 @@
 """Rules S2 and S3: blocking steps and their inputs."""
 
 import asyncio
+import hashlib
 import os
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import ray
@@ -15,7 +18,7 @@ from rayrdma.replication.coroutines.tail import MAX_TAIL_BYTES, Tail
 from rayrdma.replication.executor.executor import Executor
 from rayrdma.replication.state_machine import step_inputs
 from rayrdma.replication.state_machine.context import current_context
-from tests.actors.replicated.outside.callees import Async, Plain, create
+from tests.actors.replicated.outside.callees import Async, Plain, create, double
 from tests.actors.replicated.steps.samples import do, note
 
 pytestmark = pytest.mark.world
@@ -154,3 +157,59 @@ def test_an_upgrade_runs_no_step(cluster, runs):
     with pytest.raises(UsageError, match="cannot run in an upgrade or a restore; call it from a method"):
         create(Plain).upgrade(Migrating)
     assert not runs
+
+
+def test_a_copy_that_is_discarded_runs_no_step_in_its_cleanup(cluster, runs):
+    async def holds(self):
+        note("open")
+        try:
+            await asyncio.sleep(50)
+        finally:
+            note("close")
+
+    create(Async).wait(holds)
+    assert runs == ["open", "close"]
+
+
+@pytest.mark.parametrize(
+    "block", [lambda: note("slow", 20), lambda: ray.get(double.remote(1, 20))], ids=["step", "get"]
+)
+def test_a_sleep_counts_from_the_end_of_a_blocking_wait(cluster, runs, block):
+    async def backs_off(self):
+        began = time.time()
+        block()
+        await asyncio.sleep(10)
+        return time.time() - began
+
+    assert create(Async).wait(backs_off) == pytest.approx(30, abs=1)
+
+
+def test_a_methods_thread_cannot_call_a_step(cluster, runs):
+    def fans_out(self):
+        with ThreadPoolExecutor(1) as threads:
+            return [*threads.map(note, "ab")]
+
+    with pytest.raises(UsageError, match=r"await note\.remote"):
+        create(Plain).run(fans_out)
+    assert not runs
+
+
+def test_a_read_that_keeps_a_steps_result_is_refused(cluster, runs):
+    with pytest.raises(UsageError, match="is read-only but changes"):
+        create(Plain).look(lambda self: setattr(self, "kept", note("read")))
+    assert runs == ["read"]
+
+
+def test_a_message_with_too_many_inputs_is_not_retried_beside_a_blocker(cluster, runs, monkeypatch):
+    async def blocks(self):
+        hashed = hashlib.md5()
+        await asyncio.sleep(100)
+        return hashed.digest()
+
+    monkeypatch.setattr(step_inputs, "MAX_INPUT_BYTES", 1000)
+    actor = create(Async)
+    waiting = actor.wait.remote(blocks)
+    actor.run(lambda self: rayrdma.send(self.run, lambda self: [*map(note, range(10))]))
+    assert ray.get(waiting)
+    assert runs == [*range(10)]
+    assert "too large to log" in str(actor.status())

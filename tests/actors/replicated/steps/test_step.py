@@ -231,3 +231,23 @@ async def spawn():
 def test_real_io_in_a_simulated_step_names_the_remedy(cluster):
     with pytest.raises(UsageError, match=r"use cluster\.replace_step"):
         create(Async).wait(lambda self: spawn())
+
+
+class Lookup(Exception):
+    def __getattr__(self, name):
+        raise KeyError(name)
+
+
+def throw(make):
+    raise make()
+
+
+@each_form
+def test_every_exception_becomes_an_answer(cluster, form):
+    actor = create(Async)
+    for make, text in (Lookup, "Lookup"), (BaseException, "raised BaseException"):
+        with pytest.raises(RuntimeError, match=text):
+            actor.wait(form, throw, make)
+    with pytest.RaisesGroup(Refused):
+        actor.wait(form, throw, lambda: ExceptionGroup("several", [Refused(status=1)]))
+    assert not actor.status().nondeterministic

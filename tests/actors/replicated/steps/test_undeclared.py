@@ -2,6 +2,7 @@
 
 import asyncio
 import dataclasses
+import enum
 import os
 
 import pytest
@@ -82,3 +83,21 @@ async def connects(self):
 def test_a_refusal_names_steps_unless_a_release_has_logged_the_command(key_bytes, remedy):
     result = CoroutineMachine(Async()).call("wait", pack((connects,)), Moment(1, 0, key=bytes(key_bytes)))
     assert remedy in error_in(result)
+
+
+class Mode(enum.Enum):
+    PLAIN = 1
+    UNEQUAL_TO_ITS_COPY = Fragile(1.0)
+
+
+@pytest.mark.parametrize(
+    ("workflows", "make"), [(0, lambda: Mode.UNEQUAL_TO_ITS_COPY), (1, lambda: (each for each in "ab"))]
+)
+def test_the_single_pickle_refuses_what_a_snapshot_could_not_hold(cluster, workflows, make):
+    actor = create(Async, [Mode.PLAIN, 1, 2])
+    for _ in range(workflows):
+        actor.wait.remote(workflow)
+    for _ in range(3):
+        actor.run(lists)
+    with pytest.raises(UsageError, match="cannot be copied"):
+        actor.run(lambda self: lists(self, [make()]))
