@@ -417,7 +417,7 @@ def _add_edited_methods(cls):
             setattr(cls, name, FunctionType(code, namespace))
 
 
-def ledger_class(number, waits=False, has_workflows=False):
+def ledger_class(number, waits=False, has_workflows=False, mixins=()):
     """Return version ``number`` of the ledger's class. If it ``waits``, it is a `WaitingLedger`.
 
     Versions 0 and 1 differ only in a captured value, as do 2 and 3, and so on. From one such pair to the next, the
@@ -427,7 +427,7 @@ def ledger_class(number, waits=False, has_workflows=False):
     base = WaitingLedger if waits else Ledger
     if edition_of(number) % 2:
 
-        class Versioned(base):
+        class Versioned(base, *mixins):
             version = number
 
             def _start_timer(self, timer, after):
@@ -438,7 +438,7 @@ def ledger_class(number, waits=False, has_workflows=False):
 
     else:
 
-        class Versioned(base):
+        class Versioned(base, *mixins):
             version = number
 
             def _start_timer(self, timer, after):

@@ -20,6 +20,7 @@ from tests.simulation.configuration import POOL
 from tests.simulation.history import Upgrade, Watch, reports_divergence
 from tests.simulation.limits import ARRAY_BYTES, MAX_MEMBER_BYTES, MAX_OUTGROWN_BYTES
 from tests.simulation.sequences import CallSequence
+from tests.simulation.step_actors import AsyncSteps, SyncSteps
 
 RETRY_DELAY_S = 0.3
 WITNESS_TIMEOUT_S = 2.0
@@ -131,7 +132,9 @@ class Client:
         return self.handle("queue", lambda: rayrdma.Queue(name="queue", pool=self.configuration.primitives_pool))
 
     def class_of(self, name, version):
-        return ledger_class(version, self.configuration.waits(name), self.configuration.has_workflows)
+        waits = self.configuration.waits(name)
+        mixins = [AsyncSteps if waits else SyncSteps] if self.configuration.has_steps else []
+        return ledger_class(version, waits, self.configuration.has_workflows, mixins)
 
     def new_ledger(self, **options):
         cls = self.class_of(options["name"], 0)

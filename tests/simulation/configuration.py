@@ -77,6 +77,7 @@ class Configuration:
         calls_out: whether the ledgers call tasks, plain actors and each other with ``.remote()``.
         has_workflows: whether `WAITING_LEDGER` runs workflows, while a client keeps upgrading it.
         has_blockers: whether some of that ledger's calls and tasks wait with a value that cannot be copied.
+        has_steps: whether the stand-alone ledgers call steps.
     """
 
     nodes: int = 1
@@ -103,6 +104,7 @@ class Configuration:
     calls_out: bool = False
     has_workflows: bool = False
     has_blockers: bool = False
+    has_steps: bool = False
 
     @property
     def is_single_node(self):
@@ -167,16 +169,27 @@ def _with_atomic_ledgers(configuration, rng):
     return replace(configuration, atomic=tuple(atomic))
 
 
+def _with_steps(configuration, rng):
+    """Let stand-alone ledgers call steps. Only one with async methods awaits them, and so has workers to lose."""
+    if all(pool for _, pool in configuration.ledgers) or rng.random() >= 0.6:
+        return configuration
+    configuration = replace(configuration, has_steps=True)
+    if not configuration.max_tail:
+        return configuration
+    faults = (*configuration.faults, "kill_step_worker")
+    return replace(configuration, faults=faults, fault_count=configuration.fault_count + 1)
+
+
 def _completed(configuration, rng):
     """Add the choices that are drawn in the same way for dense runs and for others."""
     for add in _with_nondeterminism, _with_async_methods, _with_growth, _with_atomic_ledgers:
         configuration = add(configuration, rng)
     configuration = replace(configuration, limits=draw_limits(rng), economical=rng.random() < ECONOMICAL_SHARE)
     configuration = replace(configuration, calls_out=rng.random() < 0.5)
-    if not configuration.max_tail:
-        return configuration
-    has_workflows = configuration.calls_out and rng.random() < 0.8
-    return replace(configuration, has_workflows=has_workflows, has_blockers=rng.random() < 0.4)
+    if configuration.max_tail:
+        has_workflows = configuration.calls_out and rng.random() < 0.8
+        configuration = replace(configuration, has_workflows=has_workflows, has_blockers=rng.random() < 0.4)
+    return _with_steps(configuration, rng)
 
 
 def draw(seed):

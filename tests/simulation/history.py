@@ -121,6 +121,8 @@ class History:
         starts: the executions of the ledgers' calls to tasks and plain actors, in order.
         early_starts: the calls that have broken rule O1 or O4, each after the step that it has not waited for.
         outcomes: what the reference of each of the ledgers' calls held at the end, by the id of its operation.
+        step_runs: the runs of the ledgers' steps, in order.
+        term_starts: the times at which any replica has started a term.
         remaining_items: the items that the queue held at the end.
         free_permits: how many permits could be acquired at the end; None without a semaphore.
         recoveries: how often the framework has taken each recovery path.
@@ -145,6 +147,8 @@ class History:
     starts: list = field(default_factory=list)
     early_starts: list = field(default_factory=list)
     outcomes: dict = field(default_factory=dict)
+    step_runs: list = field(default_factory=list)
+    term_starts: list = field(default_factory=list)
     remaining_items: list = field(default_factory=list)
     free_permits: int | None = None
     recoveries: Counter = field(default_factory=Counter)

@@ -12,12 +12,15 @@ MAX_MEMBER_BYTES = 300_000
 """Replaces the size at which a member outgrows its pool."""
 MAX_OUTGROWN_BYTES = 500_000
 """Replaces the size from which a write has to wait for that move."""
+MAX_INPUT_BYTES = 100_000
+"""Replaces the weight beyond which a command drops the answers of its steps, and is replicated by state."""
 
 ARRAY_BYTES = 66_000
 """The size of the workload's arrays. A pickler passes no smaller buffer to its file separately."""
 ALWAYS = {
     "member_table.MAX_MEMBER_BYTES": MAX_MEMBER_BYTES,
     "member_table.MAX_OUTGROWN_BYTES": MAX_OUTGROWN_BYTES,
+    "step_inputs.MAX_INPUT_BYTES": MAX_INPUT_BYTES,
     "checkpoints.EXEMPT_BYTES": 100_000,
     # The shipped values of these would take most of a run's time.
     "planner.SILENT_NS": 8 * 10**9,

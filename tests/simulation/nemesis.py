@@ -29,6 +29,7 @@ CLOCK_JUMPS_S = -3600, -5, 5, 3600
 STARTUP_STEPS = 25
 """A server process counts as starting until it has been scheduled this many times."""
 CUE_TIMEOUT_S = 0.4
+STEP_CUE_TIMEOUT_S = 0.7
 DEPOSE_CUE_TIMEOUT_S = 1.0
 DEPOSE_DURATIONS_S = 1.5, 1.5, 4.5
 """The durations of the faults that depose a leader. The other replicas need up to a second to notice."""
@@ -207,6 +208,19 @@ class Nemesis:
         self.run.sleep(self.random.choice([0.05, 0.3]))
         self.kernel.kill(client.process)
         self._record("kill_client", client.name, clients=[client.name])
+
+    def kill_step_worker(self):
+        """Kill the step workers soon after a step has started. Three such kills in a row may make that step fail."""
+        for _ in range(self.random.choice([1, 1, 3])):
+            self.run.prompt.wake_all()
+            self.kernel.wait((self.run.awaited_step,), STEP_CUE_TIMEOUT_S, "an awaited step")
+            self.kernel.sleep(10 ** self.random.uniform(-5, -1))
+            workers = [process for process in self._servers() if process.name.startswith("StepWorker")]
+            if not workers:
+                return
+            self._record("kill_step_worker", workers, self.kernel.now)
+            for process in workers:
+                self.kernel.kill(process)
 
     def pause(self):
         servers = self._pick_servers()

@@ -75,6 +75,12 @@ PATHS = {
     "a transaction is rolled back": RecoveryPath("members.MemberGroup.roll_back"),
     "a coroutine that blocks snapshots is evicted": RecoveryPath("machine.CoroutineMachine.eviction"),
     "a process dies during a call": RecoveryPath("markers.record_strike"),
+    # Steps
+    "a replay takes a step's answer from the log": RecoveryPath("step_inputs.InputCursor.take"),
+    "a command drops its inputs": RecoveryPath(
+        "executor.Executor._with_inputs", lambda executor, *_: executor._execution.has_dropped_inputs
+    ),
+    "a step loses its worker": RecoveryPath("step_workers.StepWorkers._remove", lambda workers, worker: worker.runs),
     # Pools
     "an actor leaves its pool": RecoveryPath("pool_machine.Pool._finish_move"),
     "a move out of a pool fails": RecoveryPath("pool_controller.PoolController._on_move_failed"),

@@ -31,6 +31,7 @@ from tests.simulation.outside_calls import Delegator, check_outside_calls, recor
 from tests.simulation.primitive_clients import Holder, Tenant, Worker
 from tests.simulation.prober import Prober
 from tests.simulation.recoveries import count_recoveries
+from tests.simulation.steps import STEP_CHECKS, Stepper, check_step_repeats, record_step_runs
 from tests.simulation.waiting_clients import Waiter
 from tests.simulation.workflows import WORKFLOW_CHECKS, Deployer
 
@@ -65,6 +66,7 @@ class Run:
         clients: every client that was started, by its process.
         working: the clients that are alive and run the workload, which excludes the founder and the auditor.
         activity: wakes whenever a client starts an operation.
+        awaited_step: wakes whenever an awaited step starts that takes some time.
         prompt: wakes the idle clients of a dense run.
         progress: wakes whenever a client finishes.
         created, contested: the ledgers that callers have created, and the number in the name that they compete for.
@@ -78,6 +80,7 @@ class Run:
         self.history = History(configuration, lambda: world.kernel.now)
         self.nodes, self.clients, self.working = list(self.kernel.nodes), {}, []
         self.activity, self.prompt, self.progress, self.stopping = WaitQueue(), WaitQueue(), WaitQueue(), False
+        self.awaited_step = WaitQueue()
         self.created, self.contested, self.expiring, self.upgrading = {}, 0, [], set()
         primitives = [name for feature, name in (("leases", "semaphore"), ("queue", "queue")) if self._has(feature)]
         self.permanent_actors = [*dict(configuration.ledgers), *primitives]
@@ -99,6 +102,7 @@ class Run:
         record_starts(self.world, self.history)
         record_early_starts(self.world, self.history)
         record_challenges(self)
+        record_step_runs(self)
         self.finish([self.start_client(Founder)], "creating the actors")
         if not self.configuration.verified:  # those calls wait for a follower's next poll
             self.finish([prober := self.start_client(Prober)], "probing the actors")
@@ -107,7 +111,8 @@ class Run:
             install_firewall(self.world, lambda process: self.clients.get(process) in self.outside_clients())
         if self._has("duplicates"):
             LateDuplicates(self)
-        roles = [Caller] * 2 + [Streamer if self._has("remote") else Caller] + [Tenant] * self._has("ttl")
+        roles = [Stepper if self.configuration.has_steps else Caller] * 2
+        roles += [Streamer if self._has("remote") else Caller] + [Tenant] * self._has("ttl")
         roles += [Holder] * (self.configuration.permits + 1) * self._has("leases") + [Worker] * 2 * self._has("queue")
         roles += [Waiter] * 3 * bool(self.configuration.max_tail)
         roles += [Delegator] * 2 * self.configuration.calls_out
@@ -120,13 +125,14 @@ class Run:
         self.prompt.wake_all()
         self.finish(self.working, "a client")
         self.finish([self.start_client(Auditor)], "the audit")
-        for check in (*WORKFLOW_CHECKS, *CHECKS, check_leadership, check_outside_calls):
+        for check in (*WORKFLOW_CHECKS, *CHECKS, check_leadership, check_outside_calls, *STEP_CHECKS):
             check(self.history)
         self._compare_replicas()
         if self._random.random() < RESTART_SHARE:
             nemesis.replace_all_processes()
             self.finish([self.start_client(RestartAuditor)], "the audit after a restart")
             check_restart(self.history)
+            check_step_repeats(self.history)
             check_log(self.history)
 
     def _compare_replicas(self):
@@ -141,7 +147,7 @@ class Run:
         client = role(self, f"{role.__name__.lower()} {len(self.clients)}")
         client.process = self.world.start_client(node or self._random.choice(self.nodes), client.name, client.main)
         self.clients[client.process] = client
-        if role in (Caller, Streamer, Witness, Tenant, Holder, Worker, Waiter, Delegator, Deployer):
+        if role in (Caller, Stepper, Streamer, Witness, Tenant, Holder, Worker, Waiter, Delegator, Deployer):
             self.working.append(client)
         return client
 

@@ -45,6 +45,26 @@ def test_workflows_finish_across_upgrades_a_kill_and_a_restore():
     assert outcome.recoveries["an upgrade carries over the frame of an edited function"]
 
 
+def test_steps_finish_across_upgrades_lost_workers_a_kill_and_a_restore():
+    configuration = Configuration(
+        stored=True,
+        ledgers=(("a", None), ("b", None)),
+        atomic=("b",),
+        features=("upgrades",),
+        faults=("kill", "kill_step_worker", "power_loss"),
+        fault_count=6,
+        seconds=2.0,
+        max_tail=40,
+        economical=True,
+        has_steps=True,
+    )
+    outcome = run_seed(0, configuration=configuration)
+    if outcome.report:
+        pytest.fail(outcome.report, pytrace=False)
+    assert outcome.recoveries["a command drops its inputs"]
+    assert outcome.recoveries["a step loses its worker"]
+
+
 def test_the_fixed_seeds_use_every_feature():
     assert {feature for seed in SEEDS for feature in draw(seed).features} == {*CALLER_FEATURES, *INDEPENDENT_FEATURES}
     assert {source for seed in SEEDS for source in draw(seed).sources} == {*SOURCES}
