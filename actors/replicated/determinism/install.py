@@ -15,6 +15,7 @@ from rayrdma.actors.replicated.determinism import (
     entropy,
     generators,
     output,
+    retries,
     torch_generator,
 )
 from rayrdma.actors.replicated.determinism.construction import CONSTRUCTION
@@ -39,6 +40,7 @@ _FOR_METHODS = PatchGroup({
     "numpy.random": generators.drawing_patches,
     "torch": torch_generator.torch_patches,
     "asyncio.tasks": completion_order.as_completed_patches,
+    "tenacity": retries.tenacity_patches,
     "builtins": output.print_patches,
     "contextlib": output.redirection_patches,
     "logging": output.logging_patches,

@@ -24,6 +24,7 @@ from rayrdma.replication.coroutines.call_table import (
 )
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallCancelled, CallSuspended, Tick
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.event_loop.refusals import refusal_in
 from rayrdma.replication.event_loop.tasks import Task, close_coroutine, state_of
 from rayrdma.replication.serde.awaitables import is_waiter
 from rayrdma.replication.serde.calls import error_in, pack, pack_exception
@@ -332,7 +333,7 @@ class Scheduler:
         if isinstance(outcome, asyncio.CancelledError):
             outcome = self._cancellation(task)
         if not isinstance(outcome, StopIteration):
-            return pack_exception(outcome), ()
+            return pack_exception(refusal_in(outcome)), ()
         try:
             return dump_result(outcome.value, self._machine.execution.new_blob)
         except Exception as error:

@@ -16,9 +16,20 @@ def refuse_waiting(loop: Any, what: str) -> NoReturn:
     """Raise the error for a method that awaits ``what``, which is outside the actor."""
     # A method may have put this text into its state, so the replay of a release's command needs it unchanged.
     remedy = RELEASED_REMEDY if loop.host is not None and loop.host.predates_steps() else REMEDY
-    raise UsageError(
+    error = UsageError(
         f"a replicated method cannot await {what}, because each replica would get another response; {remedy}"
     )
+    if remedy is REMEDY:
+        vars(error)["refuses_waiting"] = True
+    raise error
+
+
+def refusal_in(error: BaseException) -> BaseException:
+    """Return the refusal that a library has hidden in a group, as httpx does when it connects, or else the error."""
+    inner = error
+    while isinstance(inner, BaseExceptionGroup) and len(inner.exceptions) == 1:
+        inner = inner.exceptions[0]
+    return inner if "refuses_waiting" in vars(inner) else error
 
 
 def _refusal(name: str) -> Callable[..., NoReturn]:

@@ -68,7 +68,9 @@ class EventLoop(asyncio.BaseEventLoop):
         return self._set_handle(fd, POLLOUT, None)
 
     def _refuse_io(self, *args: Any, **kwargs: Any) -> Any:
-        raise UsageError("a simulated cluster cannot await real I/O; put it in a step, and use cluster.replace_step")
+        raise UsageError(
+            "a simulated cluster cannot await real I/O; use cluster.replace_step for the step that does it"
+        )
 
     create_connection = create_unix_connection = getaddrinfo = sock_connect = _refuse_io
     subprocess_exec = subprocess_shell = _refuse_io

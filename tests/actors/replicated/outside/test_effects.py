@@ -183,7 +183,7 @@ def test_each_leader_creates_its_connection_once(cluster, tmp_path):
     cluster.kill_leader(ledger)
     assert ledger.add("c") == (3, 1)
     assert ledger.status().nondeterministic == {"Ledger.add": "uses the local property database"}
-    with pytest.raises(rayrdma.UsageError, match=r"Ledger\.kept cannot be copied.*@rayrdma\.local"):
+    with pytest.raises(rayrdma.UsageError, match=r"Ledger\.kept cannot be copied.*@rayrdma\.step"):
         ledger.keep(lambda self: self.database)
 
 

@@ -10,6 +10,7 @@ import threading
 import aiohttp
 import httpx
 import psycopg
+import tenacity
 from aiohttp import web
 
 import rayrdma
@@ -34,6 +35,12 @@ async def get_with_httpx(url, **query):
 async def get_with_aiohttp(url, **query):
     async with aiohttp_session().get(url, params=query) as response:
         return await response.json()
+
+
+@tenacity.retry(stop=tenacity.stop_after_attempt(3), wait=tenacity.wait_fixed(0.1), reraise=True)
+@rayrdma.step
+async def get_with_retries(url, **query):
+    return await get_with_httpx(url, **query)
 
 
 @functools.cache

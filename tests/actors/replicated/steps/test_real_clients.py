@@ -57,7 +57,12 @@ def test_http_clients_share_their_connections_and_raise_their_own_errors(actor, 
     assert (caught.value.status, caught.value.headers["retry-after"]) == (503, "3")
     with pytest.raises(aiohttp.ClientConnectorError, match="Cannot connect to host"):
         request(clients.get_with_aiohttp, service.url.replace("http", "https"))
+    with pytest.raises(httpx.HTTPStatusError):
+        request(clients.get_with_retries, status=503, key="retried")
+    assert service.keys.count("retried") == 3
     assert not actor.status().nondeterministic
+    with pytest.raises(rayrdma.UsageError, match=r"with @rayrdma\.step"):
+        request(lambda url: httpx.AsyncClient(trust_env=False).get(url))
 
 
 def test_a_thousand_requests_are_in_flight_and_only_they_are_repeated_after_a_kill(actor, service):
