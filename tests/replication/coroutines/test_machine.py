@@ -268,7 +268,10 @@ async def awaits_a_thread(self):
 
 @pytest.mark.parametrize("function", [connects, starts_a_process, awaits_a_thread])
 def test_awaiting_the_outside_is_refused(function):
-    with pytest.raises(rayrdma.UsageError, match=r"^a replicated method cannot await .*; use rayrdma.send"):
+    with pytest.raises(
+        rayrdma.UsageError,
+        match=r"^a replicated method cannot await .* with @rayrdma.step",
+    ):
         Driven(Anything).call("run", function)
 
 

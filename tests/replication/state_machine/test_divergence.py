@@ -29,9 +29,10 @@ def test_a_method_that_reads_a_real_clock_is_named_by_its_trial():
     for call in ("put", 1), ("draw",), ("when",), ("clock",), ("put", 2):
         leader.ask(*call)
     assert warnings == [
-        "Account.clock leaves a different state when it is repeated on a copy, so it depends on the order of a set, "
-        "on its process (as perf_counter does), or on a global that should be in self; from now on only the leader "
-        "runs it, and each call copies the state; add @rayrdma.by_state if that is right"
+        "Account.clock leaves a different state when it is repeated on a copy, or calls steps differently, so it "
+        "depends on the order of a set, on its process (as perf_counter does), or on a global that should be in self; "
+        "from now on only the leader runs it, and each call copies the state; move that work into a function with "
+        "@rayrdma.step"
     ]
     follower = leader.follower()
     assert leader.machine.value.balance == 3, "a trial runs on a copy"
