@@ -261,10 +261,10 @@ class CallLauncher:
                 self._orphans_by_route.setdefault((due.sender, call.receiver), set()).add(key)
 
     def _start(self, key: CallKey, call: OutsideCall) -> None:
-        if call.is_step:
-            self._step_workers.add(key, call)
-            return
         try:
+            if call.is_step:
+                self._step_workers.add(key, call)
+                return
             outcome = self.submit(key, call) or NO_RESULT
         except Exception as error:
             outcome = failure(error)

@@ -150,24 +150,31 @@ class StepWorkers:
             if runs:
                 group = SentGroup(worker, next(self._numbers), runs)
                 steps = {name: _step_call(run.call) for name, run in runs.items()}
-                self._when_done(worker, worker.actor.start.remote(group.number, steps), partial(self._receive, group))
+                self._request(worker, "start", (group.number, steps), partial(self._receive, group))
         self._queues = {kind: queue for kind, queue in self._queues.items() if any(map(self._is_wanted, queue))}
 
     def _send_cancellations(self, worker: Worker, runs: list[StepRun]) -> None:
-        ref = worker.actor.cancel.remote([run.call.name for run in runs])
-        self._when_done(worker, ref, partial(self._on_response, worker))
+        self._request(worker, "cancel", ([run.call.name for run in runs],), partial(self._on_response, worker))
 
-    # Receiving answers
+    def _request(self, worker: Worker, method: str, args: tuple[Any, ...], on_result: Callable[[Any], None]) -> None:
+        """Call a worker. If that fails in any way, the worker counts as lost, so that no step waits forever."""
 
-    def _when_done(self, worker: Worker, ref: ray.ObjectRef, on_result: Callable[[Any], None]) -> None:
+        def fail(error: BaseException) -> None:
+            worker.error = error
+            self._job.run_in(0)
+
         def finish(future: Any) -> None:
             if future.exception() is None:
                 on_result(future.result())
             else:
-                worker.error = future.exception()
-                self._job.run_in(0)
+                fail(future.exception())
 
-        ref.future().add_done_callback(finish)
+        try:
+            getattr(worker.actor, method).remote(*args).future().add_done_callback(finish)
+        except Exception as error:  # such as a full object store
+            fail(error)
+
+    # Receiving answers
 
     def _receive(self, group: SentGroup, answers: dict[str, bytes]) -> None:
         for name, answer in answers.items():
@@ -183,8 +190,7 @@ class StepWorkers:
     def _collect(self) -> None:
         while self._unfinished:
             group = self._unfinished.popleft()
-            worker = group.worker
-            self._when_done(worker, worker.actor.collect.remote(group.number), partial(self._receive, group))
+            self._request(group.worker, "collect", (group.number,), partial(self._receive, group))
 
     def _on_response(self, worker: Worker, _: None) -> None:
         worker.has_started = True
@@ -228,8 +234,11 @@ class StepWorkers:
 
     def _remove(self, worker: Worker) -> None:
         self._workers.remove(worker)
-        if worker.error is not None and not worker.has_started:
-            self._start_error = str(worker.error).strip().rpartition("\n")[2]
+        cause = "" if worker.error is None else str(worker.error).strip().rpartition("\n")[2]
+        if not worker.has_started:
+            self._start_error = cause
+        elif cause:
+            logger.warning("a step worker was lost with %d running steps: %s", len(worker.runs), cause)
         for run in [*worker.runs]:
             run.lost_workers += 1
             if run.lost_workers < MAX_LOST_WORKERS:

@@ -13,6 +13,7 @@ from weakref import WeakKeyDictionary
 
 import ray
 
+from rayrdma.actors.replicated.determinism.finalizers import collector
 from rayrdma.actors.replicated.outside.calls import add_call
 from rayrdma.actors.replicated.steps.blocking import call_blocking, stepping_machine
 from rayrdma.model.errors import UsageError
@@ -44,6 +45,11 @@ class Step(Generic[P, R_co]):
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
         """Run the step. In a replicated method, a ``def`` step blocks the actor, and an awaited one does not."""
+        if collector.is_running:
+            raise UsageError(
+                f"the step {self.__name__} was not run, because the garbage collector called it, perhaps for a copy of "
+                "the actor; close the generator or the object in the method, as with contextlib.closing"
+            )
         result: Any
         if inspect.iscoroutinefunction(self.__wrapped__):
             result = awaited_step(self, args, kwargs)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
@@ -44,7 +45,9 @@ class StepWorker:
     def __init__(self, pickled_class: bytes) -> None:
         self._pickled_class = pickled_class
         self._function_of = lru_cache(maxsize=256)(self._load_function)
-        self._threads = ThreadPoolExecutor(MAX_THREADS, "rayrdma-step")
+        # The pool itself has no limit, because a cancelled step that hangs keeps its thread.
+        self._threads = ThreadPoolExecutor(sys.maxsize, "rayrdma-step")
+        self._thread_permits = asyncio.Semaphore(MAX_THREADS)
         self._running: dict[str, asyncio.Task[bytes]] = {}
         self._groups: dict[int, Group] = {}
 
@@ -85,7 +88,8 @@ class StepWorker:
             if inspect.iscoroutinefunction(function):
                 return pack_result(name, await function(*args, **kwargs))
             loop = asyncio.get_running_loop()
-            return await loop.run_in_executor(self._threads, Context().run, _run_def, name, function, args, kwargs)
+            async with self._thread_permits:
+                return await loop.run_in_executor(self._threads, Context().run, _run_def, name, function, args, kwargs)
         except (SystemExit, KeyboardInterrupt) as error:  # these would stop the event loop
             return pack_error(name, error)
 

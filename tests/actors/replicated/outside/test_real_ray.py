@@ -12,6 +12,7 @@ from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
 import rayrdma
 from tests.actors.replicated.outside.callees import Async, Office, Plain, apply, check_identities, create, double
+from tests.actors.replicated.steps.samples import do, do_async
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.versions]
 
@@ -95,3 +96,14 @@ def test_a_placement_group_must_outlive_the_leader(actor):
     kill_leader(actor)
     assert actor.wait(lambda self: double.options(scheduling_strategy=strategy).remote(1)) == 2
     actor.run(lambda self: ray.util.remove_placement_group(self.kept))
+
+
+def test_each_form_of_step_survives_a_kill(actor):
+    async def steps(self):
+        self.kept = await asyncio.gather(do_async(abs, -1), do.remote(abs, -2))
+        self.kept.append(do(lambda: ray.get(double.remote(2))))
+        await asyncio.wait_for(do_async(os.getpid), 60)
+
+    actor.wait(steps)
+    kill_leader(actor)
+    assert actor.get() == [1, 2, 4]

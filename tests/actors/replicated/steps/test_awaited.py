@@ -10,6 +10,7 @@ import ray
 from ray.exceptions import ActorDiedError
 
 from rayrdma import EnvironmentProblem, UsageError
+from rayrdma.actors.replicated.steps import worker
 from tests.actors.replicated.outside.callees import Async, create, double
 from tests.actors.replicated.outside.test_versions import release  # noqa: F401
 from tests.actors.replicated.steps.samples import count, do, do_async, note, note_later
@@ -173,3 +174,25 @@ def test_a_method_that_blocks_does_not_start_its_steps_before_its_commit(cluster
     ray.get(call)
     cluster.advance(0.1)
     assert runs == ["warm", "late"]
+
+
+def test_a_cancelled_def_step_that_hangs_makes_room_for_the_next(cluster, runs, monkeypatch):
+    monkeypatch.setattr(worker, "MAX_THREADS", 1)
+    actor = create(Async)
+    actor.keep(lambda self: note.remote("hangs", 3600))
+    actor.wait.remote(lambda self: note.remote("next"))
+    cluster.advance(5)
+    assert runs == ["hangs"]
+    actor.run(lambda self: ray.cancel(self.kept))
+    cluster.advance(5)
+    assert runs == ["hangs", "next"]
+
+
+def test_steps_wait_for_a_worker_that_cannot_start(cluster, runs, monkeypatch):
+    actor = create(Async)
+    with monkeypatch.context() as patch:
+        patch.setattr(worker, "MAX_THREADS", -1)
+        call = actor.wait.remote(lambda self: note_later("late"))
+        cluster.advance(20)
+        assert "Ray cannot start their worker" in str(actor.status())
+    assert ray.get(call) == 1

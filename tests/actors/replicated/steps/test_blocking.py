@@ -1,8 +1,10 @@
 """Rules S2 and S3: blocking steps and their inputs."""
 
 import asyncio
+import gc
 import hashlib
 import os
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -213,3 +215,24 @@ def test_a_message_with_too_many_inputs_is_not_retried_beside_a_blocker(cluster,
     assert ray.get(waiting)
     assert runs == [*range(10)]
     assert "too large to log" in str(actor.status())
+
+
+def test_the_garbage_collector_runs_no_step_for_a_discarded_copy(cluster, runs, monkeypatch):
+    def rows():
+        try:
+            yield 1
+        finally:
+            note("close")
+
+    async def reads(self):
+        cycle = [rows()]
+        cycle.append(cycle)
+        for _ in cycle[0]:
+            await asyncio.sleep(5)
+
+    ignored = []
+    monkeypatch.setattr(sys, "unraisablehook", lambda event: ignored.append(str(event.exc_value)))
+    create(Async).wait(reads)
+    gc.collect()
+    assert runs == ["close"]
+    assert "contextlib.closing" in ignored[0]
