@@ -62,6 +62,11 @@ def names_a_blocker(error):
     return "hash_and_wait" in str(error) or "_act_and_hash" in str(error)
 
 
+def refuses_dropped_inputs(error):
+    """Return whether a command was refused because it has too many inputs, and a blocker keeps it from its state."""
+    return "too large to log" in str(error) and names_a_blocker(error)
+
+
 def heads_of(entries):
     """Return the head of every prefix of a ledger's entries, starting with the empty one."""
     return list(enumerate(itertools.accumulate(entries, extend, initial=0)))
@@ -532,7 +537,7 @@ def _is_explained_by_faults(history, operation):
             return bool(history.faults_during(LEADER_LOSSES, operation.start - WAITER_RESTART_S, operation.end))
         is_needed = "needs the actor's state" in str(error) and history.configuration.verified
         return operation.kind == "hash_and_wait" and (is_needed or "no snapshot" in str(error))
-    if isinstance(error, StateNotCopyable):
+    if isinstance(error, StateNotCopyable) or refuses_dropped_inputs(error):
         return names_a_blocker(error)
     if isinstance(error, rayrdma.UsageError) and "crashed its process twice" in str(error):
         # The framework cannot distinguish a kill during a call from a crash that the call has caused.

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from tests.simulation import patching
 from tests.simulation.actors import Refused
-from tests.simulation.checks import positions, require, surviving_heads
+from tests.simulation.checks import positions, refuses_dropped_inputs, require, surviving_heads
 from tests.simulation.clients import Caller
 from tests.simulation.history import LOSSES, PROMPT_S
 from tests.simulation.leadership import BEGIN_TERM, SUSPICION_S
@@ -135,6 +135,7 @@ def check_step_answers(history):
             answers, replies = stepped[work.call, work.number], confirmed[work.call, work.number]
             evidence = operation, work, *answers, *replies
             is_undone = is_message and work.fails and ledger in history.configuration.atomic
+            is_undone = is_undone or any(refuses_dropped_inputs(each.outcome) for each in replies)
             if is_undone or not (has_run or operation.kind == "run_steps"):
                 require(not answers, "a step's answer survived its rollback", *evidence)
             elif answers or not may_stop:
@@ -150,6 +151,8 @@ def _is_genuine(history, work, answer):
     if isinstance(answer.outcome, int):
         run = history.step_runs[answer.outcome]
         return (run.work, run.key) == (work, answer.key)
+    if refuses_dropped_inputs(answer.outcome):
+        return work.form == BLOCKING and work.size >= ARRAY_BYTES
     if "its process died 3 times" in answer.outcome:
         return len(history.faults_during(WORKER_LOSSES, history.operations[work.call].start, math.inf)) >= 3
     return answer.outcome.startswith("StateTooLarge") and _may_have_been_full(history)

@@ -131,7 +131,9 @@ def check_refused_upgrades(history):
         has_old_timer = upgrade.is_edit and "fire" in error
         needs_consent = upgrade.is_edit and history.configuration.has_workflows and not upgrade.lets_finish
         lacks_task = "_open_periodically" in error and _may_have_been_full(history)
-        is_founded = has_old_timer or needs_consent or lacks_task or names_a_blocker(error)
+        # Until the repair, the snapshot's tail has a call that each dry run replays differently.
+        has_diverged = "converted the state differently" in error and "undeclared" in history.configuration.sources
+        is_founded = has_old_timer or needs_consent or lacks_task or has_diverged or names_a_blocker(error)
         require(is_founded, "an upgrade was refused without a cause", operation, upgrade)
 
 

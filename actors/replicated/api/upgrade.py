@@ -201,7 +201,8 @@ def dry_run_on_gateways(gateways: Mapping[str, Any], state: bytes, arguments: by
     if len(set(outcomes.values())) > 1:
         raise UsageError(
             "nothing was upgraded, because the replicas converted the state differently. Make __setstate__ or migrate "
-            "depend only on the old state, and not on the order of a set."
+            "depend only on the old state, and not on the order of a set. If they do, and status() has just found a "
+            "nondeterministic method, try again."
         )
 
 
