@@ -56,7 +56,7 @@ def chain(length: int) -> Any:
     return state
 
 
-HOW = "; create it in the method that uses it, or in a property with @rayrdma.local"
+HOW = "; create it where it is used, which for a connection is a @rayrdma.step"
 
 
 @pytest.mark.sampled
