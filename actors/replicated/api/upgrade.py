@@ -35,6 +35,7 @@ from rayrdma.replication.pools.member_record import PooledClass
 from rayrdma.replication.pools.pool_machine import MAX_POOL_MEMBERS
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.snapshot_format import split_snapshot
 from rayrdma.steady_clock import monotonic
 from rayrdma.version import VERSION
 
@@ -127,16 +128,19 @@ def _upgrade_class(cls: type, methods: dict[str, bool], options: CarryOver, time
     # The command names its form, so that a replay need not choose one. An atomic actor has no coroutines.
     if ref.spec.atomic or not options.let_finish:
         with contextlib.suppress(CannotRunAgain):
-            _try_and_commit(router, version, {}, timeout)
+            _try_and_commit(router, running, version, {}, timeout)
             return
-    _try_and_commit(router, version, options._replace(replaces=old_code.version)._asdict(), timeout)
+    _try_and_commit(router, running, version, options._replace(replaces=old_code.version)._asdict(), timeout)
 
 
-def _try_and_commit(router: CallRouter, version: bytes, options: dict[str, Any], timeout: float) -> None:
+def _try_and_commit(
+    router: CallRouter, running: bytes, version: bytes, options: dict[str, Any], timeout: float
+) -> None:
     """Dry-run a stand-alone actor's `UPGRADE` command with these keyword arguments, and then send it."""
     gateways = gateways_of(router.ref.name)
     snapshots = (_dry_run_step(name, each, each.snapshot.remote(), timeout) for name, each in gateways.items())
-    state = next(filter(None, snapshots), None)
+    # A replica that lags behind the previous upgrade would blame this one for that upgrade's edits.
+    state = next((each for each in snapshots if each and split_snapshot(each)[0] == running), None)
     if state is None:
         # A replica that has diverged has no snapshot either. If that is permanent, any call raises the remedy.
         router.call_once("__ray_ready__", (), {}, None, False)
