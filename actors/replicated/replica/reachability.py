@@ -206,6 +206,15 @@ class MultiNodeOmega(StableOmega):
     def _should_claim(self, candidacy: Candidacy) -> bool:
         return super()._should_claim(candidacy) and self._find_substitute() is None and self._board.delegate is None
 
+    def _survey(self) -> bool:
+        is_complete = super()._survey()
+        # A report of `EXECUTING` hides a heartbeat, and with it the claim of the replica that has ended this term.
+        may_miss_claim = self.is_in_doubt and not self.is_superseded
+        if is_complete and may_miss_claim and any(map(self._board.is_executing, range(len(self._last)))):
+            self._board.end_survey()
+            return False
+        return is_complete
+
     def _is_vouched_for(self, process: int) -> bool:
         if process == self.claimant and self._silent[process] > 1:  # its heartbeats may still reach a third node
             self._board.request_reports()
