@@ -246,8 +246,9 @@ def throw(make):
 def test_every_exception_becomes_an_answer(cluster, form):
     actor = create(Async)
     for make, text in (Lookup, "Lookup"), (BaseException, "raised BaseException"):
-        with pytest.raises(RuntimeError, match=text):
+        with pytest.raises((RuntimeError, Lookup)) as caught:  # newer Pythons can format a Lookup
             actor.wait(form, throw, make)
+        assert text in repr(caught.value)
     with pytest.RaisesGroup(Refused):
         actor.wait(form, throw, lambda: ExceptionGroup("several", [Refused(status=1)]))
     assert not actor.status().nondeterministic
