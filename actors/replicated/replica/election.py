@@ -1,6 +1,7 @@
 """Elects the leader among the replicas that are not suspected, so that a healthy leader keeps the lead (rule D1).
 
 1. Before a replica starts a term, it *claims* the lead in its heartbeat, with a number above all earlier ones.
+   The number is at least the time in milliseconds, so that it also exceeds a claim that a partition has hidden.
 2. Every replica follows the holder of the latest claim for as long as it does not suspect that holder.
 3. If there is none, the replica with the best `Priority`, and then the lowest process id, makes the next claim.
 4. A replica first *surveys* the heartbeats on a majority of the memories, like Raft's pre-vote. So does a leader that
@@ -153,9 +154,10 @@ class StableOmega(IdleAwareOmega):
         is_decided = True
         if self._should_claim(candidacy) or (was_in_doubt and self.claimant == self._process):
             self.wake()
+            surveyed_at = time.time()
             is_decided = self._survey()
             if is_decided and self._should_claim(candidacy):
-                self._claim(candidacy)
+                self._claim(candidacy, surveyed_at)
         self._update_heartbeat(candidacy)
         super()._elect()
         if is_decided:
@@ -246,8 +248,8 @@ class StableOmega(IdleAwareOmega):
         self._follow_latest_claim()
         return is_complete
 
-    def _claim(self, candidacy: Candidacy) -> None:
-        self._latest_claim += 1
+    def _claim(self, candidacy: Candidacy, surveyed_at: float) -> None:
+        self._latest_claim = max(self._latest_claim + 1, int(1000 * surveyed_at))
         self.claimant = self._process
         self._update_heartbeat(candidacy)
         self._send_heartbeat()

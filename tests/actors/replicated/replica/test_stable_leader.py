@@ -8,7 +8,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.ray_support import nodes as ray_nodes
 from rayrdma.actors.replicated.node.dialing import LocalDialer
-from rayrdma.actors.replicated.replica.election import HANDOVER_S
+from rayrdma.actors.replicated.replica.election import HANDOVER_S, StableOmega
 from rayrdma.replication.consensus.state import ReplicaState
 from rayrdma.testing import SimulatedCluster
 from tests.actors.replicated.outside.callees import Async, Office, Plain, create, double
@@ -89,6 +89,34 @@ def test_neither_a_leader_nor_a_follower_takes_over_after_it_was_cut_off(pool, s
             ray.get(call)
             keep_calling(cluster, actor, 2)
             assert leaders == {leader_of(cluster)[0]} != {first}
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("pool", [None, "pool"])
+def test_a_claim_that_a_partition_has_hidden_does_not_depose_the_next_leader(pool):
+    with SimulatedCluster(nodes=3) as cluster:
+        actor = started(cluster, Plain, pool=pool)
+        cluster.kill_leader(actor)
+        keep_calling(cluster, actor, 7)
+        world = cluster._world
+        claim = StableOmega._claim
+        claimants = []
+
+        def cut_off_the_first(omega, *args):
+            if not claimants:
+                world.network.partition([world.kernel.process.node])
+            claimants.append(omega._process)
+            claim(omega, *args)
+
+        world.linker.patch(StableOmega, "_claim", cut_off_the_first)
+        cluster.kill_leader(actor)
+        cluster.advance(3)
+        assert claimants[0] < claimants[-1]
+        successor, _ = leader_of(cluster)
+        leaders = record_leaders(cluster)
+        world.network.heal()
+        keep_calling(cluster, actor, 3)
+        assert leaders <= {successor} == {leader_of(cluster)[0]}
 
 
 @pytest.mark.slow
