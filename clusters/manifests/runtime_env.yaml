@@ -2,6 +2,7 @@
 py_modules: [rayrdma]  # relative to where you run `ray job submit`; run `make setup` first to compile the kernels
 excludes: [__pycache__]
 pip:
+  - blake3>=1
   - cloudpickle>=3
   - greenlet>=3.1
   - msgspec>=0.19
