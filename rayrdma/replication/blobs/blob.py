@@ -61,6 +61,11 @@ def id_of(content: Piece) -> str:
     return xxh3_128_hexdigest(content)
 
 
+def has_id(content: Piece, blob_id: str) -> bool:
+    """Return whether this is the content that an id names."""
+    return id_of(content) == blob_id
+
+
 def blob_in_heap(content: Piece) -> Blob:
     """Return a blob that has no file."""
     copy = bytes(content)
