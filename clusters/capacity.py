@@ -21,9 +21,20 @@ def processors() -> int:
     return min([len(os.sched_getaffinity(0)), *map(math.ceil, cgroups.processor_quotas())])
 
 
-def bytes_available() -> int:
-    """Return the bytes of RAM that this process can still allocate, given the host's free memory and cgroup limits."""
-    return max(0, min([_host_available_bytes(), *cgroups.free_bytes()]))
+def bytes_available(usable_share: float = 1.0) -> int:
+    """Return the bytes of RAM that this process can still allocate, given the host's free memory and cgroup limits.
+
+    Args:
+        usable_share: the share of the host's memory, and of each limit, that may be in use.
+    """
+    limits = [(_host_available_bytes(), _host_total_bytes()), *cgroups.memory_limits()]
+    return max(0, min(free - int(total * (1 - usable_share)) for free, total in limits))
+
+
+def private_bytes() -> int:
+    """Return the resident memory of this process, without mapped files and shared memory."""
+    resident_pages, shared_pages = map(int, Path("/proc/self/statm").read_text().split()[1:3])
+    return (resident_pages - shared_pages) * os.sysconf("SC_PAGE_SIZE")
 
 
 def _host_available_bytes() -> int:
@@ -34,6 +45,10 @@ def _host_available_bytes() -> int:
                 return int(line.split()[1]) * 1024
     except OSError:
         pass  # not Linux: fall back to the total physical memory
+    return _host_total_bytes()
+
+
+def _host_total_bytes() -> int:
     return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
 
 

@@ -16,8 +16,8 @@ V1_UNLIMITED_BYTES = 1 << 62
 """A cgroup v1 memory limit of at least this many bytes means "no limit", for which v1 has no keyword."""
 
 
-def free_bytes() -> Iterator[int]:
-    """Yield the bytes that remain under each memory limit.
+def memory_limits() -> Iterator[tuple[int, int]]:
+    """Yield the bytes that remain under each memory limit, and that limit.
 
     The page cache counts as free because the kernel can reclaim it. Files in /dev/shm count as used.
     """
@@ -25,15 +25,16 @@ def free_bytes() -> Iterator[int]:
         # Cgroup v2. memory.high counts as a limit too, because processes above it are throttled to a near stop.
         for name in "memory.max", "memory.high":
             with contextlib.suppress(OSError, ValueError):  # the file is missing, or contains "max" (no limit)
-                left = _number(group / name) - _number(group / "memory.current")
+                limit = _number(group / name)
+                left = limit - _number(group / "memory.current")
                 stats = _memory_stats(group)
-                yield left + stats.get("active_file", 0) + stats.get("inactive_file", 0)
+                yield left + stats.get("active_file", 0) + stats.get("inactive_file", 0), limit
         # Cgroup v1. Its hierarchical limit also covers ancestor groups that this process cannot see.
         with contextlib.suppress(OSError):
             used, stats = _number(group / "memory.usage_in_bytes"), _memory_stats(group)
             limit = stats.get("hierarchical_memory_limit") or _number(group / "memory.limit_in_bytes")
             if limit < V1_UNLIMITED_BYTES:
-                yield limit - used + stats.get("total_active_file", 0) + stats.get("total_inactive_file", 0)
+                yield limit - used + stats.get("total_active_file", 0) + stats.get("total_inactive_file", 0), limit
 
 
 def processor_quotas() -> Iterator[float]:

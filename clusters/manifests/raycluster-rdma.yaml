@@ -39,7 +39,7 @@ spec:
               - {name: shared-memory, mountPath: /dev/shm}
         volumes:
           - name: shared-memory
-            emptyDir: {medium: Memory, sizeLimit: 4Gi}
+            emptyDir: {medium: Memory, sizeLimit: 6Gi}
   workerGroupSpecs:
     - groupName: workers
       replicas: 2

@@ -41,7 +41,7 @@ spec:
               #storage - {name: storage, mountPath: /storage}
         volumes: &volumes
           - name: shared-memory  # Ray's object store takes 30 % of the pod's memory; replicated actors use the rest.
-            emptyDir: {medium: Memory, sizeLimit: 4Gi}
+            emptyDir: {medium: Memory, sizeLimit: 6Gi}
           #storage - {name: storage, persistentVolumeClaim: {claimName: rayrdma-storage}}
   workerGroupSpecs:
     - groupName: workers

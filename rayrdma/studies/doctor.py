@@ -15,6 +15,7 @@ from rich.text import Text
 
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.results.result import versions
+from rayrdma.transports.shared_space import space_in
 
 _TRIAL_REGISTRATION_BYTES = 1 << 20
 """The size of a trial RDMA memory registration, in bytes.
@@ -111,10 +112,8 @@ def _actors() -> Finding:
 
 def _free_space() -> Finding:
     directory = "/dev/shm" if Path("/dev/shm").is_dir() else tempfile.gettempdir()
-    usage = shutil.disk_usage(directory)
-    return Finding(
-        "room", usage.free > 256 * 2**20, f"{usage.free >> 20} MiB of {usage.total >> 20} MiB free in {directory}"
-    )
+    free, capacity = (size / 2**20 for size in space_in(directory))
+    return Finding("room", free > 256, f"{free:.0f} MiB of {capacity:.0f} MiB free in {directory}")
 
 
 def _files() -> Finding:

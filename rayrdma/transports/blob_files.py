@@ -24,8 +24,9 @@ from pathlib import Path
 from weakref import WeakSet
 
 from rayrdma.model.regions import Piece
-from rayrdma.replication.blobs.blob import Blob, PrivateMapping, blob_in_heap, id_of
+from rayrdma.replication.blobs.blob import Blob, PrivateMapping, blob_in_heap, has_id, id_of
 from rayrdma.transports.ownership import check_directory, check_user
+from rayrdma.transports.shared_space import require_space, space_in
 
 BLOBS, PINS = "blobs", "pins"
 WHILE_MAPPED = "while"
@@ -34,6 +35,8 @@ MAX_MAPPINGS = 24_000
 """Beyond this many mappings, a process copies blobs instead. Linux allows it 65,530 by default."""
 RESERVE_DIVISOR, MAX_RESERVE_BYTES = 4, 1 << 30
 """The share of /dev/shm that is left to the logs. With less free space, a process keeps its blobs in its own memory."""
+MARGIN_DIVISOR, MAX_MARGIN_BYTES = 8, 32 << 20
+"""The share that even pinned blobs leave free beside an object store, for small entries and for concurrent writers."""
 SWEEP_DIVISOR, MIN_SWEEP_BYTES = 8, 16 << 20
 """A process sweeps when it has written this share of all blobs, so sweeping takes a constant time per blob."""
 MAP_FIXED = 0x10
@@ -173,10 +176,9 @@ class BlobFiles:
 
     def _may_map(self, new_bytes: int = 0) -> bool:
         """Return whether this process may keep another file alive. Callers keep results for as long as they like."""
-        free_bytes, capacity = free_space(self.path)
-        reserve = min(capacity // RESERVE_DIVISOR, MAX_RESERVE_BYTES)
-        # A tmpfs without a size limit reports no capacity.
-        return len(_mappings) < MAX_MAPPINGS and (not capacity or free_bytes - new_bytes >= reserve)
+        free_bytes, capacity = space_in(self.path)
+        reserve = min(capacity / RESERVE_DIVISOR, MAX_RESERVE_BYTES)
+        return len(_mappings) < MAX_MAPPINGS and free_bytes - new_bytes >= reserve
 
     def _map(self, blob_id: str, file: int) -> Blob:
         mapping = _reserve(os.fstat(file).st_size)
@@ -218,6 +220,8 @@ class BlobFiles:
         check_directory(self._directory)
         if self._unswept_bytes >= max(MIN_SWEEP_BYTES, self.total_bytes // SWEEP_DIVISOR):
             self.sweep()
+        margin = int(min(space_in(self.path).capacity / MARGIN_DIVISOR, MAX_MARGIN_BYTES))
+        require_space(self.path, len(content) + margin)
         self._unswept_bytes += len(content)
         draft = f"{self.path}/{blob_id}.{os.getpid()}.{next(_draft_numbers)}"
         file = create_file(draft)
@@ -227,7 +231,8 @@ class BlobFiles:
             left = memoryview(content)
             while left:
                 left = left[os.write(file, left) :]
-            if id_of(content) != blob_id:
+            require_space(self.path, 0)  # other processes may have counted on the same space
+            if not has_id(content, blob_id):
                 raise OSError("another thread has changed a buffer while it was copied")
             os.link(draft, f"{self.path}/{blob_id}")  # unlike a rename, this never replaces a file that has pins
         except BaseException:
@@ -244,18 +249,12 @@ class BlobFiles:
             os.chown(file, owner, -1)
 
 
-# A simulation replaces the next five functions, because its processes and nodes share one real process and one tmpfs.
+# A simulation replaces the next four functions, because its processes and nodes share one real process and one tmpfs.
 
 
 def create_file(path: str) -> int:
     """Create an empty file, and return its descriptor."""
     return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
-
-
-def free_space(path: str) -> tuple[int, int]:
-    """Return the free bytes and the capacity of a file system."""
-    status = os.statvfs(path)
-    return status.f_bavail * status.f_frsize, status.f_blocks * status.f_frsize
 
 
 def lock_for_use(file: int) -> None:

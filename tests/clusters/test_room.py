@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.actors.replicated.spec.limits import free_memory_bytes
+from rayrdma.actors.ray_support.memory_monitor import free_ram_bytes
 from rayrdma.clusters import cgroups
 from rayrdma.clusters.capacity import bytes_available, processors
 
@@ -99,7 +99,7 @@ def test_the_tightest_limit_holds(
     kernel: Kernel, groups: str, mounts: str, files: dict[str, object], megabytes: int, count: int
 ) -> None:
     kernel(groups, mounts, files)
-    assert (bytes_available(), free_memory_bytes(shared=False), processors()) == (megabytes * MB, megabytes * MB, count)
+    assert (bytes_available(), free_ram_bytes(), processors()) == (megabytes * MB, megabytes * MB, count)
 
 
 @pytest.mark.parametrize(("groups", "root"), [("0::/other", "/a"), ("0::/../other", "/"), ("1:name=systemd:/", "/")])
@@ -107,6 +107,24 @@ def test_the_limits_of_a_group_that_the_process_is_not_in_do_not_hold(kernel: Ke
     kernel(groups, SECOND.format(root=root), second(".", 30 * MB, 10 * MB, "100000"))
     assert bytes_available() > 30 * MB
     assert processors() == 64
+
+
+@pytest.mark.parametrize(
+    ("variable", "value", "megabytes"),
+    [
+        ("RAY_memory_monitor_refresh_ms", "250", 150),
+        ("RAY_memory_monitor_refresh_ms", "0", 200),
+        ("RAY_memory_usage_threshold", "0.9", 100),
+        ("RAY_memory_usage_threshold", "0.5", 64),
+        ("RAY_memory_usage_threshold", "most", 150),
+    ],
+)
+def test_memory_above_the_threshold_of_rays_monitor_is_not_free(
+    kernel: Kernel, monkeypatch: pytest.MonkeyPatch, variable: str, value: str, megabytes: int
+) -> None:
+    kernel("0::/", SECOND.format(root="/"), second(".", 1000 * MB, 803 * MB))
+    monkeypatch.setenv(variable, value)
+    assert round(free_ram_bytes() / MB) == megabytes
 
 
 @pytest.mark.usefixtures("kernel")

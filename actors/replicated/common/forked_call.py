@@ -26,8 +26,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
+from rayrdma.actors.ray_support.memory_monitor import free_ram_bytes
+from rayrdma.actors.replicated.common.memory_file import create_memory_file
 from rayrdma.actors.replicated.common.scheduler import NEVER, Job
-from rayrdma.clusters.capacity import bytes_available
+from rayrdma.clusters.capacity import private_bytes
 from rayrdma.linux_constants import O_PATH
 
 FREE_MEMORY_FACTOR = 4
@@ -39,7 +41,7 @@ MAX_READ_BYTES = 1 << 30
 WAIT_POLL_S = 0.001
 REAP_INTERVAL_S = 1.0
 """How often a job checks for the child's exit. An idle actor does not poll, and would leave a zombie."""
-MFD_CLOEXEC, PR_SET_PDEATHSIG, PROT_NONE = 1, 1, 0
+PR_SET_PDEATHSIG, PROT_NONE = 1, 0
 _RESULT_SIZE = struct.Struct("Q")  # precedes the result, and is written last
 _libc = ctypes.CDLL(None)
 
@@ -79,11 +81,11 @@ class ForkedCall:
 def fork_call(function: Callable[[], bytes], timeout_s: float) -> ForkedCall | None:
     """Start a function that returns bytes. Return None if this process cannot afford a fork."""
     parent = os.getpid()
-    resident_pages, shared_pages = map(int, Path("/proc/self/statm").read_text().split()[1:3])
-    if bytes_available() < FREE_MEMORY_FACTOR * (resident_pages - shared_pages) * resource.getpagesize():
+    if free_ram_bytes() < FREE_MEMORY_FACTOR * private_bytes():
         return None
-    # A memfd takes no space from /dev/shm, which may be small. conda's Python lacks os.memfd_create.
-    if not hasattr(_libc, "memfd_create") or (file := _libc.memfd_create(b"rayrdma", MFD_CLOEXEC)) < 0:
+    try:
+        file = create_memory_file()
+    except OSError:
         return None
     try:
         os.ftruncate(file, _RESULT_SIZE.size)  # a write would count as an effect of the method that is running

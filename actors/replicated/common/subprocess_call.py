@@ -12,12 +12,11 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from logging.handlers import BufferingHandler
-from tempfile import TemporaryFile
 from typing import TypeVar
 
 import cloudpickle
 
-from rayrdma.transports import SHARED_MEMORY
+from rayrdma.actors.replicated.common.memory_file import create_memory_file
 
 T = TypeVar("T")
 MAX_STEP_BYTES = 512
@@ -58,9 +57,9 @@ def call_in_subprocess(
         environment["PYTHONHASHSEED"] = hash_seed
     # Use temporary files instead of pipes, which would transfer a large state in 4 KB pieces.
     with (
-        TemporaryFile(dir=SHARED_MEMORY) as request,
-        TemporaryFile(dir=SHARED_MEMORY) as response,
-        TemporaryFile(dir=SHARED_MEMORY) as step,
+        open(create_memory_file(), "r+b") as request,
+        open(create_memory_file(), "r+b") as response,
+        open(create_memory_file(), "r+b") as step,
     ):
         cloudpickle.dump(function, request)
         request.seek(0)

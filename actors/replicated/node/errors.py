@@ -11,6 +11,7 @@ from ray.exceptions import ActorDiedError
 
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.transports import SHARED_MEMORY
+from rayrdma.transports.shared_space import REMEDY
 from rayrdma.transports.shm import NoRoom
 
 
@@ -52,7 +53,4 @@ def explain_full_shared_memory() -> Iterator[None]:
     except (NoRoom, OSError) as error:
         if isinstance(error, OSError) and error.errno != errno.ENOSPC:
             raise
-        raise SharedMemoryFull(
-            f"{SHARED_MEMORY} is full on {os.uname().nodename}; free some space, or make it larger "
-            "(docker run --shm-size=..., mount -o remount,size=... /dev/shm)"
-        ) from error
+        raise SharedMemoryFull(f"{SHARED_MEMORY} is full on {os.uname().nodename}; {REMEDY}") from error

@@ -17,7 +17,7 @@ from functools import cached_property, partial
 from typing import Any, cast
 
 from rayrdma.actors.process.live_process import MAX_MESSAGES_PER_STEP, CrashCountdown, kill_this_process
-from rayrdma.actors.replicated.code.importer import Modules
+from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Modules
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.membership import ReplicaId
 from rayrdma.actors.replicated.node.segments import VERBS_LOG
@@ -180,6 +180,7 @@ class Incarnation:
             state_capacity_bytes,
             locked_copies=len(local) * uses_verbs,
             snapshot_bytes=partial(_snapshot_bytes, log_dir, snapshot_regions) if local_segments else None,
+            owns_process=modules is not USER_PROCESS_MODULES,
         )
         signer = Signer(id)
         markers = SharedMarkers(log_dir.path)

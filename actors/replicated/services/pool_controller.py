@@ -13,6 +13,7 @@ from collections.abc import Callable
 import msgspec
 from ray.exceptions import RayError
 
+from rayrdma.actors.ray_support.memory_monitor import free_ram_bytes
 from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
 from rayrdma.actors.replicated.caller.refs.pooled_ref import pool_of
@@ -23,7 +24,6 @@ from rayrdma.actors.replicated.persistence.pool_replay import read_export
 from rayrdma.actors.replicated.replica.directory_protocol import Directory
 from rayrdma.actors.replicated.services.member_move import move_out
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.actors.replicated.spec.limits import free_memory_bytes
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.replication.executor.member_checks import TOO_LARGE_REASON
 from rayrdma.replication.pools.member_table import NotHere
@@ -151,7 +151,7 @@ class PoolController:
             reason = read_export(outline)[0].leaves
             if reason == MISSING_MODULE_REASON and backoff == MIN_MOVE_BACKOFF_S:
                 backoff = CALLER_MOVE_GRACE_S
-            elif free_memory_bytes(shared=False) < MIN_FREE_RAM_BYTES:
+            elif free_ram_bytes() < MIN_FREE_RAM_BYTES:
                 raise EnvironmentProblem(f"its node has less than {MIN_FREE_RAM_BYTES >> 20} MB of free memory")
             else:
                 move_out(self._directory, self._pool, actor_id, reason or TOO_LARGE_REASON)

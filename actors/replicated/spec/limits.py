@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import math
-import os
 from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from rayrdma.clusters.capacity import bytes_available
+from rayrdma.actors.ray_support.memory_monitor import free_ram_bytes
+from rayrdma.clusters.capacity import private_bytes
 from rayrdma.model.regions import UNLIMITED_BYTES
 from rayrdma.replication.consensus.entries import LogShape
 from rayrdma.transports import SHARED_MEMORY
+from rayrdma.transports.shared_space import space_in
 from rayrdma.transports.verbs.here import lockable_bytes
 
 NO_LIMIT = 1 << 19
@@ -27,6 +28,12 @@ LOCKED_BYTES_PER_RING = 64 << 20
 """How much locked memory a copy of the log may need for its ring: 256 slots of 64 KiB, in such a heap, as it grows."""
 NEGLIGIBLE_STATE_SHARE = 1 / 64
 """Below this share of the free memory, a state's snapshots hardly affect its limit and are not worth measuring."""
+SPARE_LOADED_COPIES = 3
+"""How many loaded copies of a state must fit in the free memory: one for a rollback, one for the tables with which the
+replicas pickle it, and one for followers that lag and for the growth until the limit is next computed.
+"""
+MAX_LOADED_BYTES_PER_STATE_BYTE = 64
+"""Beyond this multiple of the pickled state, a process's memory is attributed to its libraries."""
 
 
 def shape_for(state_bytes: int) -> LogShape:
@@ -44,30 +51,39 @@ The log's ring of slots is larger, so that it does not fill up while a follower 
 """
 
 
-def free_memory_bytes(shared: bool = True) -> int:
-    """Return the bytes of memory that are available on this node. With ``shared``, they must also fit in /dev/shm."""
-    free, folder = bytes_available(), os.statvfs(SHARED_MEMORY)
-    if shared and folder.f_blocks:  # a tmpfs without a size limit reports zero blocks
-        return min(free, folder.f_bavail * folder.f_frsize)
-    return free
+def _free_bytes(reserved_ram_bytes: int) -> int:
+    """Return the bytes that are free both in this node's memory, apart from a reserve, and in /dev/shm."""
+    return int(min(max(0, free_ram_bytes() - reserved_ram_bytes), space_in(SHARED_MEMORY).free))
 
 
-def state_capacity_bytes(size: int = 0, locked_copies: int = 0, snapshot_bytes: Callable[[], int] | None = None) -> int:
+def _object_overhead_bytes(size: int) -> int:
+    """Estimate by how much this process's loaded state exceeds its pickled ``size``. Small objects do so many times."""
+    # A replica holds the state, and at times a pickle of it.
+    return max(0, min(private_bytes() - 2 * size, MAX_LOADED_BYTES_PER_STATE_BYTE * size))
+
+
+def state_capacity_bytes(
+    size: int = 0, locked_copies: int = 0, snapshot_bytes: Callable[[], int] | None = None, owns_process: bool = False
+) -> int:
     """Return the largest state, in bytes, that fits in this node's memory, regardless of the configured limit.
 
     A state needs four times its size: the state and its snapshot, and as much again while a new snapshot is written.
+    What its objects take beyond their pickled size is measured, so the limit falls as a state of small objects grows.
 
     Args:
         size: the state's current size in bytes. What the state and its snapshots already occupy is added to the free
             memory, so that taking a snapshot does not lower the limit.
         locked_copies: how many copies of the log this node registers with an RDMA device.
         snapshot_bytes: measures the snapshots on this node. Without it, one snapshot of ``size`` bytes is assumed.
+        owns_process: whether this process only hosts the replica, so that its memory is a measure of the state.
     """
-    free, snapshots = free_memory_bytes(), size
+    reserve = SPARE_LOADED_COPIES * _object_overhead_bytes(size) if owns_process else 0
+    free = _free_bytes(reserve)
+    snapshots = size
     if snapshot_bytes is not None and size > free * NEGLIGIBLE_STATE_SHARE:
         # With at most two snapshots credited, a state can grow only while another one fits in the free memory.
         snapshots = min(snapshot_bytes(), 2 * size)
-        free = max(free, free_memory_bytes())  # a snapshot may have been deleted before it was measured
+        free = max(free, _free_bytes(reserve))  # a snapshot may have been deleted before it was measured
     capacity = (free + size + snapshots) // 4
     if locked_copies and (lockable := lockable_bytes()) < math.inf:
         per_copy = int(lockable) // locked_copies

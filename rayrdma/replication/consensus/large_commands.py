@@ -8,7 +8,7 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.blobs.blob import blob_in_heap
 from rayrdma.replication.blobs.bundle import is_bundle, moved_into
 from rayrdma.replication.consensus.carrier import ARGUMENTS
-from rayrdma.replication.consensus.entries import LOG, Command
+from rayrdma.replication.consensus.entries import LOG, Command, Request
 from rayrdma.replication.consensus.interface import REFUSE
 from rayrdma.replication.consensus.sessions import replaced
 from rayrdma.replication.consensus.state import ReplicaState
@@ -33,6 +33,16 @@ async def distribute_arguments(state: ReplicaState, memories: Sequence[int], slo
     # Only the log knows whether an earlier attempt has been executed, so the refusal goes through it.
     error = EnvironmentProblem(f"the call with {len(arguments)} bytes of arguments was not executed: {problem}")
     return replaced(command, REFUSE, pack((pack_exception(error),)))
+
+
+def release_unlogged(state: ReplicaState, memories: Sequence[int], slot: int, requests: Sequence[Request]) -> None:
+    """Release the large arguments of requests whose slot does not hold them, as after a refusal.
+
+    Otherwise a ring of refused calls would keep theirs, and leave no room for the snapshot that frees the ring.
+    """
+    if any(type(request) is Command and is_bundle(request.arguments) for request in requests):
+        for memory in memories:
+            state.snapshots.carrier.release(memory, ARGUMENTS, slot + 1)
 
 
 def release_entries(state: ReplicaState, memories: Sequence[int], below: int) -> None:

@@ -32,7 +32,7 @@ from rayrdma.replication.consensus.entries import (
     Request,
     read_batch,
 )
-from rayrdma.replication.consensus.large_commands import distribute_arguments, release_entries
+from rayrdma.replication.consensus.large_commands import distribute_arguments, release_entries, release_unlogged
 from rayrdma.replication.consensus.reads import PendingReads
 from rayrdma.replication.consensus.requests import RequestQueue, ResultCallback
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused
@@ -435,6 +435,8 @@ class Leader:
                 requests = self.requests.take_batch()
                 batch, data = self.state.stamp(self.last + 1, requests)
                 self.requests.put_back(requests[len(batch.requests) :])
+                if type(data) is not Bundle:
+                    release_unlogged(self.state, self.memories.memories, self.last + 1, requests[: len(batch.requests)])
                 self.begin_slot(batch, data)
 
     async def propose_backlog(self) -> None:

@@ -30,6 +30,8 @@ DRAFT_SPARE_BYTES = 64 << 20
 
 LIMIT_REFRESH_INTERVAL_NS = 1_000_000_000
 """The nanoseconds between a leader's checks of free memory, from which it derives the state's size limit."""
+LIMIT_REFRESH_DIVISOR, MIN_LIMIT_REFRESH_BYTES = 16, 1 << 18
+"""A limit also expires once the state has grown by this share, because a bulk load can fill a node within a second."""
 
 DivergenceCallback = Callable[[int], None]
 """The callback for a state that does not match a `Batch.digest` or an `Upgraded`. It receives the slot."""
@@ -107,6 +109,7 @@ class ReplicaState:
         self._batches: deque[bytes] = deque(maxlen=shape.ring)  # the latest applied batches, for incremental snapshots
         self.limit = shape.limit
         self._next_limit_refresh_ns = 0  # the log time of the next check of free memory
+        self._next_limit_refresh_bytes = 0  # the size of the state that brings that check forward
         self._stamped: Batch | None = None
         self.uncommitted: Uncommitted | None = None
         self._after_commit: list[Callable[[], None]] = []
@@ -117,9 +120,11 @@ class ReplicaState:
         """Return the batch for a leader's next slot, and its encoding. The sessions may execute it at once."""
         sessions = self.sessions
         time, outage_ns = self.clock.stamp(sessions.time)
-        if time >= self._next_limit_refresh_ns:
+        if time >= self._next_limit_refresh_ns or sessions.size >= self._next_limit_refresh_bytes:
             self.limit = min(self.shape.limit, self._memory_limit(sessions.size))
             self._next_limit_refresh_ns = time + LIMIT_REFRESH_INTERVAL_NS
+            growth_bytes = max(MIN_LIMIT_REFRESH_BYTES, sessions.size // LIMIT_REFRESH_DIVISOR)
+            self._next_limit_refresh_bytes = sessions.size + growth_bytes
         digest = 0 if sessions.executes_first or slot % self.shape.digest_every else self._digest()
         proposed = Batch(time, digest, requests, outage_ns, sessions.batch_key(slot))
         batch, answers = sessions.prepare(slot, proposed, self.limit)

@@ -19,7 +19,7 @@ from rayrdma.actors.replicated.common.forked_call import fork_call
 from rayrdma.actors.replicated.hosting.replica_actor import release_free_heap
 from rayrdma.actors.replicated.node.ray_user import trust_ray_user
 from rayrdma.actors.replicated.replica import watchdog
-from rayrdma.clusters.capacity import bytes_available
+from rayrdma.clusters.capacity import bytes_available, private_bytes
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.testing.world.blob_locks import BlobLocks
 from rayrdma.testing.world.kernel import Fiber, Kernel, Node, Process
@@ -60,7 +60,8 @@ class Host:
         linker.replace(os, "uname", lambda: os.uname_result(("Linux", f"node-{kernel.process.node.index}", "", "", "")))
         linker.replace(os, "cpu_count", lambda: CPU_COUNT)
         linker.allow(os, "geteuid", "getuid", "strerror", "fsencode", "fsdecode", "fspath")
-        linker.substitute(bytes_available, lambda: MEMORY_BYTES)
+        linker.substitute(bytes_available, lambda usable_share=1.0: MEMORY_BYTES)
+        linker.substitute(private_bytes, lambda: 0)
         linker.substitute(trust_ray_user, lambda: None)
         linker.substitute(check_usable_for_actors, _no_device)
 

@@ -25,7 +25,7 @@ LINKED_PACKAGES = (
 )
 LINKED_MODULES = (
     *(f"rayrdma.transports.{name}" for name in ("frames", "ownership", "sealed", "service", "tcp")),
-    *(f"rayrdma.transports.{name}" for name in ("local_socket", "message_stream")),
+    *(f"rayrdma.transports.{name}" for name in ("local_socket", "message_stream", "shared_space")),
     "rayrdma.clusters.needs",
 )
 _MISSING = object()

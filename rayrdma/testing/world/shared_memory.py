@@ -26,7 +26,7 @@ from rayrdma.testing.world.clock import START_OF_TIME_NS
 from rayrdma.testing.world.kernel import FIRST_DESCRIPTOR, Kernel, Node, WaitQueue
 from rayrdma.testing.world.linker import Linker, framework_modules
 from rayrdma.testing.world.volatile_disk import os_error
-from rayrdma.transports import SHARED_MEMORY, blob_files
+from rayrdma.transports import SHARED_MEMORY, blob_files, shared_space
 from rayrdma.transports.ownership import read_private
 
 CAPACITY_BYTES = 4 << 30
@@ -77,7 +77,7 @@ class SharedMemory:
         linker.replace(fcntl, "flock", self._flock)
         linker.replace(mmap, "mmap", self._map)
         linker.patch(blob_files, "create_file", partial(self._create_blob_file, blob_files.create_file))
-        linker.patch(blob_files, "free_space", lambda path: (self._statvfs(path).f_bavail, CAPACITY_BYTES))
+        linker.patch(shared_space, "object_stores", lambda directory: [])
 
     def wipe(self, node: Node) -> None:
         """Remove all files of a node."""

@@ -22,6 +22,7 @@ from rayrdma.model.outcomes import ACK, Nak, Outcome
 from rayrdma.model.regions import Piece, Region
 from rayrdma.transports.connection import PENDING, Pending
 from rayrdma.transports.ownership import UntrustedPath, open_trusted
+from rayrdma.transports.shared_space import require_space
 
 from .endpoint import Endpoint
 from .segment import NO_SPACE_ERRORS, NoRoom, Segment
@@ -117,6 +118,7 @@ class FileEndpoint(Endpoint):
                 data = self.region.encode_pieces(value)
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:
+            require_space(self._folder, sum(map(len, data)))
             for piece in data:
                 left = memoryview(piece)
                 while left:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import ctypes
 import errno
-import math
 import mmap
 import os
 import struct
@@ -22,6 +21,7 @@ import msgspec
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Region
 from rayrdma.transports.ownership import UntrustedPath, open_trusted
+from rayrdma.transports.shared_space import REMEDY, require_space, space_in
 
 from . import compiled
 from .context import new_context, read_permission
@@ -31,12 +31,6 @@ NO_SPACE_ERRORS = (errno.ENOSPC, errno.ENOMEM, errno.EDQUOT, errno.EFBIG)
 REGISTERS_PER_CLAIM = 32
 POPULATE = 22
 """MADV_POPULATE_READ (Linux 5.14 and later). It maps pages in advance, so that operations cause no page faults."""
-
-
-def _free(directory: Path) -> float:
-    """Return the number of bytes that are available for a new file in the directory."""
-    status = os.statvfs(directory)
-    return status.f_bavail * status.f_frsize if status.f_blocks else math.inf  # an unlimited tmpfs reports 0 blocks
 
 
 class NoRoom(EnvironmentProblem):
@@ -49,10 +43,7 @@ class NoRoom(EnvironmentProblem):
 
     def __init__(self, directory: Path, needed: int) -> None:
         self.host = os.uname().nodename
-        self.lack = (
-            f"a memory needs {needed} bytes in {directory}, where {_free(directory)} are free; free some, make it "
-            "larger (docker run --shm-size=..., mount -o remount,size=... /dev/shm)"
-        )
+        self.lack = f"a memory needs {needed} bytes in {directory}, where {space_in(directory).free} are free; {REMEDY}"
         super().__init__(f"{self.lack}, or lower register_bytes or n")
 
 
@@ -103,7 +94,7 @@ class Segment:
         layout = SegmentLayout.of(process_count, regions)
         pieces = list(layout.pieces(later))
         needed = sum(length for _, length in pieces)
-        if _free(path.parent) < needed:
+        if space_in(path.parent).free < needed:
             raise NoRoom(path.parent, needed)
         try:
             descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -112,6 +103,7 @@ class Segment:
         try:
             # Allocate the pages now, so that a full file system raises an error here and never a SIGBUS in an
             # operation.
+            require_space(path.parent, needed)
             os.truncate(descriptor, layout.size)
             for piece in pieces:
                 os.posix_fallocate(descriptor, *piece)
@@ -197,8 +189,10 @@ class Segment:
         layout, start = self.regions[region], self._offsets[region]
         registers = range(layout.registers) if registers is None else registers
         areas = [*layout.written_by(process, registers)]
+        needed = sum(length for _, length in areas)
         descriptor = open_trusted(self.path, os.O_RDWR)
         try:
+            require_space(self.path.parent, needed)
             for offset, length in areas:
                 os.posix_fallocate(descriptor, start + offset, length)
                 if self._memory is not None:
@@ -207,7 +201,7 @@ class Segment:
                         self._memory.madvise(POPULATE, first, start + offset + length - first)
         except OSError as error:
             if error.errno in NO_SPACE_ERRORS:
-                raise NoRoom(self.path.parent, sum(length for _, length in areas)) from None
+                raise NoRoom(self.path.parent, needed) from None
             raise
         finally:
             os.close(descriptor)

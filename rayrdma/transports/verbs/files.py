@@ -16,6 +16,7 @@ import msgspec
 
 from rayrdma.model.permissions import Permission, static
 from rayrdma.model.regions import ENCODE, Region
+from rayrdma.transports.shared_space import require_space
 
 from .layout import MAX_PROCESSES, MIN_HEAP_BYTES, Spilled, layout_of
 
@@ -42,6 +43,7 @@ class RegionFile:
     def extend(self, size: int) -> None:
         """Allocate the file's pages for a region of ``size`` bytes. Raise OSError if they do not fit."""
         with self.path.open("r+b", 0) as file:
+            require_space(self.path.parent, HEADER_BYTES + size - os.fstat(file.fileno()).st_size)
             os.posix_fallocate(file.fileno(), 0, HEADER_BYTES + size)
 
     def truncate(self, size: int) -> None:

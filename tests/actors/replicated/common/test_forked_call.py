@@ -74,7 +74,7 @@ def test_a_failure_gives_no_result(failure):
 
 
 def test_a_process_does_not_fork_without_free_memory(monkeypatch):
-    monkeypatch.setattr(forked_call, "bytes_available", lambda: 1 << 20)
+    monkeypatch.setattr(forked_call, "free_ram_bytes", lambda: 1 << 20)
     assert fork_call(lambda: b"result", 30) is None
 
 

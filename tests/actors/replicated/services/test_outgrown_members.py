@@ -112,7 +112,7 @@ def test_the_name_is_free_after_a_stop_during_the_start(world, create, fails_ove
 
 @pytest.mark.slow
 def test_a_stop_does_not_wait_for_the_backoff_of_earlier_attempts(world, create):
-    world.linker.patch(pool_controller, "free_memory_bytes", lambda shared: 0)
+    world.linker.patch(pool_controller, "free_ram_bytes", lambda: 0)
     hoard = create()
     time.sleep(70)
     started = time.monotonic()
@@ -123,7 +123,7 @@ def test_a_stop_does_not_wait_for_the_backoff_of_earlier_attempts(world, create)
 @pytest.mark.sampled
 def test_a_member_takes_calls_until_there_is_memory_for_its_processes(world, create):
     free_bytes = 0
-    world.linker.patch(pool_controller, "free_memory_bytes", lambda shared: free_bytes)
+    world.linker.patch(pool_controller, "free_ram_bytes", lambda: free_bytes)
     hoard = create()
     time.sleep(5)
     assert hoard.add(LIMIT) == 2
