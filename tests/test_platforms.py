@@ -1,0 +1,68 @@
+"""rayrdma works under a Python that was built with old Linux headers, and names the remedy on other systems."""
+
+import ast
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.test_imports import imports, modules
+
+MISSING_IN_OLD_BUILDS = re.compile(
+    r"""fcntl\.F_(\w+_SEALS|[GS]ETPIPE_SZ|OFD_\w+|SEAL_\w+)
+    | mmap\.MADV_(FREE|HUGEPAGE|NOHUGEPAGE)
+    | os\.((GRND|MFD|RWF)_\w+|O_PATH|O_TMPFILE|P_PIDFD|SEEK_DATA|SEEK_HOLE)
+    | os\.(copy_file_range|getrandom|memfd_create|pidfd_open)
+    | resource\.(RLIMIT_RTTIME|prlimit)
+    | select\.EPOLLEXCLUSIVE
+    | signal\.pidfd_send_signal
+    | socket\.(IPPROTO_MPTCP|IPV6_(DONTFRAG|PATHMTU|RECVPATHMTU)|IP_BIND_ADDRESS_NO_PORT|MSG_FASTOPEN|SO_INCOMING_CPU)
+    | socket\.TCP_(FASTOPEN|NOTSENT_LOWAT|USER_TIMEOUT)
+    | time\.CLOCK_(BOOTTIME|TAI)""",
+    re.VERBOSE,
+)
+"""What Debian's Python has, and conda-forge's builds up to 3.11.9 and 3.12.4 lack, except for rare socket families."""
+
+ON_A_MAC = """
+import os, select, sys, sysconfig
+import ray, zmq  # their own builds are for Linux
+
+sysconfig.get_config_vars()  # its data is found by the name of the platform
+sys.platform = "darwin"
+for module in os, select:
+    for name in dir(module):
+        if name.lower().startswith(("epoll", "eventfd", "efd_")):
+            delattr(module, name)
+import rayrdma
+from rayrdma.cli import main
+
+for name in *rayrdma.__all__, "testing":
+    try:
+        getattr(rayrdma, name)
+    except rayrdma.EnvironmentProblem:
+        print(name)
+assert rayrdma.Experiment("paxos").run().verdict == "decided"
+sys.exit(main(["ls", "."]))
+"""
+
+
+@pytest.mark.slow
+def test_no_module_uses_a_name_that_old_builds_of_python_lack():
+    used = []
+    for path, tree in modules().items():
+        used += [(path, name) for name, _ in imports(path)]
+        for node in ast.walk(tree):
+            if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
+                used.append((path, f"{node.value.id}.{node.attr}"))
+    assert ("transports/local_socket.py", "os.eventfd") in used
+    missing = [(path, name) for path, name in used if MISSING_IN_OLD_BUILDS.fullmatch(name)]
+    assert not missing, "define a constant in rayrdma/linux_constants.py, and call a function through ctypes"
+
+
+@pytest.mark.slow
+def test_another_system_gets_one_line_and_keeps_the_simulator(tmp_path):
+    done = subprocess.run([sys.executable, "-c", ON_A_MAC], cwd=tmp_path, capture_output=True, text=True)
+    assert re.fullmatch("rayrdma: .* need Linux, not darwin; use a Linux container .*\n", done.stderr), done.stderr
+    assert done.returncode == 69
+    assert {"replicated", "Dict", "get_actor", "testing"} <= {*done.stdout.split()}
