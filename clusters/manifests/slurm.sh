@@ -5,6 +5,8 @@
 #SBATCH --ntasks-per-node=1
 #SBATCH --cpus-per-task=4
 #SBATCH --exclusive
+# Request all of each node's memory, which --exclusive does not. Files in /dev/shm count against the job's limit.
+#SBATCH --mem=0
 
 # Print the first address on stdin that is neither loopback nor link-local. Fail if there is none.
 reachable() { awk '$1 ~ /[.:]/ && $1 !~ /^(127\.|169\.254\.|::1$|::ffff:127\.|fe80:)/ && !found++ {print $1} END {exit !found}'; }

@@ -175,6 +175,11 @@ def test_slurm_starts_ray_on_each_machine_and_the_command_once(
     assert told[-1] == "ran 1 my job.py"
 
 
+def test_a_job_of_slurm_requests_all_memory_of_its_nodes() -> None:
+    directives, _, _ = (MANIFESTS / "slurm.sh").read_text().partition("\n\n")  # sbatch stops at the first command
+    assert "#SBATCH --mem=0" in directives.splitlines()
+
+
 def test_a_job_of_slurm_fails_if_ray_did_not_start(tmp_path: Path) -> None:
     done = sbatch(tmp_path, HERE="10.0.0.7", FAILS="and symmetric-run ends with 0")
     assert done.returncode == 69
