@@ -9,10 +9,13 @@ import time
 
 import pytest
 
+from .ray_home import use_ray_home
 from .schedules import schedules, version
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # shells have what they start in the background ignore Ctrl-C
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+use_ray_home()
 
 pytest_plugins = ["tests.on_ray", "tests.simulated", "tests.suites.plugin"]
 

@@ -17,6 +17,7 @@ from rayrdma.cli import main
 from rayrdma.faults.plan import Crash
 from rayrdma.protocols import PROTOCOLS
 from tests.cli.command import environment
+from tests.ray_home import ray_home
 
 ROOT = Path(__file__).parent.parent
 README = (ROOT / "README.md").read_text(encoding="utf-8")
@@ -134,7 +135,7 @@ def run_in_shell(page: str, directory: Path) -> tuple[str, str]:
     """Run all console blocks of a page in one shell. Return their output, and the output that the page shows."""
     blocks = "".join(re.findall(r"```console\n(.*?)```", PAGES[page], re.DOTALL))
     commands, shown = re.findall(r"(?m)^\$ (.*\n)", blocks), re.sub(r"(?m)^\$ .*\n", "", blocks)
-    shell = environment(HOME=str(directory), PATH=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
+    shell = environment(HOME=ray_home(directory), PATH=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
     ran = subprocess.run(["sh", "-ec", "".join(commands)], cwd=directory, env=shell, capture_output=True, text=True)
     assert ran.returncode == 0, ran.stderr
     return ran.stdout, shown

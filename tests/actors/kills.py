@@ -22,6 +22,7 @@ from tests.actors.object_kills import ObjectKills
 from tests.actors.pool_kills import PoolKills
 from tests.actors.storage_kills import StorageKills
 from tests.actors.upgrade_kills import UpgradeKills
+from tests.ray_home import use_ray_home
 
 
 class Kills(Protocol):
@@ -87,4 +88,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    use_ray_home()
     main()

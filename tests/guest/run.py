@@ -17,6 +17,7 @@ from tests.guest import machine as start
 from tests.guest import uml as user_mode
 from tests.guest.compiled import CHECKOUT
 from tests.guest.machine import Machine
+from tests.ray_home import BOOTSTRAP_CONFIG
 
 BOOT_LIMIT = 240.0
 """Seconds until a guest that has not come up never will; it takes 6, and several times that on a machine at work."""
@@ -51,6 +52,7 @@ _PROLOGUE = (
     "mount -t tmpfs ray /tmp/ray",  # a cluster on the other side is none of the guest's
     # root in the guest reads what the runner may; root's home it may not, if it is somebody else.
     *(["mount -t tmpfs home /root"] if os.geteuid() else []),
+    f"echo {{}} >/root/{BOOTSTRAP_CONFIG}",
     f"ln -sfn {DEBIAN} {shlex.quote(sysconfig.get_path('purelib'))}/pyverbs",
     "ip link set lo up",
 )

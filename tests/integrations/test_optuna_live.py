@@ -12,6 +12,7 @@ import pytest
 
 from rayrdma.integrations.optuna import JournalBackend
 from tests.cli.command import ROOT, environment
+from tests.ray_home import ray_home
 
 TUNE, WORKERS = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/optuna.md").read_text(), re.DOTALL)
 
@@ -25,7 +26,7 @@ def test_tune_and_other_workers_continue_after_the_leader_is_killed(on_ray, tmp_
     command, output = [sys.executable, "-c", TUNE + WORKERS], tmp_path / "output"
     with output.open("w") as file:
         program = subprocess.Popen(
-            command, cwd=tmp_path, env=environment(HOME=str(tmp_path)), stdout=file, stderr=subprocess.STDOUT
+            command, cwd=tmp_path, env=environment(HOME=ray_home(tmp_path)), stdout=file, stderr=subprocess.STDOUT
         )
     try:
         while not any(storage.get_n_trials(study._study_id) for study in storage.get_all_studies()):

@@ -22,6 +22,7 @@ from tests.actors.leftovers import wait_for
 from tests.machines.callers import OVER
 from tests.machines.hosts import CLUSTER, ENVIRONMENT, MACHINES, NOTICING, machines, on_machines
 from tests.machines.storm import judge
+from tests.ray_home import use_ray_home
 
 CHECKOUT = Path(__file__).parents[2]
 REDIS = "10.77.0.254"
@@ -117,6 +118,7 @@ def rolling(rounds: int) -> str:
 
 
 if __name__ == "__main__":
+    use_ray_home()
     parser = argparse.ArgumentParser(description="Upgrade three machines, one after the other.")
     parser.add_argument("--rounds", type=int, default=2)
     print(rolling(parser.parse_args().rounds))

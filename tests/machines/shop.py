@@ -28,6 +28,7 @@ from typing import Any
 from tests.actors.leftovers import wait_for
 from tests.machines.hosts import CLUSTER, ENVIRONMENT, MACHINES, NOTICING, machines, on_machines
 from tests.machines.shop_checks import PAYMENT_S, Loss, Record
+from tests.ray_home import use_ray_home
 from tests.shop.payments import payment_service
 from tests.shop.releases import EXAMPLE, JOB_OPTIONS, PAYMENTS_PORT, Release, read_lines
 
@@ -333,4 +334,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    use_ray_home()
     main()

@@ -21,6 +21,7 @@ from rayrdma.checks.linearizability import check_linearizability
 from rayrdma.checks.specifications import Text
 from rayrdma.results.quantities import percentile
 from tests.machines.hosts import NOTICING, machines, run
+from tests.ray_home import use_ray_home
 
 
 def storm(faults: int, seed: int, stored: bool) -> str:
@@ -83,4 +84,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    use_ray_home()
     main()

@@ -21,6 +21,7 @@ from rayrdma.benchmarks.ports import free_port
 from tests import commands
 from tests.actors import heads
 from tests.actors.leftovers import processes, wait_for, wait_until_gone
+from tests.ray_home import ray_home
 from tests.shop.payments import payment_service
 from tests.shop.releases import EXAMPLE, JOB_OPTIONS, Release, read_requests
 from tests.test_wheel import build, copy_checkout
@@ -52,9 +53,7 @@ def installation(authenticated: Path, tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.setenv("PATH", str(python.parent), prepend=os.pathsep)
     monkeypatch.delenv("PYTHONPATH", raising=False)
     monkeypatch.chdir(root)
-    # Without this file, Ray's dashboard asks the metadata servers of the clouds where it runs.
-    (tmp_path / "ray_bootstrap_config.yaml").write_text("{}")
-    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("HOME", ray_home(tmp_path))
     monkeypatch.setenv("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", "0")  # keeps Ray on the loopback address, on Linux too
     return root
 

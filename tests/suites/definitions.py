@@ -148,6 +148,7 @@ _FIXTURES = (
     "tests/conftest.py",
     "tests/needs.py",
     "tests/on_ray.py",
+    "tests/ray_home.py",
     "tests/schedules.py",
 )
 _RUNTIME = ("actors/process", "actors/ray_support", "rayrdma/model", "rayrdma/transports")
