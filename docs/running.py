@@ -68,7 +68,7 @@ class Workspace:
         self.commands += 1
         if expected not in " ".join(stdout.split()) if expected else process.exitcode:
             raise Failed(f"{command!r} differs from its page (exit code {process.exitcode}): {stdout}{stderr}")
-        return stdout
+        return stdout.replace(f"{self.folder.resolve()}/", "")  # the reader works in another directory
 
 
 PROCESSES = multiprocessing.get_context("forkserver")

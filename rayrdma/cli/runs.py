@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import re
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -19,6 +22,7 @@ from rayrdma.inputs.text import read_text
 from rayrdma.model.errors import ProtocolError, UsageError
 from rayrdma.results import terminal
 from rayrdma.results.finding import record_finding
+from rayrdma.results.recording import ResultNotWritten
 from rayrdma.results.transcript import format_case_result
 from rayrdma.simulator.explore.hunt import Finding
 from rayrdma.simulator.explore.play import read_play
@@ -105,24 +109,23 @@ def run(
     out: Out = Path("runs"),
 ) -> int:
     """Run a protocol and verify the run with the protocol's checks."""
+    graph = _optional_topology(
+        topology, processes, seed, degree=degree, offsets=offsets, sizes=sizes, file=file, columns=columns
+    )
+    names = graph.names if graph is not None else ()
     planned = Experiment(
         protocol,
         inputs=None if inputs is None else read_inputs(inputs),
-        scaling=ScalingConfig(
-            processes,
-            memories,
-            processes_per_actor,
-            address,
-            _optional_topology(
-                topology, processes, seed, degree=degree, offsets=offsets, sizes=sizes, file=file, columns=columns
-            ),
-            machines,
-            placement,
-        ),
+        scaling=ScalingConfig(processes, memories, processes_per_actor, address, graph, machines, placement),
         run=RunConfig(engine, transport, schedule, seed, rounds, timeout, register_bytes, out, trace),
-        faults=[*parse_crashes(crash), *parse_pauses(pause), *parse_partitions(partition), *parse_byzantine(byzantine)],
+        faults=[
+            *parse_crashes(_with_numbers(crash, names)),
+            *parse_pauses(_with_numbers(pause, names)),
+            *parse_partitions(_with_numbers(partition, names)),
+            *parse_byzantine(_with_numbers(byzantine, names)),
+        ],
     )
-    with progress_reporter(lines=False) as report:
+    with _verdict_first(as_json), progress_reporter(lines=False) as report:
         result = planned.run(lambda done, rounds: report("rounds", done, rounds))
     print_command_result(result, as_json, terminal.show_result)
     defaults = RunConfig()
@@ -150,7 +153,8 @@ def replay(
     out: Out = Path("runs"),
 ) -> int:
     """Replay a recorded simulation, and verify that its trace is identical."""
-    result = experiment.replay(file, out if trace else None)
+    with _verdict_first(as_json):
+        result = experiment.replay(file, out if trace else None)
     if not as_json:
         terminal.console().print(f"replayed {file}: the same trace, byte for byte", soft_wrap=True)
     print_command_result(result, as_json, terminal.show_result)
@@ -170,7 +174,8 @@ def play(
     if not as_json:
         print(*format_case_result(course), "", sep="\n")
     finding = Finding.of(script.case, course)
-    result = record_finding(finding, out)
+    with _verdict_first(as_json):
+        result = record_finding(finding, out)
     if result is None:
         raise ProtocolError(finding.wrong[0].what)
     print_command_result(result, as_json, terminal.show_result)
@@ -195,6 +200,35 @@ def table(
         measured = measure_table(engine, out, report, so_far.append, thorough=thorough)
     print_command_result(measured, as_json, show_table)
     return 0 if measured.holds else VIOLATED
+
+
+@contextmanager
+def _verdict_first(as_json: bool) -> Iterator[None]:
+    """Print a run's result before the error that its run folder could not be written."""
+    try:
+        yield
+    except ResultNotWritten as error:
+        print_command_result(error.result, as_json, terminal.show_result)
+        sys.stdout.flush()
+        raise
+
+
+def _with_numbers(faults: str, names: Sequence[str]) -> str:
+    """Replace the names of a graph file's processes in a list of faults, so that ``Ada@0`` becomes ``p0@0``."""
+    processes = {name: f"p{number}" for number, name in enumerate(names) if name and name in faults}
+    if not processes:
+        return faults
+
+    def replace(match: re.Match[str]) -> str:
+        separator, name = match.groups()
+        if name != processes[name] and re.fullmatch(r"([pm]|node)\d+", name):
+            warn(f"{name} is read as a number, not as a name; for the graph file's {name}, write {processes[name]}")
+            return match[0]
+        return separator + processes[name]
+
+    # The longest name comes first, because a name may contain a separator, as "Lovelace, Ada" does.
+    any_name = "|".join(map(re.escape, sorted(processes, key=len, reverse=True)))
+    return re.sub(rf"(^|[,;|>])\s*({any_name})\s*(?=[@:,|>])", replace, faults)
 
 
 def _optional_topology(name: str | None, processes: int | None, seed: int, **described: Any) -> Topology | None:

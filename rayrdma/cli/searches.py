@@ -13,6 +13,7 @@ from rayrdma.checks.history import read_history
 from rayrdma.checks.linearizability import check_linearizability
 from rayrdma.cli.output import print_command_result, progress_reporter, warn_unused
 from rayrdma.model.errors import UsageError
+from rayrdma.results.folder import full_path
 from rayrdma.simulator.explore.draw import EXPLORED_FAULT_KINDS
 from rayrdma.simulator.explore.exhaustive.system import Bounds
 from rayrdma.simulator.explore.search import UNLIMITED, Budget
@@ -125,7 +126,7 @@ def explore(
 def _print_violation(wrong: exploration.Wrong, next_stage: str) -> None:
     """Print a violation as soon as it is found, because the user may not want to wait for the slow next stage."""
     folder = wrong.result and wrong.result.folder
-    again = f"; rayrdma replay {folder}/replay.json reproduces it" if folder else ""
+    again = f"; rayrdma replay {full_path(folder, 'replay.json')} reproduces it" if folder else ""
     print(f"found: {wrong.what[0]}{again}; {next_stage}", file=sys.stderr)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+import shlex
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -70,6 +71,11 @@ class RunFolder:
             os.replace(unfinished, link)
 
 
+def full_path(folder: str, file: str = "") -> str:
+    """Return a path as commands print it: quoted for a shell, and absolute, because Ray chooses a job's directory."""
+    return shlex.quote(str(Path(folder, file).absolute()))
+
+
 def _make_unique(parent: Path, name: str) -> Path:
     attempt = 1
     while True:
@@ -87,5 +93,5 @@ def _writing(path: Path) -> Iterator[None]:
         yield
     except OSError as error:
         raise NotWritten(
-            f"cannot write {path}: {error.strerror}; choose another directory with --out, or free disk space"
+            f"cannot write {path.absolute()}: {error.strerror}; choose another directory with --out, or free disk space"
         ) from error

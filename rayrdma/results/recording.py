@@ -6,7 +6,8 @@ A *round* executes the protocol once. The *run folder* is the directory for the 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from types import TracebackType
 
@@ -14,6 +15,7 @@ from rayrdma.checks.observation import Observation, Violation
 from rayrdma.checks.registry import check, check_names
 from rayrdma.faults.plan import Fault, Restart
 from rayrdma.inputs.scenario import Scenario
+from rayrdma.model.errors import NotWritten
 from rayrdma.model.graph import reachable_memories
 from rayrdma.model.protocol import tolerated_failures
 from rayrdma.model.trace import encode_trace
@@ -28,6 +30,12 @@ SIMULATED = "simulated"
 RESULT, TRACE, REPLAY, DIAGRAM = "result.json", "trace.jsonl", "replay.json", "diagram.html"
 
 
+class ResultNotWritten(NotWritten):
+    """A run has finished with ``result``, but its run folder could not be written."""
+
+    result: Result
+
+
 class Recording:
     """A context manager that collects a run's rounds, and completes the run folder on exit, even after an exception.
 
@@ -35,6 +43,8 @@ class Recording:
         scenario: the scenario being run.
         engine: ``sim`` or ``ray``.
         storage: the directory in which to create the run folder. If None, nothing is written.
+    Raises:
+        ResultNotWritten: on exit, if the run folder could not be written.
 
     Attributes:
         transports: the number of (process, memory) pairs that use each transport.
@@ -62,6 +72,7 @@ class Recording:
         self.reason = "stopped before the first round ended"
         self._storage = storage
         self._folder: RunFolder | None = None
+        self._write_error: NotWritten | None = None
         # Each entry is a round's summary, its scheduling choices, and its size in the trace file in bytes.
         self._recorded_rounds: list[tuple[Round, Choices | None, int]] = []
         self._last: Observation | None = None
@@ -83,7 +94,10 @@ class Recording:
         """
         with Watchdog():
             violations = check(observation)
-        size = self._write(self._storage, observation) if self._storage is not None else 0
+        size = 0
+        if self._storage is not None:
+            with self._deferring_write_errors():
+                size = self._write(self._storage, observation)
         # A single append commits the round, so an interrupt leaves it either fully recorded or not recorded at all.
         self._recorded_rounds.append((summarize_round(observation, live=choices is None), choices, size))
         self._last, self._violations = observation, violations
@@ -160,6 +174,26 @@ class Recording:
             how = "interrupted" if isinstance(error, KeyboardInterrupt) else f"stopped by {type(error).__name__}"
             self.verdict = UNKNOWN
             self.reason = f"{how} after {self.rounds} of {self.scenario.rounds} rounds"
+        with self._deferring_write_errors():
+            self._complete_folder()
+        if error is not None and self._folder is not None:
+            error.add_note(f"partial results are in {self._folder.path.absolute()}")
+        if error is None and self._write_error is not None:
+            failure = ResultNotWritten(str(self._write_error))
+            failure.result = self.result()
+            raise failure from self._write_error
+
+    @contextmanager
+    def _deferring_write_errors(self) -> Iterator[None]:
+        """Continue without a run folder if it cannot be written, so that the run still reaches its verdict."""
+        try:
+            yield
+        except NotWritten as error:
+            self._write_error = error
+            self._storage = None
+            self._folder = None
+
+    def _complete_folder(self) -> None:
         if self._folder is None:
             return
         digest = self._folder.truncate(TRACE, sum(size for _, _, size in self._recorded_rounds))
@@ -175,8 +209,6 @@ class Recording:
             drawn = page(self._last, result.verdict, result.reason, result.faults, result.rounds, made_by)
             self._folder.write(DIAGRAM, drawn.encode())
         self._folder.mark_latest()
-        if error is not None:
-            error.add_note(f"partial results are in {self._folder.path}")
 
     def _write(self, storage: Path | str, observation: Observation) -> int:
         if self._folder is None:  # create the folder only when there is a round to write

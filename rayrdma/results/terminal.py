@@ -11,6 +11,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from .folder import full_path
 from .quantities import format_count, format_party_counts, percentile, round_trips, seconds
 from .result import BLOCKED, DECIDED, DONE, UNKNOWN, VIOLATED, Result
 
@@ -109,9 +110,9 @@ def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
     if not result.violations:
         yield "checks", f"all {len(result.checks)} hold"
     if result.folder is not None:
-        yield "folder", result.folder
+        yield "folder", full_path(result.folder)
     if result.diagram is not None:
-        yield "diagram", result.diagram
+        yield "diagram", full_path(result.diagram)
 
 
 def _decision_rows(result: Result) -> Iterator[tuple[str, str]]:

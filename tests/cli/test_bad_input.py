@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from rayrdma.simulator import watchdog
-from tests.cli.command import Command
+from tests.cli.command import ROOT, Command
 
 USAGE = [
     # arguments, what the line names
@@ -264,5 +264,17 @@ def test_a_folder_that_can_not_be_written_is_the_environments_fault(rayrdma: Com
     (tmp_path / "taken").write_text("a file")
     finished = rayrdma("run", "paxos", "--out", "taken")
     assert finished.code == 74
-    assert "cannot write taken/paxos" in finished.errors
-    assert "--out" in finished.said()
+    (said,) = finished.errors.splitlines()
+    assert f"cannot write {tmp_path}/taken/paxos" in said
+    assert "--out" in said
+
+
+def test_the_verdict_is_printed_although_the_run_folder_cannot_be_written(rayrdma: Command, tmp_path: Path) -> None:
+    (tmp_path / "taken").write_text("a file")
+    run = "run", "paxos", "--rounds", 3
+    replay = "replay", "runs/paxos/latest/replay.json", "--trace"
+    play = "play", ROOT / "docs/laboratory/tutorial/held_write.txt"
+    for command in run, replay, play:
+        expected = rayrdma(*command, "--json").json | {"folder": None, "diagram": None}
+        finished = rayrdma(*command, "--json", "--out", "taken")
+        assert (finished.code, finished.json) == (74, expected)

@@ -76,7 +76,7 @@ def test_what_was_found_is_told_in_a_few_lines(rayrdma: Command, broken: Path) -
     lines = found.output.splitlines()
     assert lines[0] == "selfish  1 wrong"
     assert "schedules" in lines[1]
-    assert lines[-1].startswith("rayrdma replay runs/selfish/")
+    assert lines[-1].startswith(f"rayrdma replay {Path.cwd()}/runs/selfish/")
 
 
 def test_a_search_goes_on_if_it_is_to(rayrdma: Command, broken: Path) -> None:

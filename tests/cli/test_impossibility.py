@@ -73,7 +73,7 @@ def test_without_words_it_is_a_table(rayrdma: Command) -> None:
     assert (shown.code, shown.errors) == (0, "")
     rows = [line.split() for line in shown.output.splitlines()]
     assert [row[0] for row in rows[2:7]] == [protocol.name for protocol in EXAMPLES]
-    assert len([line for line in shown.output.splitlines() if line.startswith("  rayrdma replay runs/naive-")]) == 3
+    assert shown.output.count(f"\n  rayrdma replay {Path.cwd()}/runs/naive-") == 3
 
 
 def test_a_disagreement_can_be_replayed(rayrdma: Command) -> None:

@@ -44,9 +44,11 @@ def test_an_answer_that_can_not_be_written_is_one_line_and_74(tmp_path: Path, li
 
 @pytest.mark.slow
 def test_a_disk_that_fills_up_is_one_line_and_74(tmp_path: Path) -> None:
-    finished = shell(f"ulimit -f 16; rayrdma {RUN} --rounds 1000", tmp_path)
+    finished = shell(f"ulimit -f 16; rayrdma {RUN} --rounds 100", tmp_path)
     assert finished.code == 74
-    assert finished.said().startswith("cannot write runs/paxos/")
+    assert finished.output.startswith("paxos  decided")
+    (said,) = finished.errors.splitlines()
+    assert said.startswith(f"rayrdma: cannot write {tmp_path}/runs/paxos/")
 
 
 @pytest.mark.slow

@@ -37,7 +37,7 @@ def test_the_summary_says_the_same(rayrdma: Command) -> None:
     assert "disk-paxos  decided" in finished.output
     assert "'a' by p1, p2" in finished.output
     assert "p0@write:2, m2@0, p1@3-9" in finished.output
-    assert "runs/disk-paxos/" in finished.output
+    assert f" {Path.cwd()}/runs/disk-paxos/" in finished.output
 
 
 @pytest.mark.sampled
@@ -197,7 +197,7 @@ def test_an_interrupted_run_leaves_what_it_had(tmp_path: Path) -> None:
         output, errors = running.communicate(timeout=100)
     finished = Finished(running.returncode, output, errors)
     assert finished.code == 130
-    assert finished.said().startswith("interrupted; partial results are in runs/paxos/")
+    assert finished.said().startswith(f"interrupted; partial results are in {folder}/")
     latest = folder / "latest"
     result = json.loads((latest / "result.json").read_text())
     assert result["verdict"] == "unknown"

@@ -84,6 +84,22 @@ def test_a_run_says_who_its_processes_are(rayrdma: Command, tmp_path: Path) -> N
     assert "p0 = Ann, p1 = Bob" in ran.output
 
 
+def test_faults_and_the_diagram_use_the_names_of_a_graph_file(rayrdma: Command, tmp_path: Path) -> None:
+    (tmp_path / "friends.csv").write_text('Ada,"Ada, Jr"\n"Ada, Jr",B&B\nB&B,p0\np0,Ada\n')
+    run = "run", "hybrid-ben-or", "--topology", "friends.csv", "--json"
+    for option, named, numbered in (
+        ("--crash", "Ada@0, Ada, Jr@write:1", "p0@0,p1@write:1"),
+        ("--pause", "B&B@0-2", "p2@0-2"),
+        ("--partition", "Ada,B&B|Ada, Jr@0-2;B&B>Ada@3-4", "p0,p2|p1@0-2;p2>p0@3-4"),
+        ("--byzantine", "B&B:silent", "p2:silent"),
+    ):
+        assert rayrdma(*run, option, named).json["faults"] == rayrdma(*run, option, numbered).json["faults"]
+    ran = rayrdma(*run, "--crash", "p0@0", "--trace")
+    assert ran.json["faults"] == ["p0@0"]
+    assert "for the graph file's p0, write p3" in ran.errors
+    assert ">B&amp;B</text>" in Path(ran.json["diagram"]).read_text()
+
+
 @pytest.mark.parametrize(
     "command",
     [["topology"], ["run", "hybrid-ben-or", "--topology"], ["scale", "--engine", "sim", "--topology"]],

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
 import pytest
 
@@ -24,7 +25,7 @@ def test_its_summary(rayrdma: Command) -> None:
         "survivors   120 of 300 (40.0%); crashes at random",
         "run         common coin, an extension of the paper; asynchronous arrival; seed 2",
         "shards      1, engine sim",
-        "folder      runs/scale/",
+        f"folder      {Path.cwd()}/runs/scale/",
     ):
         assert f"\n  {line}" in finished.output
     assert finished.errors.splitlines()[-1].endswith("120 of 120 decided")

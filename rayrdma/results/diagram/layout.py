@@ -113,6 +113,7 @@ def _lanes(observation: Observation, timeline: Timeline) -> tuple[list[Lane], fl
         if timeline.live
         else [shorten(region.name, 15) for region in observation.regions if has_dynamic_permission(region)]
     )
+    names = observation.graph.names if observation.graph is not None else ()
     lanes = []
     for party in (
         *(f"p{id}" for id in range(observation.n)),
@@ -125,7 +126,8 @@ def _lanes(observation: Observation, timeline: Timeline) -> tuple[list[Lane], fl
         if process:
             silent = timeline.live and party not in did
             client = number >= observation.n - observation.protocol.clients
-            remarks = ("client",) * client + (BYZANTINE,) * (number in observation.byzantine)
+            remarks = (shorten(names[number], 15),) if number < len(names) else ()
+            remarks += ("client",) * client + (BYZANTINE,) * (number in observation.byzantine)
             remarks += ("left no trace",) * silent
         height, line = (
             (PROCESS_LANE_PX, PROCESS_LINE_OFFSET_PX)

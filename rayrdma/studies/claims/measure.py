@@ -129,7 +129,7 @@ def measure_table(
     except (RayrdmaError, KeyboardInterrupt) as error:
         finish(str(error) or "interrupted")
         if folder is not None:
-            error.add_note(f"partial results are in {folder.path}")
+            error.add_note(f"partial results are in {folder.path.absolute()}")
         raise
     return finish()
 

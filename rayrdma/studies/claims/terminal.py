@@ -6,6 +6,7 @@ from rich.console import Console
 from rich.table import Table as Grid
 from rich.text import Text
 
+from rayrdma.results.folder import full_path
 from rayrdma.results.quantities import seconds
 from rayrdma.results.terminal import grid, print_indented
 from rayrdma.studies.tradeoff.points import RDMA_SCALE, Point, percent
@@ -35,7 +36,7 @@ def show_table(console: Console, table: Table) -> None:
     schedules = f"{table.schedules:,} schedules per bound, seeds from {table.seed}"
     console.print(f"took {seconds(table.elapsed)}; {schedules}; --thorough runs 1,000 and every protocol on Ray")
     if table.folder is not None:
-        console.print(f"details {table.folder}/table.html (raw data in table.json)", soft_wrap=True)
+        console.print(f"details {full_path(table.folder, 'table.html')} (raw data in table.json)", soft_wrap=True)
 
 
 def draw_table(table: Table) -> Grid:

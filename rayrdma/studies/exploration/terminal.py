@@ -5,6 +5,7 @@ from __future__ import annotations
 from rich.console import Console
 from rich.text import Text
 
+from rayrdma.results.folder import full_path
 from rayrdma.results.quantities import format_count, seconds
 from rayrdma.results.terminal import show_facts, show_result
 from rayrdma.simulator.explore.exhaustive.exhaust import ExhaustiveResult
@@ -79,7 +80,7 @@ def _show_wrong(console: Console, found: Exploration | Exhaustion) -> None:
         if wrong.play is not None:
             if wrong.events <= MAX_PRINTED_EVENTS or folder is None:
                 console.print(Text(f"{'' if wrong.result is None else chr(10)}{wrong.play}"), soft_wrap=True)
-            file = "FILE (save the lines above in it)" if folder is None else f"{folder}/{PLAY_FILE}"
+            file = "FILE (save the lines above in it)" if folder is None else full_path(folder, PLAY_FILE)
             console.print(f"rayrdma play {file} runs this schedule, which you can edit", soft_wrap=True)
         if folder is not None:
-            console.print(f"rayrdma replay {folder}/replay.json runs it again", soft_wrap=True)
+            console.print(f"rayrdma replay {full_path(folder, 'replay.json')} runs it again", soft_wrap=True)

@@ -27,6 +27,7 @@ from rayrdma.protocols.disk_paxos import DiskPaxos
 from rayrdma.protocols.naive import NAIVE
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
 from rayrdma.results.finding import record_finding
+from rayrdma.results.folder import full_path
 from rayrdma.results.result import Result
 from rayrdma.results.terminal import grid
 from rayrdma.simulator.engine import simulate
@@ -139,7 +140,7 @@ def show_impossibility(console: Console, shown: Sequence[Demonstration]) -> None
     for each in shown:
         console.print(Text.assemble((each.protocol, "bold"), f": {_explain(each)}"), soft_wrap=True)
         if each.example is not None and each.example.folder is not None:
-            console.print(f"  rayrdma replay {each.example.folder}/replay.json", soft_wrap=True)
+            console.print(f"  rayrdma replay {full_path(each.example.folder, 'replay.json')}", soft_wrap=True)
 
 
 def _explain(each: Demonstration) -> str:

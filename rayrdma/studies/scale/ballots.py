@@ -9,7 +9,7 @@ from rich.console import Console
 
 from rayrdma.clusters.capacity import format_byte_count, require_bytes
 from rayrdma.protocols.mm_paxos import MMPaxos
-from rayrdma.results.folder import RunFolder
+from rayrdma.results.folder import RunFolder, full_path
 from rayrdma.results.quantities import round_trips, seconds
 from rayrdma.results.result import BLOCKED, DECIDED, VIOLATED
 from rayrdma.results.terminal import COLOURS, show_facts
@@ -58,13 +58,13 @@ def run_ballots(config: ScaleConfig) -> BallotsResult:
     indptr, indices = topology.closed()
     require_bytes(ENTRY_BYTES * len(indices), f"a run of {n:,} processes")
     population = Population(alive, np.zeros(n, np.int8), indptr, indices)
+    folder = None if config.storage is None else RunFolder(config.storage, "scale")
     decision = decide(population, config.seed)
     verdict, reason = DECIDED, f"p{decision.leader} decided after {round_trips(decision.delays)}"
     if decision.violation is not None:
         verdict, reason = VIOLATED, decision.violation
     elif not decision.taken[-1]:
         verdict, reason = BLOCKED, f"represented {decision.represented} of {n}, needs > {n // 2}"
-    folder = None if config.storage is None else RunFolder(config.storage, "scale")
     result = BallotsResult(
         **describe(topology, crashed_by, config.seed, folder),
         protocol=MMPaxos.name,
@@ -103,4 +103,4 @@ def _lines(result: BallotsResult) -> Iterator[tuple[str, str]]:
     yield "time", f"{seconds(result.seconds)}, in this process"
     yield "memory", f"{format_byte_count(result.peak_bytes)} at the peak"
     if result.folder is not None:
-        yield "folder", result.folder
+        yield "folder", full_path(result.folder)

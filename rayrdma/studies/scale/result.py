@@ -11,7 +11,7 @@ from rich.console import Console
 from rayrdma.clusters.capacity import format_byte_count
 from rayrdma.clusters.topology import Topology
 from rayrdma.protocols.hybrid_ben_or import HybridBenOr
-from rayrdma.results.folder import RunFolder
+from rayrdma.results.folder import RunFolder, full_path
 from rayrdma.results.quantities import seconds
 from rayrdma.results.result import DECIDED, EXIT_CODES, versions
 from rayrdma.results.terminal import COLOURS, show_facts
@@ -177,4 +177,4 @@ def _lines(result: ScaleResult) -> Iterator[tuple[str, str]]:
         used = f"{format_byte_count(machine.peak_bytes)}, {format_byte_count(machine.exchanged_bytes)} exchanged"
         yield "node", f"{what}, {used}"
     if result.folder is not None:
-        yield "folder", result.folder
+        yield "folder", full_path(result.folder)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from rich.console import Console
 from rich.text import Text
 
+from rayrdma.results.folder import full_path
 from rayrdma.results.quantities import seconds
 from rayrdma.results.result import BLOCKED, DECIDED
 from rayrdma.results.terminal import grid
@@ -38,7 +39,8 @@ def show(console: Console, tradeoff: Tradeoff) -> None:
         console.print("a run of Hybrid Ben-Or (HBO) did not match its bound", style="bold red")
     console.print(f"took {seconds(tradeoff.elapsed)}; seed {tradeoff.seed}")
     if tradeoff.folder is not None:
-        console.print(f"page {tradeoff.folder}/tradeoff.html (raw data in tradeoff.csv and .parquet)", soft_wrap=True)
+        page = full_path(tradeoff.folder, "tradeoff.html")
+        console.print(f"page {page} (raw data in tradeoff.csv and .parquet)", soft_wrap=True)
 
 
 def _row(point: Point) -> list[str | Text]:
