@@ -4,7 +4,8 @@
     python -m tests.versions 2.55.1/3.12 ...  these pairs of Ray and Python
     python -m tests.versions frames           carry stored frames between releases of Python, which the default includes
 
-Every package but Ray has the version that requirements.lock pins.
+The newest pair gets the newest release of every other dependency, as a fresh installation does. With the other pairs,
+every package but Ray has the version that requirements.lock pins.
 """
 
 from __future__ import annotations
@@ -61,15 +62,17 @@ def find_python(version: str, folder: Path) -> str:
     return sys.executable
 
 
-def write_pins(folder: Path) -> None:
-    """Write pins.txt, with the locked versions of all packages but Ray."""
+def write_pins(folder: Path, newest: bool = False) -> None:
+    """Write pins.txt, with the locked versions of all packages but Ray, or only of `TOOLS` if ``newest`` is set."""
     pins = re.findall(r"(?m)^(?!ray==)(\S.*) \\$", (ROOT / "requirements.lock").read_text())
+    if newest:
+        pins = [pin for pin in pins if pin.partition("==")[0] in TOOLS]
     (folder / "pins.txt").write_text("\n".join(pins))
 
 
-def install(ray: str, python: str, folder: Path) -> Path:
+def install(ray: str, python: str, folder: Path, newest: bool) -> Path:
     """Make the environment; its Python."""
-    write_pins(folder)
+    write_pins(folder, newest)
     venv = folder / "venv"
     subprocess.run([*UV, "venv", "--python", python, venv], check=True)
     wanted = ["-r", ROOT / "pyproject.toml", "--extra", "lab", f"ray=={ray}", *TOOLS, "-c", folder / "pins.txt"]
@@ -87,12 +90,14 @@ def passes(pair: str) -> bool:
     # Only these files are collected: the others need packages that are not installed there.
     files = [file for file in sorted(ROOT.glob("tests/**/test_*.py")) if "pytest.mark.versions" in file.read_text()]
     with tempfile.TemporaryDirectory(prefix="versions-") as folder:
-        python = install(ray, find_python(wanted, Path(folder, "python")), Path(folder))
+        python = install(ray, find_python(wanted, Path(folder, "python")), Path(folder), newest=pair == NEWEST)
         has = "import platform, ray; print(f'Ray {ray.__version__} with Python {platform.python_version()}')"
         what = subprocess.check_output([python, "-c", has], text=True).strip()
         options = ["-m", "versions", "-p", "no:cacheprovider", f"--basetemp={folder}/tmp"]
         environment = os.environ | {OTHER_PYTHON: sys.executable}
         failed = subprocess.run([python, "-m", "pytest", *options, *files], cwd=ROOT, env=environment).returncode
+        if failed:  # a new release of a dependency may be the cause
+            subprocess.run([sys.executable, "-m", "uv", "pip", "freeze", "--python", python], check=True)
     print(f"versions: {what} {'FAILED' if failed else 'passed'} in {time.monotonic() - began:.0f} s", flush=True)
     return not failed
 

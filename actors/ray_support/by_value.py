@@ -22,6 +22,9 @@ import msgspec
 from rayrdma.faults.behaviour import Behaviour
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
+from rayrdma.replication.serde.file_names import keep_file_names
+
+keep_file_names()
 
 
 def dump(sent: object, classes: Collection[type[Protocol] | type[Behaviour]]) -> bytes:

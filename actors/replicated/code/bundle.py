@@ -40,6 +40,7 @@ from rayrdma.replication.consensus.interface import CodeUnavailable
 from rayrdma.replication.serde.added_fields import hashed_without
 from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.file_names import keep_file_names
 from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.serde.values import MSGPACK_TYPES
 
@@ -115,6 +116,8 @@ NO_CODE = ClassCode("", b"", {}, zlib.compress(ENCODE({})))
 """The empty bundle, for a class that is part of rayrdma and needs none of the user's code."""
 read_code = msgspec.msgpack.Decoder(ClassCode).decode
 _read_modules = msgspec.msgpack.Decoder(dict[str, ModuleSource]).decode
+
+keep_file_names()
 
 
 def bundle_class(
