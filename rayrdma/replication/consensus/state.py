@@ -30,7 +30,7 @@ DRAFT_SPARE_BYTES = 64 << 20
 
 LIMIT_REFRESH_INTERVAL_NS = 1_000_000_000
 """The nanoseconds between a leader's checks of free memory, from which it derives the state's size limit."""
-LIMIT_REFRESH_DIVISOR, MIN_LIMIT_REFRESH_BYTES = 16, 1 << 18
+LIMIT_REFRESH_DIVISOR, MIN_LIMIT_REFRESH_BYTES = 8, 2 << 20
 """A limit also expires once the state has grown by this share, because a bulk load can fill a node within a second."""
 
 DivergenceCallback = Callable[[int], None]
@@ -130,6 +130,7 @@ class ReplicaState:
         batch, answers = sessions.prepare(slot, proposed, self.limit)
         self._stamped = batch
         data = encode_record(batch, sessions.new_blob)
+        self._next_limit_refresh_bytes -= len(data)  # a pool's size omits its members' recent calls
         if answers is not None:
             self.uncommitted = Uncommitted(batch, data, answers)
         return batch, data
