@@ -6,6 +6,7 @@ An object in a bucket is complete and durable once it is visible, so nothing has
 from __future__ import annotations
 
 import re
+import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -13,14 +14,22 @@ from functools import partial
 from typing import Any, TypeVar
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.model.regions import Piece
 from rayrdma.storage.credentials import Credentials, has_ambiguous_credentials, keyring, split_credentials
 from rayrdma.storage.errors import cause_of, storage_problem
 from rayrdma.storage.file_format import decode_file, encode_file, group_parts, is_stream, part_name
-from rayrdma.storage.operations import Append, Delete, Epochs, Get, List, Operation, Put, Read
+from rayrdma.storage.operations import Append, Concurrently, Delete, Epochs, Get, List, Operation, Put, Read
 
 T = TypeVar("T")
+Item = TypeVar("Item")
 MAX_CONCURRENT_REQUESTS = 32
+MAX_CONCURRENT_UPLOADS = 16
+"""pyarrow fills a buffer of 10 MB for each upload to S3, however small the file is."""
+MIN_IO_THREADS = 2 * MAX_CONCURRENT_UPLOADS + 8
+"""pyarrow uploads and lists on one pool per process, by default of eight threads, which start on demand. This size lets
+a heartbeat pass the blobs of both a batch and a snapshot.
+"""
+READ_BYTES = 8 << 20
+"""The size of each request of a download. With pyarrow's default of 256 KiB, a blob would take up to 16 in a row."""
 GCS_RETRY_LIMIT_S = 15
 """How long Google's client retries a request. By default it does so for 15 minutes, and reports nothing meanwhile."""
 _EPOCH_DIRECTORY = re.compile(r"\d{8}")
@@ -29,14 +38,24 @@ _EPOCH_DIRECTORY = re.compile(r"\d{8}")
 def open_file_system(uri: str) -> tuple[Any, str]:
     """Return pyarrow's file system for a URI, and the URI's path within that file system."""
     try:
-        from pyarrow import fs  # imported here because it is slow to import, and few actors need it
+        # Imported here because it is slow to import, and few actors need it.
+        from pyarrow import fs, io_thread_count, set_io_thread_count
     except ImportError as error:
         raise EnvironmentProblem(
             "a storage path in a bucket needs pyarrow on every node: pip install pyarrow"
         ) from error
-    if uri.startswith(("gs://", "gcs://")) and "retry_limit_seconds=" not in uri:
-        uri += f"{'&' if '?' in uri else '?'}retry_limit_seconds={GCS_RETRY_LIMIT_S}"
+    set_io_thread_count(max(io_thread_count(), MIN_IO_THREADS))
+    if uri.startswith(("gs://", "gcs://")):
+        uri = _with_default(uri, "retry_limit_seconds", GCS_RETRY_LIMIT_S)
+    elif uri.startswith("s3://"):
+        # With this option, a write is one request instead of a multipart upload of three. An older pyarrow rejects it.
+        with suppress(ValueError):
+            return fs.FileSystem.from_uri(_with_default(uri, "allow_delayed_open", "true"))  # type: ignore[no-any-return]
     return fs.FileSystem.from_uri(uri)  # type: ignore[no-any-return]
+
+
+def _with_default(uri: str, option: str, value: object) -> str:
+    return uri if f"{option}=" in uri else f"{uri}{'&' if '?' in uri else '?'}{option}={value}"
 
 
 def take_credentials(uri: str) -> str:
@@ -70,12 +89,15 @@ def _opens_bucket(uri: str) -> bool:
         return False
 
 
-def map_concurrently(request: Callable[[str], T], paths: Sequence[str]) -> list[T]:
-    """Call ``request`` for each path, several at a time, and return the results in the order of the paths."""
-    if len(paths) < 2:
-        return [request(path) for path in paths]
-    with ThreadPoolExecutor(MAX_CONCURRENT_REQUESTS, "bucket") as pool:
-        return list(pool.map(request, paths))
+def map_concurrently(
+    request: Callable[[Item], T], items: Sequence[Item], limit: int = MAX_CONCURRENT_REQUESTS
+) -> list[T]:
+    """Call ``request`` for each item, several at a time, and return the results in the order of the items."""
+    # An executor refuses work once the main thread has ended, but a joined replica may still have to write.
+    if len(items) < 2 or not threading.main_thread().is_alive():
+        return [request(item) for item in items]
+    with ThreadPoolExecutor(limit, "bucket") as pool:
+        return list(pool.map(request, items))
 
 
 class Bucket:
@@ -145,15 +167,20 @@ class Bucket:
                 return self._read([name], tail=False)[0]
             case Read(names, tail):
                 return self._read(names, tail)
-            case Put(name, data):
-                self._listed.pop(name, None)
-                self._put(name, data)
             case Append(name, data):
                 self._append(name, data)
-            case Delete(name):
-                map_concurrently(self._delete, self._objects(name))
-                self._listed.pop(name, None)
+            case Put() | Delete():
+                self._change([operation])
+            case Concurrently(operations):
+                self._change(operations)
         return None
+
+    def _change(self, operations: Sequence[Put | Delete]) -> None:
+        deleted = [part for each in operations if isinstance(each, Delete) for part in self._objects(each.name)]
+        for each in operations:
+            self._listed.pop(each.name, None)
+        map_concurrently(self._delete, deleted)
+        self._put([each for each in operations if isinstance(each, Put)])
 
     def _top_level(self) -> list[str]:
         """Return the names of the entries directly below the prefix.
@@ -205,24 +232,28 @@ class Bucket:
     def _download(self, name: str) -> bytes | None:
         try:
             with self._files.open_input_stream(f"{self._path}/{name}", compression=None) as stream:
-                return stream.read()  # type: ignore[no-any-return]
+                return b"".join(iter(partial(stream.read, READ_BYTES), b""))
         except FileNotFoundError:
             return None
 
     def _append(self, name: str, data: bytes) -> None:
         self._listed.pop(name, None)
-        self._put(part_name(name, self._appended + 1), data)
+        self._put([Put(part_name(name, self._appended + 1), data)])
         self._appended += 1
 
-    def _put(self, name: str, data: Piece) -> None:
-        directory = name.rpartition("/")[0]
+    def _put(self, files: Sequence[Put]) -> None:
+        directories = {file.name.rpartition("/")[0] for file in files}
         # S3 needs no directories, and creating one takes rights on the whole bucket, which a key for a prefix lacks.
-        if directory not in self._directories and self._files.type_name != "s3":
-            self._files.create_dir(f"{self._path}/{directory}")
-        self._directories.discard(directory)  # if the write fails, the retry must create the directory again
-        with self._files.open_output_stream(f"{self._path}/{name}", compression=None) as stream:
-            stream.write(encode_file(name, data))
-        self._directories.add(directory)
+        if self._files.type_name != "s3":
+            for directory in directories - self._directories:
+                self._files.create_dir(f"{self._path}/{directory}")
+        self._directories -= directories  # if a write fails, the retry must create the directory again
+        map_concurrently(self._upload, files, MAX_CONCURRENT_UPLOADS)
+        self._directories |= directories
+
+    def _upload(self, file: Put) -> None:
+        with self._files.open_output_stream(f"{self._path}/{file.name}", compression=None) as stream:
+            stream.write(encode_file(file.name, file.data))
 
     def _delete(self, name: str) -> None:
         with suppress(FileNotFoundError):

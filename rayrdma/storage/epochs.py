@@ -28,7 +28,7 @@ from rayrdma.storage.journal_reader import (
     read_latest_claim,
     read_latest_state,
 )
-from rayrdma.storage.operations import Delete, Epochs, List, Put, Steps, Sync
+from rayrdma.storage.operations import Delete, Epochs, List, Put, Steps, Sync, delete_all
 
 
 def claim_epoch(
@@ -74,8 +74,7 @@ def withdraw_claim(epoch: int, nonce: str) -> Steps[None]:
     # Make the deletion durable: a snapshot that reappeared after a power loss would hide the previous owner's later
     # writes.
     yield Sync(epoch)
-    for name in *files_by_slot(BLOB_FILE, names), *files_by_slot(NAMES_FILE, names):
-        yield Delete(name)
+    yield from delete_all([*files_by_slot(BLOB_FILE, names), *files_by_slot(NAMES_FILE, names)])
     yield Delete(claim_name(epoch, nonce))
 
 
@@ -120,8 +119,7 @@ def delete_epochs_before(epoch: int, since: float = math.inf) -> Steps[None]:
     ended_at = since
     for each in sorted((yield Epochs()), reverse=True):
         if each < epoch and ended_at <= since:
-            for name in (yield List(each)):
-                yield Delete(name)
+            yield from delete_all((yield List(each)))
         elif since < math.inf and (claimed := (yield from read_claim(each))) is not None and claimed != NO_CLAIM:
             # An epoch ends with the next claim. A damaged claim has no time, so that of a later one stands in for it.
             ended_at = claimed.time

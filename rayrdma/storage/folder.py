@@ -16,7 +16,7 @@ from uuid import uuid4
 from rayrdma.model.regions import Piece
 from rayrdma.storage.errors import cause_of, storage_problem
 from rayrdma.storage.file_format import decode_file, encode_file, encode_piece, group_parts, is_stream
-from rayrdma.storage.operations import Append, Delete, Epochs, Get, List, Operation, Put, Read, Sync
+from rayrdma.storage.operations import Append, Concurrently, Delete, Epochs, Get, List, Operation, Put, Read, Sync
 
 PREALLOCATE_BYTES = 1 << 16
 """The zeros that are appended whenever a stream's file grows, so that most syncs write no metadata.
@@ -62,6 +62,9 @@ class Folder:
                     self._put(self._path / name, encode_file(name, data))
                 case Delete(name):
                     self._delete(self._path / name)
+                case Concurrently(operations):
+                    for each in operations:
+                        self.execute(each)
                 case Sync(epoch):
                     with suppress(FileNotFoundError):  # the owner of a later epoch may have deleted this one
                         _sync_directory(self._path / f"{epoch:08}")

@@ -6,7 +6,7 @@ stream grows by appended pieces, and any other file has exactly one.
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from typing import Any, TypeVar
 
 from rayrdma.model.regions import Piece, Record
@@ -65,12 +65,24 @@ class Delete(Record, frozen=True):
     name: str
 
 
+class Concurrently(Record, frozen=True):
+    """Execute writes and deletions of different files in any order. If this fails, any of them may have happened."""
+
+    operations: tuple[Put | Delete, ...]
+
+
 class Sync(Record, frozen=True):
     """Make an epoch's current directory entries durable, whichever process created or deleted them."""
 
     epoch: int
 
 
-Operation = Epochs | List | Get | Read | Put | Append | Delete | Sync
+Operation = Epochs | List | Get | Read | Put | Append | Delete | Concurrently | Sync
 Steps = Generator[Operation, Any, T]
 """A generator that yields storage operations, is sent the result of each, and returns a value of its own."""
+
+
+def delete_all(names: Iterable[str]) -> Steps[None]:
+    """Delete some files and streams, in any order."""
+    if deletions := tuple(map(Delete, names)):
+        yield Concurrently(deletions)

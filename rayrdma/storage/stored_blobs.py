@@ -17,7 +17,7 @@ import re
 from collections.abc import Container, Iterable, Sequence
 from random import Random
 
-from rayrdma.replication.blobs.blob import Blob, id_of
+from rayrdma.replication.blobs.blob import Blob, has_id, id_of
 from rayrdma.replication.blobs.bundle import blob_ids_in, blobs_of, is_bundle, lacks_blobs, with_blobs
 from rayrdma.storage.file_names import (
     BLOB_FILE,
@@ -27,11 +27,11 @@ from rayrdma.storage.file_names import (
     files_by_slot,
     without_superseded,
 )
-from rayrdma.storage.operations import Delete, Get, List, Put, Read, Steps, Sync
+from rayrdma.storage.operations import Concurrently, Get, List, Put, Read, Steps, Sync, delete_all
 
 RETAINED_SNAPSHOTS = 2
 """The snapshots that an epoch retains besides its first: the newest, and a fallback in case that is damaged."""
-BLOBS_PER_READ = 32
+BLOBS_PER_READ = 256
 """How many blobs are read in one operation, which a bucket does concurrently."""
 
 VERIFIED_PER_SNAPSHOT = 8
@@ -60,8 +60,7 @@ def write_blobs(epoch: int, slot: int, values: Iterable[bytes], is_snapshot: boo
     if reusable:
         yield Sync(epoch)  # their writers may not have synced the directory yet (K7)
     new = [blob for blob in blobs.values() if blob.id not in reusable]
-    for blob in new:
-        yield Put(f"{epoch:08}/{slot:020}-{blob.id}.blob", blob.content)
+    yield Concurrently(tuple(Put(f"{epoch:08}/{slot:020}-{blob.id}.blob", blob.content) for blob in new))
     return sum(len(blob.content) for blob in new)
 
 
@@ -99,11 +98,9 @@ def delete_unnamed_blobs(epoch: int, horizon: int, keeps_history: bool) -> Steps
         if not pieces:  # the file is damaged, or another collector is ahead, so any blob may be needed
             return
         named.update(pieces[0].decode().split())
-    for match in filter(None, map(BLOB_FILE.fullmatch, names)):
-        if int(match[1]) < horizon and match[2] not in named:
-            yield Delete(match[0])
-    for name in obsolete:
-        yield Delete(name)
+    blobs = filter(None, map(BLOB_FILE.fullmatch, names))
+    yield from delete_all(match[0] for match in blobs if int(match[1]) < horizon and match[2] not in named)
+    yield from delete_all(obsolete)
 
 
 class BlobReader:
@@ -131,7 +128,7 @@ class BlobReader:
         for start in range(0, len(files), BLOBS_PER_READ):
             group = files[start : start + BLOBS_PER_READ]
             for match, pieces in zip(group, (yield Read(tuple(match[0] for match in group))), strict=True):
-                if pieces and id_of(pieces[0]) == match[2]:
+                if pieces and has_id(pieces[0], match[2]):
                     self._blobs[match[2]] = Blob(match[2], pieces[0])
         if unread := min(wanted - self._blobs.keys(), default=""):
             damaged = (f"the blob {match[0]} is damaged" for match in files if match[2] == unread)

@@ -25,6 +25,7 @@ from rayrdma.storage.journal_reader import read_latest_state
 from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
 from rayrdma.storage.operations import Epochs
 from rayrdma.storage.paths import actor_path_of, list_actor_paths
+from tests.storage.test_stored_blobs import naming
 
 PLACE = "s3://bucket/storage/actor"
 REQUEST_SECONDS = 0.02
@@ -146,6 +147,39 @@ def test_garbage_collection_deletes_pieces_concurrently(bucket: SlowBucket) -> N
     run_storage_steps(open_storage_files(PLACE), journal.collect_garbage())
     assert not any(".batches" in name for name in bucket.objects)
     assert bucket.rounds < 640 / 8
+
+
+@pytest.mark.parametrize("end", ["collected", "stopped", "withdrawn"])
+def test_blobs_are_written_read_and_deleted_concurrently(bucket: SlowBucket, end: str) -> None:
+    journal, files, state = store_calls(PLACE, 0), open_storage_files(PLACE), naming(*range(640))
+
+    def run(steps: Any) -> Any:
+        bucket.rounds = 0
+        result = run_storage_steps(files, steps)
+        assert bucket.rounds < 640 / 4
+        return result
+
+    run(write_snapshot(1, 1, state))
+    assert bytes(run(read_latest_state([1])).state) == bytes(state)
+    for slot in 2, 3:
+        run(write_snapshot(1, slot, b"small"))
+    ends = {
+        "collected": journal.collect_garbage(),
+        "stopped": end_journal(1),
+        "withdrawn": withdraw_claim(1, "cluster"),
+    }
+    run(ends[end])
+    assert not any(name.endswith(".blob") for name in bucket.objects)
+
+
+def test_an_option_that_an_older_pyarrow_rejects_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    def from_uri(uri: str) -> str:
+        if "allow_delayed_open" in uri:
+            raise ValueError("Unexpected query parameter in S3 URI")
+        return uri
+
+    monkeypatch.setattr("pyarrow.fs.FileSystem", SimpleNamespace(from_uri=from_uri))
+    assert storage_bucket.open_file_system(PLACE) == PLACE
 
 
 def test_the_directory_marker_of_a_withdrawn_claim_does_not_fence_the_owner(bucket: SlowBucket) -> None:

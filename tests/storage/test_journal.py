@@ -15,7 +15,7 @@ import pytest
 from rayrdma.mutants.diff import Patch, read_patches
 from rayrdma.storage import epochs, file_names, journal_reader, journal_writer
 from rayrdma.storage.journal import Claim, JournalIncomplete, Moved
-from rayrdma.storage.operations import Append, Delete, Epochs, Get, List, Operation, Put, Read
+from rayrdma.storage.operations import Append, Concurrently, Delete, Epochs, Get, List, Operation, Put, Read
 from tests.merged_modules import merged, merged_mutant
 from tests.schedules import schedules
 
@@ -52,6 +52,9 @@ class Storage:
             case Delete(name):
                 self.files.pop(name, None)
                 self.deleted.add(name)
+            case Concurrently(operations):
+                for each in operations:
+                    self.execute(each)
         return None
 
 
@@ -323,7 +326,7 @@ def test_what_was_stopped_does_not_come_back() -> None:
     storage, journal = begun()
     stopping = epochs.end_journal(1)
     answer = None
-    while not isinstance(operation := stopping.send(answer), Delete):  # it is killed before it has deleted anything
+    while not isinstance(operation := stopping.send(answer), Concurrently):  # it is killed before it deletes anything
         answer = storage.execute(operation)
     assert drive(storage, epochs.claim_epoch("b")) == (3, None)
     with pytest.raises(Moved):

@@ -15,6 +15,7 @@ from rayrdma.storage.epochs import claim_epoch
 from rayrdma.storage.file_names import BLOB_FILE, SNAPSHOT_FILE, files_by_slot
 from rayrdma.storage.files import run_storage_steps
 from rayrdma.storage.journal import JournalIncomplete
+from rayrdma.storage.operations import Concurrently
 from tests.merged_modules import merged, merged_mutant
 from tests.storage.test_journal import Storage
 
@@ -27,6 +28,17 @@ def naming(*numbers, outline=b""):
     return new_bundle(outline, None, buffers=[[blob_in_heap(b"%d" % each)] for each in numbers])
 
 
+def one_by_one(steps, rng):
+    """Yield the parts of each `Concurrently` separately, in a random order."""
+    with suppress(StopIteration):
+        result = None
+        while True:
+            operation = steps.send(result)
+            parts = operation.operations if isinstance(operation, Concurrently) else [operation]
+            for part in rng.sample(parts, len(parts)):
+                result = yield part
+
+
 def interleave(seed, module):
     """Take random turns between a leader, its collectors and its followers. The journal must always be readable."""
     rng, storage = random.Random(seed), Storage()
@@ -35,7 +47,7 @@ def interleave(seed, module):
     tasks = {}
 
     def start(steps):
-        tasks[steps] = None, rng.choice([0.05, 1, 10])
+        tasks[one_by_one(steps, rng)] = None, rng.choice([0.05, 1, 10])
 
     def lead():
         for slot in range(1, 25):
@@ -44,7 +56,7 @@ def interleave(seed, module):
                 start(module.write_snapshot(1, slot, naming(rng.randrange(6), rng.randrange(6))))
             start(journal.collect_garbage())
 
-    tasks[lead()] = None, 1
+    tasks[one_by_one(lead(), rng)] = None, 1
     while tasks:
         (steps,) = rng.choices([*tasks], [speed for _, speed in tasks.values()])
         result, speed = tasks[steps]

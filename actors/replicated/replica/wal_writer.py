@@ -25,13 +25,16 @@ import time
 import uuid
 from collections import deque
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import NamedTuple
 
 from rayrdma.actors.replicated.common import background_failures
 from rayrdma.actors.replicated.persistence.records import heartbeat_steps
 from rayrdma.actors.replicated.replica.checkpoints import Checkpoints
+from rayrdma.actors.replicated.replica.interim_heartbeats import InterimHeartbeats
 from rayrdma.actors.replicated.spec.actor_spec import Storage
 from rayrdma.model.regions import Record
+from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES
 from rayrdma.replication.blobs.records import encode_record
 from rayrdma.replication.consensus.entries import Batch, Command, Request
 from rayrdma.replication.consensus.leader import Leader
@@ -42,7 +45,7 @@ from rayrdma.replication.pools.pool_machine import FINISH_MOVE, START_MOVE
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.steady_clock import monotonic
-from rayrdma.storage.files import local_path, open_storage_files, run_storage_steps
+from rayrdma.storage.files import StorageFiles, local_path, open_storage_files, run_storage_steps
 from rayrdma.storage.journal import Moved
 from rayrdma.storage.journal_writer import JournalWriter
 from rayrdma.transports.local_socket import LocalSocket
@@ -125,6 +128,7 @@ class WalWriter:
         self._flush_s, self._actor_id, self._has_log = storage.flush_seconds, actor_id, has_log
         self._take_snapshot, self._on_taken_over = snapshot, on_taken_over
         self._checkpoints = Checkpoints(storage, actor_id, self._snapshot, is_preferred)
+        self._interim = InterimHeartbeats(storage.place, self._write_interim_heartbeat, HEARTBEAT_INTERVAL_S)
         self._lock = lock = threading.RLock()
         self._work_available = threading.Condition(lock)
         # Signals newly stored slots to `wait`, without waking the storage thread.
@@ -230,6 +234,7 @@ class WalWriter:
             not self._last_write_was_fast
             or self._closed
             or self._held
+            or self._queued_bytes >= MIN_BLOB_BYTES
             or not self._journal_lock.acquire(blocking=False)
         ):
             return False
@@ -398,6 +403,12 @@ class WalWriter:
             self._heartbeat_grace_s = 0.0 if pause_s else 2 * self._flush_s
             self._slot_stored.notify_all()
 
+    def _write_interim_heartbeat(self, files: StorageFiles) -> None:
+        """Write a heartbeat on a background thread, on behalf of the storage thread, which holds `_journal_lock`."""
+        if not self._closed and self._replica.leader is self._term and self._has_log():
+            self._pause_s = 0.0
+            run_storage_steps(files, heartbeat_steps(self._journal))
+
     def _stop_responding(self, notify: Callable[[], None] = lambda: None) -> None:
         self._flush_s = 0.0  # every later response is now held back, and never sent
         notify()  # before the thread ends, which the supervisor would otherwise report as a failure
@@ -427,7 +438,9 @@ class WalWriter:
             if self._store_snapshot_over_gap():
                 self._store_pending()
             return
-        self._append_batches(missing)
+        is_large = self._queued_bytes >= MIN_BLOB_BYTES
+        with self._interim.continuing(self._heartbeat_at) if is_large else nullcontext():
+            self._append_batches(missing)
 
     def _pending_batches(self) -> tuple[int, list[UnstoredBatch]]:
         """Return the slot of the first queued batch, or the next slot if the queue is empty, and the queued batches."""
@@ -452,8 +465,9 @@ class WalWriter:
         """Store a snapshot in place of the missing batches. Return False if the replica has stopped."""
         # Skip a snapshot of a slot that is already stored. It adds nothing, and one of slot 0 would overwrite the
         # epoch's initial state.
-        if (snapshot := self._snapshot()) is not None and snapshot[0] > self._journal.stored:
-            run_storage_steps(self._files, self._journal.store_snapshot_instead(*snapshot))
+        with self._interim.continuing(self._heartbeat_at):
+            if (snapshot := self._snapshot()) is not None and snapshot[0] > self._journal.stored:
+                run_storage_steps(self._files, self._journal.store_snapshot_instead(*snapshot))
         return snapshot is not None
 
     def _mark_stored(self, stored: int) -> None:

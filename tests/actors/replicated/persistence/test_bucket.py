@@ -6,8 +6,11 @@ import os
 import shutil
 import signal
 import subprocess
+import threading
 import urllib.request
+from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
@@ -19,8 +22,15 @@ import rayrdma
 from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
 from rayrdma.actors.replicated.directory.namespaces import running_actor_names
 from rayrdma.benchmarks.ports import free_port
+from rayrdma.replication.blobs.blob import MAX_BLOB_BYTES, blob_in_heap
+from rayrdma.replication.blobs.bundle import new_bundle
+from rayrdma.storage.bucket import MAX_CONCURRENT_UPLOADS
+from rayrdma.storage.files import open_storage_files, run_storage_steps
+from rayrdma.storage.journal_reader import read_epoch
+from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
 from tests.actors.leftovers import wait_for
 from tests.actors.replicated.persistence.test_storing import Shop, lose
+from tests.storage.slow_proxy import slow_proxy
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(not shutil.which("minio"), reason="needs minio, an S3 server")]
 USER = {"MINIO_ROOT_USER": "shopkeeper", "MINIO_ROOT_PASSWORD": "shop-key"}
@@ -30,22 +40,22 @@ class Server:
     """An S3 server that keeps its files in a folder. Each folder in that is a bucket."""
 
     def __init__(self, folder: Path) -> None:
-        self._address = f"127.0.0.1:{free_port()}"
+        self.address = f"127.0.0.1:{free_port()}"
         self._folder = folder
         (folder / "objects").mkdir()
         user = ":".join(USER.values())
-        self.uri = f"s3://{user}@objects/shops?scheme=http&region=here&endpoint_override={self._address}"
+        self.uri = f"s3://{user}@objects/shops?scheme=http&region=here&endpoint_override={self.address}"
         self.start()
 
     def start(self, password: str = USER["MINIO_ROOT_PASSWORD"]) -> None:
-        command = ["minio", "server", "--quiet", "--address", self._address, self._folder]
+        command = ["minio", "server", "--quiet", "--address", self.address, self._folder]
         environment = os.environ | USER | {"MINIO_BROWSER": "off", "MINIO_UPDATE": "off", "HOME": str(self._folder)}
         environment["MINIO_ROOT_PASSWORD"] = password
         self._process = subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL)
         wait_for(self._answers, "the S3 server")
 
     def _answers(self) -> bool:
-        with suppress(OSError), urllib.request.urlopen(f"http://{self._address}/minio/health/ready", timeout=1):
+        with suppress(OSError), urllib.request.urlopen(f"http://{self.address}/minio/health/ready", timeout=1):
             return True
         return False
 
@@ -119,3 +129,28 @@ def test_large_arrays_are_stored_in_a_bucket_once_and_restored(on_ray: str, serv
     samples = stored.remote()
     assert samples.add() == [100_000, 200_000, 300_000, 200_000]
     samples.stop()
+
+
+@pytest.mark.slow
+def test_a_blob_takes_one_upload_and_one_download_and_a_heartbeat_passes_the_uploads(server: Server) -> None:
+    requests, released = [], threading.Event()
+
+    def hold_blobs(method: str, path: str) -> None:
+        if ".blob" in path:
+            requests.append((method, path))
+            released.wait()
+
+    sizes = [MAX_BLOB_BYTES, *range(1, 2 * MAX_CONCURRENT_UPLOADS)]
+    state = new_bundle(b"", None, buffers=[[blob_in_heap(bytes(size))] for size in sizes])
+    with slow_proxy(server.address, hold_blobs) as address, ThreadPoolExecutor() as background:
+        uri = server.uri.replace(server.address, address)
+        files = open_storage_files(uri)
+        written = background.submit(run_storage_steps, open_storage_files(uri), write_snapshot(1, 0, state))
+        try:
+            wait_for(lambda: len({*requests}) >= MAX_CONCURRENT_UPLOADS, "concurrent uploads")
+            run_storage_steps(files, JournalWriter(1, "leader").write_heartbeat("host", 1, 0.0))
+        finally:
+            released.set()
+        written.result()
+        assert bytes(run_storage_steps(files, read_epoch(1)).state) == bytes(state)
+    assert Counter(method for method, _ in requests) == dict.fromkeys(("PUT", "HEAD", "GET"), len(sizes))

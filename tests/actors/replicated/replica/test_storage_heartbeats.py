@@ -3,6 +3,7 @@
 import time
 
 import pytest
+import ray
 
 import rayrdma
 from rayrdma.actors.replicated.replica import wal_writer
@@ -13,10 +14,10 @@ from tests.tally import Tally as DecoratedTally
 Tally = DecoratedTally.__wrapped__
 
 
-def idle_tally(world, is_bucket=True, **options):
+def idle_tally(world, is_bucket=True, cls=Tally, **options):
     if is_bucket:
         world.linker.patch(wal_writer, "local_path", lambda location: None)
-    tally = rayrdma.replicated(storage_path=world.disk.path, **options)(Tally).options(name="tally").remote()
+    tally = rayrdma.replicated(storage_path=world.disk.path, **options)(cls).options(name="tally").remote()
     assert tally.add() == 1
     time.sleep(20)
     return tally
@@ -45,6 +46,27 @@ def test_another_cluster_is_refused_while_the_owner_is_idle(world):
     tally = idle_tally(world, flush_seconds=1)
     with pytest.raises(rayrdma.EnvironmentProblem, match="is running on"):
         in_another_cluster(world, add)
+    assert tally.add() == 2
+
+
+@pytest.mark.parametrize("is_bucket", [False, True])
+def test_another_cluster_is_refused_while_the_owner_writes_blobs(world, is_bucket):
+    def execute_slowly(files, operation):
+        if getattr(operation, "name", "").endswith(".blob"):
+            time.sleep(25)
+        return execute(files, operation)
+
+    class Keeper(Tally):
+        def keep(self, value):
+            self.kept = value
+
+    tally, execute = idle_tally(world, is_bucket, Keeper), Folder.execute
+    world.linker.patch(Folder, "execute", execute_slowly)
+    kept = tally.keep.remote(bytes(1 << 19))
+    time.sleep(2)
+    with pytest.raises(rayrdma.EnvironmentProblem, match="is running on"):
+        in_another_cluster(world, add)
+    assert not ray.wait([kept], timeout=0)[0]
     assert tally.add() == 2
 
 
