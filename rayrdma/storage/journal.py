@@ -107,6 +107,7 @@ class StoredState(NamedTuple):
         state: the snapshot.
         batches: the batches of the slots after ``slot``, in order.
         streams: the last slot in each stream that was read, by file name.
+        damage: why a newer snapshot could not be used; empty if none was skipped.
     """
 
     epoch: int
@@ -114,6 +115,7 @@ class StoredState(NamedTuple):
     state: bytes
     batches: tuple[bytes, ...]
     streams: dict[str, int]
+    damage: str = ""
 
 
 class Moved(EnvironmentProblem):

@@ -77,7 +77,7 @@ def read_epoch(epoch: int) -> Steps[StoredState | None]:
                 raise JournalIncomplete(f"all snapshots of epoch {epoch} are missing")
             return None
         with suppress(FileVanished):
-            slot, state = yield from _read_snapshot(epoch, snapshots, blobs)
+            slot, state, damage = yield from _read_snapshot(epoch, snapshots, blobs)
             tails = yield from read_pieces(streams_after(names, slot), tail=True)
             needed = [name for name, pieces in tails.items() if not 0 < last_slot_in(pieces) <= slot]
             batches, durable, streams = yield from _read_streams(needed)
@@ -94,7 +94,7 @@ def read_epoch(epoch: int) -> Steps[StoredState | None]:
                 if horizon_of((yield List(epoch))) != horizon_of(names):  # the owner may have deleted those blobs
                     raise FileVanished
                 raise JournalIncomplete(blobs.problem)
-            return StoredState(epoch, slot, state, tuple(each for each in later if each is not None), streams)
+            return StoredState(epoch, slot, state, tuple(each for each in later if each is not None), streams, damage)
 
 
 def read_state_at(time: float, time_of: Callable[[bytes], float]) -> Steps[StoredState | None]:
@@ -119,26 +119,43 @@ def _read_epoch_at(epoch: int, time: float, time_of: Callable[[bytes], float]) -
     if not (snapshots := files_by_slot(SNAPSHOT_FILE, names)):
         raise FileVanished
     named, _, streams = yield from _read_streams(files_by_slot(STREAM_FILE, names))
-    times = {}
-    for slot, batch in named.items():
-        # Each batch has a reader of its own, because the blobs of the whole history may not fit in memory.
-        (attached,) = yield from BlobReader(epoch).attach([batch])
-        if attached is not None:
-            times[slot] = time_of(attached)
-    if later := [slot for slot in times if times[slot] > time]:
-        last = min(later) - 1
+    before, after = yield from _slots_around(epoch, named, time, time_of)
+    if after is not None:
+        last = after - 1
         # `last` is the right slot only if its own time is known not to be later, so its batch must still exist.
-        is_certain = last in times or last == min(snapshots.values())
+        is_certain = last in (before, min(snapshots.values()))
     else:
-        last, is_certain = max((*named, *snapshots.values())), True
+        last = max((*named, *snapshots.values()))
+        is_certain = before == max(named, default=None)
     earlier = {name: slot for name, slot in snapshots.items() if slot <= last}
     blobs = BlobReader(epoch)
-    slot, state = yield from _read_snapshot(epoch, earlier, blobs)
+    slot, state, damage = yield from _read_snapshot(epoch, earlier, blobs)
     needed = yield from blobs.attach([named[each] for each in range(slot + 1, last + 1) if each in named])
     batches = tuple(each for each in needed if each is not None)
     if not is_certain or len(batches) < last - slot:
         raise JournalIncomplete(blobs.problem or "the state at that time is no longer stored")
-    return StoredState(epoch, slot, state, batches, streams)
+    return StoredState(epoch, slot, state, batches, streams, damage)
+
+
+def _slots_around(
+    epoch: int, batches: Mapping[int, bytes], time: float, time_of: Callable[[bytes], float]
+) -> Steps[tuple[int | None, int | None]]:
+    """Return the slots of the last readable batch up to a time and of the first one after it, or None for either.
+
+    Decoding a batch needs its blobs. The log's time never decreases, so a binary search loads those of only a few.
+    """
+    before = after = None
+    slots = sorted(batches)
+    while slots:
+        middle = len(slots) // 2
+        (batch,) = yield from BlobReader(epoch).attach([batches[slots[middle]]])
+        if batch is None:  # its blobs have expired, or are damaged
+            del slots[middle]
+        elif time_of(batch) <= time:
+            before, slots = slots[middle], slots[middle + 1 :]
+        else:
+            after, slots = slots[middle], slots[:middle]
+    return before, after
 
 
 def read_heartbeat(epoch: int) -> Steps[SignOfLife | None]:
@@ -192,14 +209,20 @@ def _read(name: str) -> Steps[list[bytes]]:
     return [piece for piece in pieces if piece is not None]
 
 
-def _read_snapshot(epoch: int, snapshots: dict[str, int], blobs: BlobReader) -> Steps[tuple[int, bytes]]:
-    """Return the slot and content of the newest intact snapshot. Raise `JournalIncomplete` if all are damaged."""
+def _read_snapshot(epoch: int, snapshots: dict[str, int], blobs: BlobReader) -> Steps[tuple[int, bytes, str]]:
+    """Return the slot and content of the newest intact snapshot, and what is wrong with the newest one, if anything.
+
+    Raises:
+        JournalIncomplete: all are damaged.
+    """
+    damage = ""
     for name in reversed(snapshots):
         if pieces := (yield from _read(name)):
             (state,) = yield from blobs.attach(pieces[:1])
             if state is not None:
-                return snapshots[name], state
+                return snapshots[name], state, damage
             yield from _read(name)  # the owner deletes a snapshot before its blobs, and this raises if it has
+        damage = damage or (blobs.problem if pieces else f"the snapshot {name} is damaged")
     raise JournalIncomplete(blobs.problem or f"all snapshots of epoch {epoch} are damaged")
 
 

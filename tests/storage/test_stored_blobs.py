@@ -155,3 +155,36 @@ def test_later_snapshots_replace_a_damaged_blob():
     for slot in range(53, 57):
         run_storage_steps(storage, REAL.write_snapshot(1, slot, naming(*range(43, 53))))
     assert run_storage_steps(storage, REAL.read_epoch(1)).slot == 56
+
+
+def test_finding_a_time_reads_the_blobs_of_few_batches():
+    storage, _ = sliding_window(keep=100.0)
+    names, execute = [], storage.execute
+    storage.execute = lambda operation: names.append(getattr(operation, "name", "")) or execute(operation)
+    stored = run_storage_steps(storage, REAL.read_state_at(2, lambda batch: int(batch.outline())))
+    assert (stored.slot, len(stored.batches)) == (0, 2)
+    assert len(files_by_slot(BLOB_FILE, names)) <= 2 + (52).bit_length()
+
+
+@pytest.mark.parametrize("lost", [13, 27, 52])
+def test_a_lost_blob_never_gives_the_state_of_another_time(lost):
+    storage, _ = sliding_window(keep=100.0)
+    run_storage_steps(storage, REAL.write_snapshot(1, 52, b"empty"))
+    del storage.files[[*files_by_slot(BLOB_FILE, storage.files)][lost - 1]]
+    found = {}
+    for time in range(53):
+        with suppress(JournalIncomplete):
+            stored = run_storage_steps(storage, REAL.read_state_at(time, lambda batch: int(batch.outline())))
+            found[time] = stored.slot + len(stored.batches)
+    assert [*found] == [*found.values()]
+    assert found.keys() >= {*range(lost - 1)}
+
+
+def test_a_fallback_names_the_lost_blob():
+    storage, _ = sliding_window()
+    assert not run_storage_steps(storage, REAL.read_epoch(1)).damage
+    run_storage_steps(storage, REAL.write_snapshot(1, 52, state := naming(99)))
+    (blob,) = state.blobs
+    del storage.files[f"00000001/{52:020}-{blob}.blob"]
+    stored = run_storage_steps(storage, REAL.read_epoch(1))
+    assert (stored.slot, len(stored.batches), stored.damage) == (50, 2, f"the blob {blob} of epoch 1 is missing")

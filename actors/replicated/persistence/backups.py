@@ -40,6 +40,7 @@ from rayrdma.actors.replicated.persistence.records import (
     read_description,
     read_last_heartbeat,
     read_snapshot,
+    warn_of_damage,
 )
 from rayrdma.actors.replicated.spec.settings import POOL_KIND
 from rayrdma.model.errors import EnvironmentProblem, NotWritten, UsageError
@@ -123,7 +124,7 @@ def _check_stored_actor(path: str) -> list[StoredActor]:
                 )
             ]
         found = StoredActor(description.name, description.kind, heartbeat.time, heartbeat.host)
-        if (stored := read_stored_state(path)) is None:
+        if (stored := _read_state(path, None)) is None:
             return []
         if description.kind == POOL_KIND:
             members = _check_members(path, stored)
@@ -211,10 +212,12 @@ def back_up(storage_path: str, name: str, file: Path, at: float | None = None, f
 
 def _read_state(path: str, at: float | None) -> StoredState | None:
     if at is None:
-        return read_stored_state(path)
-    return run_storage_steps(
-        open_storage_files(path), read_state_at(at, lambda batch: read_stored_batch(batch)[0].time / 1e9)
-    )
+        stored = read_stored_state(path)
+    else:
+        steps = read_state_at(at, lambda batch: read_stored_batch(batch)[0].time / 1e9)
+        stored = run_storage_steps(open_storage_files(path), steps)
+    warn_of_damage(path, stored)
+    return stored
 
 
 def _stand_alone_backup(storage_path: str, name: str, at: float | None) -> Backup | None:
@@ -365,6 +368,7 @@ def _write_new_epoch(
             slot, snapshot = backup.slot, backup.snapshot
         else:
             assert stored is not None
+            warn_of_damage(path, stored)
             slot, snapshot = 0, replay_in_subprocess(description.name, path, stored, accept, without, drops)
         run_storage_steps(files, write_snapshot(epoch, slot, encode_record(snapshot, blob_in_heap)))
     except BaseException:

@@ -25,6 +25,7 @@ from rayrdma.actors.replicated.persistence.records import (
     heartbeat_steps,
     read_description,
     read_snapshot,
+    warn_of_damage,
 )
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
 from rayrdma.actors.replicated.spec.job_environment import RESTORE_REMEDY, JobEnvironment
@@ -192,6 +193,7 @@ def _with_stored_retention(storage: Storage) -> Storage:
 
 def _restore(spec: ActorSpec, storage: Storage, stored: StoredState) -> Snapshot:
     """Replay the stored state and return the new epoch's first snapshot. Raise UsageError if the class differs."""
+    warn_of_damage(storage.place, stored)
     snapshot = read_snapshot(stored.state)
     if snapshot.kind != spec.kind:
         raise UsageError(

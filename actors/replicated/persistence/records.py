@@ -5,6 +5,7 @@ This module does not import Ray, which is slow to import.
 
 from __future__ import annotations
 
+import logging
 import os
 import platform
 import socket
@@ -26,16 +27,18 @@ from rayrdma.replication.blobs.records import record_decoder
 from rayrdma.replication.serde.early_pickles import EARLY_PICKLES
 from rayrdma.steady_clock import monotonic
 from rayrdma.storage.files import StorageFiles, open_storage_files, run_storage_steps
-from rayrdma.storage.journal import NO_CLAIM, SignOfLife
+from rayrdma.storage.journal import NO_CLAIM, SignOfLife, StoredState
 from rayrdma.storage.journal_reader import read_heartbeat, read_latest_claim
 from rayrdma.storage.journal_writer import JournalWriter
 from rayrdma.storage.operations import Epochs, Steps
-from rayrdma.storage.paths import similar_actor_paths
+from rayrdma.storage.paths import display_path, similar_actor_paths
 
 OWNER_HEARTBEAT_TIMEOUT_S = 3.0
 """The time without a new heartbeat after which the cluster that owned an actor is considered dead."""
 PYTHON_VERSION = "{}.{}".format(*sys.version_info)
 PYTHON_RELEASE = platform.python_version()
+
+logger = logging.getLogger(__name__)
 
 
 class Description(Record, frozen=True):
@@ -135,6 +138,16 @@ def read_intact_description(path: str) -> Description | None:
     """Do what `read_description` does, but return None if the claim is damaged."""
     claim = run_storage_steps(open_storage_files(path), read_latest_claim())
     return None if claim is None or claim == NO_CLAIM else _decode_description(claim.about)
+
+
+def warn_of_damage(path: str, stored: StoredState | None) -> None:
+    """Log a warning if a state was read from an older snapshot, because the newest is damaged."""
+    if stored is not None and stored.damage:
+        logger.warning(
+            "in %s, %s; an older snapshot and the calls after it replace it, so no call is lost, but check the storage",
+            display_path(path),
+            stored.damage,
+        )
 
 
 def similar_stored_names(path: str) -> list[str]:
