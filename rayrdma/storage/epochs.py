@@ -15,12 +15,15 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.storage.file_names import (
     BLOB_FILE,
     CLAIM_FILE,
+    HEARTBEAT_FILE,
+    HOLD_FILE,
     NAMES_FILE,
     SNAPSHOT_FILE,
     claim_name,
     files_by_slot,
     finished_files,
     stop_marker_name,
+    times_in,
 )
 from rayrdma.storage.journal import NO_CLAIM, Claim, StoredState
 from rayrdma.storage.journal_reader import (
@@ -78,18 +81,30 @@ def withdraw_claim(epoch: int, nonce: str) -> Steps[None]:
     yield Delete(claim_name(epoch, nonce))
 
 
-def end_journal(epoch: int, actor_id: str = "") -> Steps[None]:
+def hold_history(epoch: int, until: float) -> Steps[None]:
+    """Protect the history up to an epoch from `delete_epochs_before` until some time, unless it is already gone."""
+    if (yield List(epoch)):
+        yield Put(f"{epoch:08}/hold-{math.ceil(until)}", b"")
+
+
+def end_journal(epoch: int, actor_id: str = "", now: float = 0.0, holds_from: int = 0) -> Steps[None]:
     """Write a stop marker and delete the actor's files, unless another cluster owns it now. Safe to retry.
 
     Args:
         actor_id: the id of the actor that was stopped (K11); empty if the actor continues in its pool.
+        now, holds_from: as in `delete_epochs_before`.
     """
     marker = stop_marker_name(epoch + 1)
     if (yield from files_of_later_epochs(epoch, (yield Epochs()))) not in ([], [marker]):
         return
     yield Put(marker, actor_id.encode())
-    if (yield from files_of_later_epochs(epoch, (yield Epochs()))) == [marker]:
-        yield from delete_epochs_before(epoch + 1)
+    if (yield from files_of_later_epochs(epoch, (yield Epochs()))) != [marker]:
+        return
+    if not (yield from delete_epochs_before(epoch + 1, now=now, holds_from=holds_from)):
+        yield Put(f"{epoch:08}/stopped-{now:.6f}", b"")
+        # The next owner would otherwise wait to see whether these heartbeats continue.
+        for each in sorted(each for each in (yield Epochs()) if each <= epoch):
+            yield from delete_all(filter(HEARTBEAT_FILE.fullmatch, (yield List(each))))
 
 
 def has_leftovers() -> Steps[bool]:
@@ -100,29 +115,40 @@ def has_leftovers() -> Steps[bool]:
     return False
 
 
-def reset_journal(nonce: str) -> Steps[None]:
+def reset_journal(nonce: str, now: float = 0.0) -> Steps[None]:
     """Replace all files by a stop marker without an actor id, unless an actor is stored.
 
     The claim and the marker fence any move that another cluster still has in progress.
     """
     epoch, stored = yield from claim_epoch(nonce)
-    yield from end_journal(epoch) if stored is None else withdraw_claim(epoch, nonce)
+    yield from end_journal(epoch, "", now) if stored is None else withdraw_claim(epoch, nonce)
 
 
-def delete_epochs_before(epoch: int, since: float = math.inf) -> Steps[None]:
+def delete_epochs_before(epoch: int, since: float = math.inf, now: float = 0.0, holds_from: int = 0) -> Steps[bool]:
     """Delete all epochs before ``epoch``. The caller must make sure that a later epoch has a snapshot.
+
+    If one of them has a hold, return False and delete none, because a gap would give a past time the wrong epoch.
 
     Args:
         since: a time in seconds since 1970. Epochs that had not ended by then are retained for point-in-time restores.
             By default, none is retained.
+        now: the current time, by which holds expire.
+        holds_from: the first epoch whose holds apply.
     """
     ended_at = since
+    obsolete = []
     for each in sorted((yield Epochs()), reverse=True):
         if each < epoch and ended_at <= since:
-            yield from delete_all((yield List(each)))
+            names = yield List(each)
+            if each >= holds_from and any(until > now for until in times_in(HOLD_FILE, names)):
+                return False
+            obsolete.append(names)
         elif since < math.inf and (claimed := (yield from read_claim(each))) is not None and claimed != NO_CLAIM:
             # An epoch ends with the next claim. A damaged claim has no time, so that of a later one stands in for it.
             ended_at = claimed.time
+    for names in reversed(obsolete):  # the oldest first, so that an interruption leaves no gap either
+        yield from delete_all(names)
+    return True
 
 
 def files_of_later_epochs(epoch: int, epochs: Iterable[int]) -> Steps[list[str]]:

@@ -6,6 +6,8 @@ the files below. SLOT is a position in the log, with twenty digits, and NONCE id
     claim-NONCE           a cluster's claim of the epoch
     claim-end             the *stop marker*: earlier epochs are void; holds the id of the actor that was stopped, if any
     provisional           the actor is still in its pool, so readers ignore this epoch
+    hold-TIME             a *hold*: until that time, this epoch is not deleted, even if the actor is stopped
+    stopped-TIME          when the actor was stopped, in an epoch that a hold has retained
     alive-NONCE           one leader's heartbeat
     SLOT.snapshot         the state after that slot
     SLOT-NONCE.batches    a *stream*, to which one leader appends batches of calls, starting at that slot
@@ -24,6 +26,8 @@ SNAPSHOT_FILE = re.compile(r"\d{8}/(\d{20})\.snapshot")
 CLAIM_FILE = re.compile(r"\d{8}/claim-\w+")
 PAST_MARKER_FILE = re.compile(r"(.+)\.past-(\d+)")
 HEARTBEAT_FILE = re.compile(r"\d{8}/alive-\w+")
+HOLD_FILE = re.compile(r"\d{8}/hold-(\d+)")
+STOP_TIME_FILE = re.compile(r"\d{8}/stopped-([\d.]+)")
 STREAM_FILE = re.compile(r"\d{8}/(\d{20})-(\w+)\.batches")
 BLOB_FILE = re.compile(r"\d{8}/(\d{20})-([0-9a-f]{32})\.blob")
 NAMES_FILE = re.compile(r"\d{8}/(\d{20})-\w+\.names")
@@ -53,6 +57,11 @@ def files_by_slot(pattern: re.Pattern[str], names: Iterable[str]) -> dict[str, i
     """Map each name that matches a pattern such as `SNAPSHOT_FILE` to the slot in it, in ascending order of slots."""
     found = {name: int(match[1]) for name in names if (match := pattern.fullmatch(name))}
     return dict(sorted(found.items(), key=lambda file: (file[1], file[0])))
+
+
+def times_in(pattern: re.Pattern[str], names: Iterable[str]) -> list[float]:
+    """Return the times of the names that match `HOLD_FILE` or `STOP_TIME_FILE`, in seconds since 1970."""
+    return [float(match[1]) for match in map(pattern.fullmatch, names) if match]
 
 
 def without_superseded(names: Sequence[str]) -> list[str]:

@@ -19,12 +19,14 @@ from rayrdma.storage.file_names import (
     CLAIM_FILE,
     HEARTBEAT_FILE,
     SNAPSHOT_FILE,
+    STOP_TIME_FILE,
     STREAM_FILE,
     files_by_slot,
     provisional_marker_name,
     snapshot_name,
     stop_marker_name,
     streams_after,
+    times_in,
     without_superseded,
 )
 from rayrdma.storage.journal import NO_CLAIM, Batches, Claim, JournalIncomplete, SignOfLife, StoredState
@@ -98,7 +100,7 @@ def read_epoch(epoch: int) -> Steps[StoredState | None]:
 
 
 def read_state_at(time: float, time_of: Callable[[bytes], float]) -> Steps[StoredState | None]:
-    """Return the actor's state at a past time, or None if it did not exist yet or that epoch has been deleted.
+    """Return the actor's state at a past time, or None if it did not exist then or that epoch has been deleted.
 
     Args:
         time: the point in time, in seconds since 1970.
@@ -114,8 +116,10 @@ def read_state_at(time: float, time_of: Callable[[bytes], float]) -> Steps[Store
     return None
 
 
-def _read_epoch_at(epoch: int, time: float, time_of: Callable[[bytes], float]) -> Steps[StoredState]:
+def _read_epoch_at(epoch: int, time: float, time_of: Callable[[bytes], float]) -> Steps[StoredState | None]:
     names = yield List(epoch)
+    if any(stopped_at < time for stopped_at in times_in(STOP_TIME_FILE, names)):
+        return None
     if not (snapshots := files_by_slot(SNAPSHOT_FILE, names)):
         raise FileVanished
     named, _, streams = yield from _read_streams(files_by_slot(STREAM_FILE, names))

@@ -30,6 +30,7 @@ from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS, can_
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
 from rayrdma.actors.replicated.caller.refs.pooled_ref import MoveFailed, require_here
 from rayrdma.actors.replicated.code.class_inspection import check_method_options
+from rayrdma.actors.replicated.directory.history import protect_history
 from rayrdma.actors.replicated.directory.lookup import NamedActor, find_or_restore, receiver_of, stop_stand_alone_copy
 from rayrdma.actors.replicated.directory.ray_proxy import hook_ray_kill, publish_proxy, withdraw_proxy
 from rayrdma.actors.replicated.directory.recovery import router_for
@@ -204,11 +205,13 @@ class Handle(Generic[T_co]):
             time.sleep(LEADER_POLL_S)
 
     @unless_the_actor_has_it
-    def stop(self) -> None:
+    def stop(self, *, keep_history: bool = False) -> None:
         """Stop the actor and delete its state, also from storage.
 
         Later calls through any handle raise ``ray.exceptions.ActorDiedError``. Stopping an actor again has no effect.
 
+        Args:
+            keep_history: whether to leave the stored files, so that ``rayrdma backup --at`` can undo a rollback.
         Raises:
             UsageError: called from a replicated method.
             EnvironmentProblem: the actor's stored state cannot be deleted now.
@@ -225,6 +228,8 @@ class Handle(Generic[T_co]):
                     router = router.locate(LOCATE_BEFORE_STOP_TIMEOUT_S)
             except (MoveFailed, GetTimeoutError):
                 is_moving = bool(router.ref.method_suffix)
+        if keep_history:
+            protect_history(router.ref)
         router.ref.stop()
         if is_moving:
             stop_stand_alone_copy(router.ref)

@@ -38,6 +38,7 @@ from rayrdma.actors.replicated.persistence.records import (
     Snapshot,
     check_no_live_owner,
     read_description,
+    read_last_description,
     read_last_heartbeat,
     read_snapshot,
     warn_of_damage,
@@ -199,6 +200,8 @@ def back_up(storage_path: str, name: str, file: Path, at: float | None = None, f
     if backup is None:
         if name in (stored_names := stored_actor_names(storage_path)):
             raise UsageError(f"{name!r} did not exist at that time, or that state has expired; pass a later --at")
+        if read_last_description(actor_path_of(storage_path, name)) is not None:
+            raise UsageError(f"{name!r} has been stopped; pass --at with a time at which it existed")
         raise UsageError(
             f"there is no actor {name!r} in {display_path(storage_path)}; "
             f"stored actors: {format_name_list(stored_names)}"
@@ -220,15 +223,26 @@ def _read_state(path: str, at: float | None) -> StoredState | None:
     return stored
 
 
+def _read_actor(path: str, at: float | None) -> tuple[Description, StoredState] | None:
+    """Return the description and the state of the actor or pool that was stored at a path at some time, if any."""
+    description = read_description(path)
+    if (stored := _read_state(path, at)) is None:
+        return None
+    # Prefer the latest options, unless the actor has been stopped, or another class has its name now.
+    if description is None or description.kind != read_snapshot(stored.state).kind:
+        description = read_last_description(path, stored.epoch)
+    return None if description is None else (description, stored)
+
+
 def _stand_alone_backup(storage_path: str, name: str, at: float | None) -> Backup | None:
     """Return a backup of the stand-alone actor or whole pool ``name``, as of the time ``at`` (None for the latest).
 
     Return None if ``name`` has no directory of its own, as is the case for a pooled actor, or if no state is stored for
     that time.
     """
-    path = actor_path_of(storage_path, name)
-    if (description := read_description(path)) is None or (stored := _read_state(path, at)) is None:
+    if (actor := _read_actor(actor_path_of(storage_path, name), at)) is None:
         return None
+    description, stored = actor
     snapshot = read_snapshot(stored.state)
     snapshot = msgspec.structs.replace(snapshot, batches=(*snapshot.batches, *stored.batches))
     return Backup(description, stored.slot + len(stored.batches), snapshot)
@@ -236,18 +250,28 @@ def _stand_alone_backup(storage_path: str, name: str, at: float | None) -> Backu
 
 def _pooled_backup(storage_path: str, name: str, at: float | None) -> Backup | None:
     """Return a backup of a pooled actor, in the format of a stand-alone actor, or None if no pool has the actor."""
-    for path in stored_pools(storage_path).values():
-        if (description := read_description(path)) is not None and (stored := _read_state(path, at)) is not None:
-            found = call_on_stored_pool(path, stored, partial(as_stand_alone, name=name, settings=description.settings))
-            if found is None:
-                continue
-            # A stopped actor's record is obsolete only if it is frozen, which takes a second replay to find out.
-            is_stopped = was_stopped(actor_path_of(storage_path, name), found[1].origin)
-            if not is_stopped or name in read_current_members(path, stored, member_classes, verify=False):
-                about = msgspec.structs.replace(
-                    found[0], hash_seed=description.hash_seed, environment=description.environment
-                )
-                return Backup(about, 0, found[1])
+    incomplete = None
+    for path in stored_pools(storage_path, ended=at is not None).values():
+        try:
+            pool = _read_actor(path, at)
+        except JournalIncomplete as error:  # the actor may be in another pool, which retains more
+            incomplete = error
+            continue
+        if pool is None:
+            continue
+        description, stored = pool
+        found = call_on_stored_pool(path, stored, partial(as_stand_alone, name=name, settings=description.settings))
+        if found is None:
+            continue
+        # A stopped actor's record is obsolete only if it is frozen, which takes a second replay to find out.
+        is_stopped = was_stopped(actor_path_of(storage_path, name), found[1].origin)
+        if not is_stopped or name in read_current_members(path, stored, member_classes, verify=False):
+            about = msgspec.structs.replace(
+                found[0], hash_seed=description.hash_seed, environment=description.environment
+            )
+            return Backup(about, 0, found[1])
+    if incomplete is not None:
+        raise incomplete
     return None
 
 
@@ -282,12 +306,24 @@ def restore(storage_path: str, name: str, file: Path, replace: bool = False) -> 
         where = display_path(storage_path)
         raise UsageError(f"{name!r} is already stored in {where}; back it up, then pass --replace to overwrite it")
     for each in path, *pools:
-        check_no_live_owner(name, open_storage_files(each), "stop the actor or that cluster first")
-    _write_new_epoch(path, msgspec.structs.replace(backup.about, name=name), backup)
+        check_no_live_owner(
+            name, open_storage_files(each), "stop that cluster first, or the actor with stop(keep_history=True)"
+        )
+    about = _with_retention_of(read_last_description(path), backup.about)
+    _write_new_epoch(path, msgspec.structs.replace(about, name=name), backup)
     for pool in pools:  # remove the replaced actor from its pool, or lookups would find it before the restored one
         description = read_description(pool)
         assert description is not None
         _write_new_epoch(pool, description, without=[name])
+
+
+def _with_retention_of(replaced: Description | None, about: Description) -> Description:
+    """Return a backup's description with at least the ``keep`` of the actor that it replaces, whose history stays."""
+    if replaced is None or replaced.settings is None or about.settings is None:
+        return about
+    if (replaced.settings.keep or 0) <= (about.settings.keep or 0):
+        return about
+    return msgspec.structs.replace(about, settings=msgspec.structs.replace(about.settings, keep=replaced.settings.keep))
 
 
 def _check_pool_names_unused(storage_path: str, name: str, backup: Backup) -> None:

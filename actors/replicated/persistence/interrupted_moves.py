@@ -11,6 +11,7 @@ pool that has it. This module needs no Ray.
 from __future__ import annotations
 
 import logging
+import time
 import uuid
 from collections.abc import Callable
 from contextlib import suppress
@@ -80,7 +81,7 @@ def _clean_up(path: str, record: MemberRecord) -> None:
     # A stopped actor whose record is not frozen comes from a backup of the pool. Its next move must not delete it.
     is_revived = not record.leaves and was_stopped(path, record.origin)
     if is_revived or run_storage_steps(files, has_leftovers()):
-        run_storage_steps(files, reset_journal(uuid.uuid4().hex))
+        run_storage_steps(files, reset_journal(uuid.uuid4().hex, time.time()))
 
 
 def delete_stored_copy(name: str, path: str, actor_id: str) -> None:
@@ -97,7 +98,8 @@ def delete_stored_copy(name: str, path: str, actor_id: str) -> None:
         files, nonce = open_storage_files(path), uuid.uuid4().hex
         check_no_live_owner(name, files, "stop it there")
         epoch, stored = run_storage_steps(files, claim_epoch(nonce))
-        run_storage_steps(files, end_journal(epoch, actor_id) if is_copy(stored) else withdraw_claim(epoch, nonce))
+        steps = end_journal(epoch, actor_id, time.time()) if is_copy(stored) else withdraw_claim(epoch, nonce)
+        run_storage_steps(files, steps)
 
 
 def read_current_members(

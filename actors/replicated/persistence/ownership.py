@@ -16,7 +16,7 @@ import msgspec
 
 from rayrdma.actors.replicated.code.data_files import first_outdated, first_unreachable
 from rayrdma.actors.replicated.persistence.interrupted_moves import reconcile_members, was_stopped
-from rayrdma.actors.replicated.persistence.pool_replay import replay_in_subprocess
+from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX, replay_in_subprocess
 from rayrdma.actors.replicated.persistence.records import (
     OWNER_HEARTBEAT_TIMEOUT_S,
     Description,
@@ -42,6 +42,7 @@ from rayrdma.storage.epochs import (
     claim_epoch,
     delete_epochs_before,
     end_journal,
+    hold_history,
     withdraw_claim,
 )
 from rayrdma.storage.files import StorageProblem, open_storage_files, run_storage_steps
@@ -54,6 +55,8 @@ RETAINED_EPOCHS = 1
 """The number of earlier epochs that stay in storage after a restore, besides those within the retention time."""
 UNLIMITED_RETENTION_S = 1e9
 """A retention time of about 30 years, under which nothing is deleted."""
+MIN_HOLD_S = 86_400.0
+"""For how long ``stop(keep_history=True)`` protects the stored files, if the retention time is shorter."""
 
 logger = logging.getLogger(__name__)
 
@@ -111,7 +114,7 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> Actor
             run_storage_steps(files, withdraw_claim(epoch, spec.birth))
         raise
     try:
-        run_storage_steps(files, delete_epochs_before(epoch - RETAINED_EPOCHS, time.time() - storage.keep))
+        run_storage_steps(files, delete_epochs_before(epoch - RETAINED_EPOCHS, time.time() - storage.keep, time.time()))
     except EnvironmentProblem as error:
         logger.warning("could not delete the old epochs of %r; its next restore will retry: %s", storage.name, error)
     return _spec_for_epoch(spec, storage, epoch, first_snapshot)
@@ -255,10 +258,25 @@ def encode_stored_snapshot(spec: ActorSpec, state: bytes) -> bytes:
     )
 
 
+def hold_epoch(storage: Storage) -> None:
+    """Make `end_epoch`, and the actor that next has this name, leave the stored history for its retention time.
+
+    Raises:
+        EnvironmentProblem: the storage fails, or this node does not share it.
+    """
+    files = open_storage_files(storage.place)
+    if max(files.execute(Epochs()), default=0) < storage.epoch:
+        raise EnvironmentProblem(_not_shared_message(storage))
+    seconds = min(max(storage.keep, MIN_HOLD_S), UNLIMITED_RETENTION_S)
+    run_storage_steps(files, hold_history(storage.epoch, time.time() + seconds))
+
+
 def end_epoch(storage: Storage, actor_id: str) -> None:
     """Mark the actor as stopped and delete its files, so that the next actor of this name starts from scratch.
 
     Args:
         actor_id: the actor's id, which keeps its former pool from recreating it.
     """
-    run_storage_steps(open_storage_files(storage.place), end_journal(storage.epoch, actor_id))
+    # A plain stop also deletes what earlier stops have kept. But a pool's holds belong to other actors than its last.
+    holds_from = 0 if storage.name.startswith(POOL_NAME_PREFIX) else storage.epoch
+    run_storage_steps(open_storage_files(storage.place), end_journal(storage.epoch, actor_id, time.time(), holds_from))

@@ -6,6 +6,7 @@ This module does not import Ray, which is slow to import.
 from __future__ import annotations
 
 import logging
+import math
 import os
 import platform
 import socket
@@ -28,7 +29,7 @@ from rayrdma.replication.serde.early_pickles import EARLY_PICKLES
 from rayrdma.steady_clock import monotonic
 from rayrdma.storage.files import StorageFiles, open_storage_files, run_storage_steps
 from rayrdma.storage.journal import NO_CLAIM, SignOfLife, StoredState
-from rayrdma.storage.journal_reader import read_heartbeat, read_latest_claim
+from rayrdma.storage.journal_reader import read_claim, read_heartbeat, read_latest_claim
 from rayrdma.storage.journal_writer import JournalWriter
 from rayrdma.storage.operations import Epochs, Steps
 from rayrdma.storage.paths import display_path, similar_actor_paths
@@ -138,6 +139,16 @@ def read_intact_description(path: str) -> Description | None:
     """Do what `read_description` does, but return None if the claim is damaged."""
     claim = run_storage_steps(open_storage_files(path), read_latest_claim())
     return None if claim is None or claim == NO_CLAIM else _decode_description(claim.about)
+
+
+def read_last_description(path: str, max_epoch: float = math.inf) -> Description | None:
+    """Return the last intact description up to an epoch, even if that actor has been stopped; None if there is none."""
+    files = open_storage_files(path)
+    for epoch in sorted(files.execute(Epochs()), reverse=True):
+        claim = run_storage_steps(files, read_claim(epoch)) if epoch <= max_epoch else None
+        if claim is not None and claim != NO_CLAIM:
+            return _decode_description(claim.about)
+    return None
 
 
 def warn_of_damage(path: str, stored: StoredState | None) -> None:

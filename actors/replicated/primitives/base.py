@@ -194,9 +194,13 @@ class Primitive(ActorWrapper):
                 return None
             raise
 
-    def stop(self) -> None:
-        """Stop the primitive and delete its state. Later calls from any process raise ``ActorDiedError``."""
-        self._actor.stop()
+    def stop(self, *, keep_history: bool = False) -> None:
+        """Stop the primitive and delete its state. Later calls from any process raise ``ActorDiedError``.
+
+        Args:
+            keep_history: as in `Handle.stop`.
+        """
+        self._actor.stop(keep_history=keep_history)
 
 
 def until_true(method: str, *args: Any, in_turn: bool = True) -> WaitCall:

@@ -23,6 +23,7 @@ from rayrdma.actors.replicated.api.joined import Joined
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
 from rayrdma.actors.replicated.code.bundle import bundle_class
 from rayrdma.actors.replicated.directory.create import create_stand_alone
+from rayrdma.actors.replicated.directory.history import protect_history
 from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
 from rayrdma.actors.replicated.hosting.placement import choose_nodes
 from rayrdma.actors.replicated.node.transport import Transport, validated_transport
@@ -130,8 +131,14 @@ class Group:
             )
         return Membership(self._info, self._ranks, rank)
 
-    def stop(self) -> None:
-        """Stop the group for all participants, and delete everything that it has agreed on."""
+    def stop(self, *, keep_history: bool = False) -> None:
+        """Stop the group for all participants, and delete everything that it has agreed on.
+
+        Args:
+            keep_history: as in `Handle.stop`.
+        """
+        if keep_history:
+            protect_history(self._info)
         self._info.stop()
 
 
