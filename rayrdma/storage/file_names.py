@@ -29,7 +29,7 @@ HEARTBEAT_FILE = re.compile(r"\d{8}/alive-\w+")
 HOLD_FILE = re.compile(r"\d{8}/hold-(\d+)")
 STOP_TIME_FILE = re.compile(r"\d{8}/stopped-([\d.]+)")
 STREAM_FILE = re.compile(r"\d{8}/(\d{20})-(\w+)\.batches")
-BLOB_FILE = re.compile(r"\d{8}/(\d{20})-([0-9a-f]{32})\.blob")
+BLOB_FILE = re.compile(r"\d{8}/(\d{20})-([0-9a-f]{64}|[0-9a-f]{32})\.blob")
 NAMES_FILE = re.compile(r"\d{8}/(\d{20})-\w+\.names")
 
 

@@ -6,13 +6,15 @@ The archives have the same form as those of `store_depot.py`. Python 3.11.7 wrot
 import asyncio
 import os
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from unittest.mock import patch
 
 import numpy as np
 import ray
+import silo
 from bakery import actors
-from storing import capture, create, pattern, store_all, store_snapshots, wait_until
+from storing import capture, create, hide_path, pattern, store_all, store_snapshots, wait_until
 
 import rayrdma
 from rayrdma.replication.coroutines import tail
@@ -147,12 +149,34 @@ def store_eviction(cluster):
     capture(cluster, "eviction", "cashier")
 
 
+def store_blob_ids(cluster):
+    hide_path(silo)
+    asker, answerer = (create(silo.WaitingSilo, name) for name in ("asker", "answerer"))
+    idle, left, right = (create(silo.Silo, name, pool="silos") for name in ("idle", "left", "right"))
+    names = "asker", "answerer", "rayrdma.pool.silos"
+    idle.add(np.frombuffer(pattern(MB // 3, 251), np.uint8))
+    for period in 241, 239:
+        store_snapshots(*names)
+        value = pattern(MB // 3, period)
+        asker.add(value)
+        asker.ask(answerer)
+        rayrdma.transaction((left.add, value), (right.add, value))
+        left.forward(answerer)
+        for call in asker.wrap, left.wrap, lambda: rayrdma.transaction((left.wrap,), (right.wrap,)):
+            with suppress(Exception):
+                call()
+        time.sleep(SETTLE_S)
+    print("silos:", [each.checksums() for each in (asker, answerer, idle, left, right)])
+    capture(cluster, "blob-ids", *names)
+
+
 SCENARIOS = {
     "frames": store_frames,
     "calls": store_calls,
     "references": store_references,
     "blobs": store_blobs,
     "eviction": store_eviction,
+    "blob-ids": store_blob_ids,
 }
 
 if __name__ == "__main__":

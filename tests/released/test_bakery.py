@@ -107,6 +107,23 @@ def test_blobs(unpack, form):
 
 
 @both_forms
+def test_checksums_of_blob_ids_and_a_pool_with_old_and_new_blobs(unpack, simulated_cluster, form):
+    unpack("1556f0b7/blob-ids", form)
+    array, first, second, new = (zlib.crc32(pattern(MB // 3, period)) for period in (251, 241, 239, 233))
+    silos = {name: rayrdma.get_actor(name) for name in ("asker", "answerer", "idle", "left", "right")}
+    silos["right"].add(pattern(MB // 3, 233))
+    simulated_cluster.advance(10)  # for a snapshot, in which the idle member still has its old blob
+    simulated_cluster.restart()
+    assert {name: silo.checksums() for name, silo in silos.items()} == {
+        "asker": [first, first, second, first],
+        "answerer": [first] * 4,
+        "idle": [array],
+        "left": [first, first, second, first],
+        "right": [first, second, new],
+    }
+
+
+@both_forms
 def test_a_logged_eviction_restarts_a_task_that_has_made_a_call(unpack, form):
     unpack("1556f0b7/eviction", form)
     cashier = rayrdma.get_actor("cashier")

@@ -145,7 +145,7 @@ def test_a_lost_blob_is_named(slot, fate):
     del storage.files[name]
     if fate == "damaged":
         storage.files[name] = [b"other"]
-    with pytest.raises(JournalIncomplete, match=f"the blob .*{name[-37:-5]}.* is {fate}"):
+    with pytest.raises(JournalIncomplete, match=f"the blob .*{name[-69:-5]}.* is {fate}"):
         run_storage_steps(storage, REAL.read_epoch(1))
 
 

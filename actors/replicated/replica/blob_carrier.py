@@ -25,7 +25,7 @@ from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.process import Process
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.blobs.blob import Blob
+from rayrdma.replication.blobs.blob import Blob, with_file
 from rayrdma.replication.blobs.bundle import Bundle, blob_ids_in, blobs_of, lacks_blobs
 from rayrdma.replication.consensus.carrier import RETRY_AFTER_MS, Carrier
 from rayrdma.steady_clock import monotonic
@@ -140,7 +140,7 @@ class BlobCarrier(Carrier):
     async def _download(self, memory: int, blob_id: str) -> Blob | None:
         while (reply := await self._ask(memory, Fetch(blob_id))).problem:
             await self.process.sleep(RETRY_AFTER_MS)
-        return None if reply.content is None else self._log_dir.blobs.put(reply.content)
+        return None if reply.content is None else with_file(Blob(blob_id, reply.content), self._log_dir.blobs.put)
 
     def release(self, memory: int, region: str, below: int) -> None:
         key = memory, region

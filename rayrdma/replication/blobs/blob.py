@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from pickle import PickleBuffer
 from typing import Any, Protocol, SupportsIndex, TypeAlias
 
+from blake3 import blake3
 from xxhash import xxh3_128_hexdigest
 
 from rayrdma.model.regions import Piece
@@ -18,6 +19,8 @@ MAX_BLOB_BYTES = 1 << 22
 
 It is a multiple of the page size, so the blobs can be mapped side by side.
 """
+OLD_ID_DIGITS = 32
+"""The length of the ids that release 0.3.0 has stored. Others have 64 digits, so new content never gets an old id."""
 
 
 class PrivateMapping(mmap.mmap):
@@ -57,13 +60,24 @@ NewBlob: TypeAlias = Callable[[Piece], Blob]
 
 
 def id_of(content: Piece) -> str:
-    """Return the id of the blob with this content."""
+    """Return the id of a new blob. Equal ids count as equal contents, so the hash must resist crafted collisions."""
+    return blake3(content).hexdigest()
+
+
+def old_id_of(content: Piece) -> str:
+    """Return the id that release 0.3.0 gave this content. Use it only to check what that release has stored."""
     return xxh3_128_hexdigest(content)
 
 
 def has_id(content: Piece, blob_id: str) -> bool:
     """Return whether this is the content that an id names."""
-    return id_of(content) == blob_id
+    return blob_id == (old_id_of(content) if len(blob_id) == OLD_ID_DIGITS else id_of(content))
+
+
+def with_file(blob: Blob, new_blob: NewBlob) -> Blob:
+    """Return a blob with the same id, which ``new_blob`` has given a file if it had none and that is possible."""
+    # `new_blob` would change an old id. Such a blob gets its file when it is pinned.
+    return blob if blob.directory or len(blob.id) == OLD_ID_DIGITS else new_blob(blob.content)
 
 
 def blob_in_heap(content: Piece) -> Blob:

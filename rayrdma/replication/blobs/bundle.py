@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 
 from rayrdma.model.regions import ENCODE, Piece
-from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES, Blob, NewBlob, split_into_blobs
+from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES, Blob, NewBlob, old_id_of, split_into_blobs, with_file
 
 BUNDLE_PREFIX = b"\xc1blobs1"
 """Neither MessagePack nor a pickle starts with the first of these bytes. The last one is the format's version."""
@@ -158,8 +158,25 @@ def moved_into(data: bytes, new_blob: NewBlob) -> bytes:
     if not is_bundle(data):
         return data
     bundle = as_bundle(data)
-    blobs = {key: blob if blob.directory else new_blob(blob.content) for key, blob in bundle.blobs.items()}
+    blobs = {key: with_file(blob, new_blob) for key, blob in bundle.blobs.items()}
     return Bundle(by_name(bundle), blobs)
+
+
+def with_old_ids(data: bytes) -> bytes:
+    """Return a serialized value with the ids that release 0.3.0 gave its blobs. Use it only to compare checksums."""
+    if not is_bundle(data):
+        return data
+    bundle = as_bundle(data)
+    renamed = {key: Blob(old_id_of(blob.content), blob.content) for key, blob in bundle.blobs.items()}
+
+    def rename(ids: list[str]) -> list[str]:
+        return [renamed[each].id for each in ids]
+
+    layout = bundle.layout
+    outline = layout.outline if isinstance(layout.outline, bytes) else rename(layout.outline)
+    payloads = [(position, rename(ids)) for position, ids in layout.payloads]
+    named = _encode(Layout(layout.size, outline, payloads, [*map(rename, layout.buffers)]))
+    return Bundle(named, {blob.id: blob for blob in renamed.values()})
 
 
 def blobs_of(values: Iterable[bytes]) -> dict[str, Blob]:

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES, NewBlob, id_of
+from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES, NewBlob, id_of, old_id_of
 from rayrdma.replication.blobs.bundle import BUNDLE_PREFIX, Bundle, as_bundle, new_bundle
 
 T = TypeVar("T")
@@ -45,14 +45,17 @@ def record_decoder(kind: type[T] | Any) -> Callable[[bytes], T]:
             return decode_plain(data)
         bundle = as_bundle(data)
         record = decode_plain(bundle.outline())
-        nested = {_placeholder(each): Bundle(each, bundle.blobs) for each in bundle.layout.nested}
+        nested = {}
+        for each in bundle.layout.nested:
+            # A record of release 0.3.0 has the second placeholder.
+            nested[_placeholder(each)] = nested[_placeholder(each, old_id_of)] = Bundle(each, bundle.blobs)
         return _with_bundles(record, nested) if nested else record
 
     return decode
 
 
-def _placeholder(bundle: bytes) -> bytes:
-    return BUNDLE_PREFIX + id_of(bundle).encode()
+def _placeholder(bundle: bytes, hash_of: Callable[[bytes], str] = id_of) -> bytes:
+    return BUNDLE_PREFIX + hash_of(bundle).encode()
 
 
 def _with_bundles(value: Any, nested: dict[bytes, Bundle]) -> Any:

@@ -8,7 +8,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
-from rayrdma.replication.blobs.blob import id_of
+from xxhash import xxh3_128_hexdigest
+
 from rayrdma.replication.serde.digest import Opener, WorkMeter
 
 MIN_HASHED_BYTES = 1 << 18
@@ -45,6 +46,7 @@ def hashing_arrays(opener: Opener, meter: WorkMeter | None) -> Opener:
             return opener(part)
         if meter is not None:
             meter.total_ns += part.nbytes // BYTES_PER_NS
-        return "array", [part.dtype, part.shape, id_of(numpy.ascontiguousarray(part).data)]
+        # Stored digests fix this hash. A collision could hide a divergence, but never selects a value.
+        return "array", [part.dtype, part.shape, xxh3_128_hexdigest(numpy.ascontiguousarray(part).data)]
 
     return open_part

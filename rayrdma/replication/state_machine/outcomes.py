@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from rayrdma.legacy import MOVED_NAMES
-from rayrdma.replication.blobs.bundle import is_bundle
+from rayrdma.replication.blobs.bundle import is_bundle, with_old_ids
 from rayrdma.replication.consensus.entries import Finding, Outcome
 from rayrdma.replication.consensus.interface import SETTLE, TICK, TRANSACTION, UPGRADE, CodeUnavailable
 from rayrdma.replication.serde.array_digests import old_array_digests
@@ -168,7 +168,7 @@ def _has_stored_value(method: str, stored: Outcome, result: bytes) -> bool:
     # Errors compare by class, and a delivery's values are among its other results.
     if stored.error or not stored.checksum:
         return True
-    if (crc32(result) or 1) == stored.checksum:
+    if (crc32(result) or 1) == stored.checksum or _old_checksum(method, result) == stored.checksum:
         return True
     if stored.value_digest and stored.format == DIGEST_FORMAT:
         return _value_digest(method, result) == stored.value_digest
@@ -177,6 +177,13 @@ def _has_stored_value(method: str, stored: Outcome, result: bytes) -> bool:
             return _has_stored_value(method, stored, dump(load_own(result), "the result"))
     # Another release has stored no comparable digest, and checksums differ even between the pickles of equal values.
     return stored.value_digest != 0 and result[:1] in PICKLE_PREFIXES
+
+
+def _old_checksum(method: str, result: bytes) -> int:
+    """Return the checksum that release 0.3.0 has stored for a successful result. It covers the ids of its blobs."""
+    if method == TRANSACTION:  # its result is a list of packed results
+        result = dump([*map(with_old_ids, load_own(result))], "the result")
+    return crc32(with_old_ids(result)) or 1
 
 
 def compare_other_results(stored: Outcome, results: Sequence[bytes]) -> str:

@@ -6,10 +6,11 @@ import random
 import msgspec
 import numpy as np
 import pytest
+from blake3 import blake3
 
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.blobs.blob import MAX_BLOB_BYTES, MIN_BLOB_BYTES, blob_in_heap, id_of
-from rayrdma.replication.blobs.bundle import BUNDLE_PREFIX, by_name, with_blobs
+from rayrdma.replication.blobs.bundle import BUNDLE_PREFIX, by_name, with_blobs, with_old_ids
 from rayrdma.replication.blobs.records import encode_record
 from rayrdma.replication.consensus.entries import Batch, Command, Outcome, read_batch
 from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS
@@ -100,4 +101,6 @@ def test_a_record_keeps_its_bundles_and_mistakes_no_other_bytes_for_one():
 
 def test_the_stored_form_does_not_change():
     stored = b"\xc1blobs1" + ENCODE([524293, ["d085556dbfb682bf728bf9a1bb5b7674"], [], [], [], {}])
-    assert by_name(encode_record(DATA, blob_in_heap)) == stored
+    bundle = encode_record(DATA, blob_in_heap)
+    assert by_name(with_old_ids(bundle)) == stored  # as in release 0.3.0
+    assert by_name(bundle) == b"\xc1blobs1" + ENCODE([524293, [blake3(ENCODE(DATA)).hexdigest()], [], [], [], {}])
