@@ -32,6 +32,8 @@ from rayrdma.version import FORMAT
 TUNNEL_NAMESPACE = f"rayrdma-tunnels-{FORMAT}"
 RESTART_INTERVAL_S = 1.0
 """The minimum time between two attempts to start a node's tunnel. Each fails at once if the node is lost."""
+FAILURES_BEFORE_WARNING = 3
+"""How many of a node's tunnels must fail in a row. A single one may just have ended with its creator."""
 
 logger = logging.getLogger(__name__)
 
@@ -43,7 +45,7 @@ class Tunnels:
         self._ray_connection: tuple[str, str] | None = None
         self._by_node: dict[str, Any] = {}
         self._retry_at: dict[str, float] = {}
-        self._has_warned = False
+        self._failures: dict[str, int] = {}
 
     def on(self, node: str) -> Any:
         """Return the handle of a node's tunnel, and start it if necessary. Return None if Ray cannot do that now."""
@@ -65,12 +67,18 @@ class Tunnels:
 
     def forget(self, node: str, tunnel: Any, cause: Exception) -> None:
         """Drop the handle of a tunnel that has died, or could not start."""
-        if self._by_node.get(node) is tunnel:
-            self._by_node.pop(node, None)
-        cannot_start = isinstance(cause, RuntimeEnvSetupError) or getattr(cause, "actor_init_failed", False)
-        if cannot_start and not self._has_warned:
-            self._has_warned = True
+        if self._by_node.get(node) is not tunnel:
+            return
+        self._by_node.pop(node, None)
+        if isinstance(cause, ActorUnschedulableError):  # the node is lost, so the actor fails over
+            return
+        failures = self._failures[node] = self._failures.get(node, 0) + 1
+        if failures == FAILURES_BEFORE_WARNING:
             logger.warning("calls wait, because a tunnel cannot start (%s); open the actor's ports", describe(cause))
+
+    def record_reply(self, node: str) -> None:
+        """Record that a node's tunnel works."""
+        self._failures.pop(node, None)
 
     def _is_connected(self) -> bool:
         if not forks.has_ray() or is_worker_exiting():
@@ -162,9 +170,12 @@ class TunnelCaller:
             return None
         self._exchange = None
         error = exchange.reply.exception()
+        if error is None:
+            tunnels.record_reply(self._share.machine)
+            return exchange.reply.result()
         if isinstance(error, RayActorError | ActorUnschedulableError | RuntimeEnvSetupError):
             tunnels.forget(self._share.machine, exchange.tunnel, error)
-        return exchange.reply.result() if error is None else b""
+        return b""
 
     def close(self) -> None:
         """Close the connection."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import signal
 import time
 from queue import SimpleQueue
 
@@ -55,6 +56,19 @@ def test_a_tunnel_that_cannot_start_is_reported_once(world, tally, caplog):
     world.linker.patch(tunnel_actor.Tunnel, "__init__", fail_twice)
     world.kernel.kill(*tunnels(world))
     assert tally.add() == 1
+    assert caplog.text.count("a tunnel cannot start") == 1
+
+
+def test_a_tunnel_is_reported_if_it_keeps_crashing_but_not_if_it_works_in_between(world, tally, caplog):
+    for _ in range(4):
+        world.kernel.kill(*tunnels(world))
+        tally.add()
+    assert "a tunnel cannot start" not in caplog.text
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(tunnel_actor.Tunnel, "__init__", lambda tunnel: os.kill(os.getpid(), signal.SIGKILL))
+        world.kernel.call_later(15, patch.undo)
+        world.kernel.kill(*tunnels(world))
+        tally.add()
     assert caplog.text.count("a tunnel cannot start") == 1
 
 
