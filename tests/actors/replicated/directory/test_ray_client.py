@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import pytest
 import ray
@@ -58,22 +60,69 @@ with ray.init(sys.argv[1], log_to_driver=False, **options) as client:
 client.disconnect()
 """
 
+TWO_CLIENTS = """
+import asyncio, sys
+import ray, rayrdma
 
-def run_client(imported: str) -> int:
-    """Run the program against a server of its own, which leaves the cluster when its client does."""
+@rayrdma.replicated
+class Gate:
+    def __init__(self):
+        self.event = asyncio.Event()
+
+    async def enter(self):
+        return await self.event.wait()
+
+    def open(self):
+        self.event.set()
+        return 1
+
+first, second = (ray.init(address, allow_multiple=True, log_to_driver=False) for address in sys.argv[1:])
+with first:
+    earlier = Gate.remote()
+    ray.get(earlier.open.remote())
+    earlier.stop()
+with second:
+    gate = Gate.remote()
+    waiting = gate.enter.remote()
+first.disconnect()
+with second:
+    print(sum(ray.get([waiting, gate.open.remote()], timeout=60)))
+    gate.stop()
+second.disconnect()
+"""
+
+
+@contextmanager
+def client_server() -> Iterator[str]:
+    """Yield the address of a new server, which leaves the cluster when its client does."""
     port = free_port()
     address = ray.get_runtime_context().gcs_address
     server = [sys.executable, "-m", "ray.util.client.server", f"--address={address}", "--host=127.0.0.1"]
-    program = [sys.executable, "-c", PROGRAM, f"ray://127.0.0.1:{port}", imported]
-    environment = {name: value for name, value in os.environ.items() if name != "RAY_ADDRESS"}
     with subprocess.Popen(
         [*server, f"--port={port}", "--mode=specific-server"], stderr=subprocess.PIPE, text=True
     ) as run:
         try:
             wait_for(lambda: "Starting Ray Client server" in run.stderr.readline(), "the server")
-            return int(subprocess.check_output(program, env=environment, timeout=120))
+            yield f"ray://127.0.0.1:{port}"
         finally:
             run.terminate()
+
+
+def run_program(program: str, *arguments: str) -> int:
+    environment = {name: value for name, value in os.environ.items() if name != "RAY_ADDRESS"}
+    return int(subprocess.check_output([sys.executable, "-c", program, *arguments], env=environment, timeout=120))
+
+
+def run_client(imported: str) -> int:
+    with client_server() as address:
+        return run_program(PROGRAM, address, imported)
+
+
+@pytest.mark.slow
+@pytest.mark.live
+def test_closing_one_client_leaves_the_calls_of_another(on_ray: str) -> None:
+    with client_server() as first, client_server() as second:
+        assert run_program(TWO_CLIENTS, first, second) == 2
 
 
 @pytest.mark.slow
