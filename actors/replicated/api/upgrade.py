@@ -25,6 +25,7 @@ from rayrdma.actors.replicated.code.bundle import bundle_upgrade, read_code
 from rayrdma.actors.replicated.code.class_inspection import check_supports_event_loop, methods_of
 from rayrdma.actors.replicated.common.background_failures import describe
 from rayrdma.actors.replicated.common.ray_tasks import get_result
+from rayrdma.actors.replicated.directory.name_lock import UpgradeLock
 from rayrdma.actors.replicated.directory.recovery import router_for
 from rayrdma.actors.replicated.node.errors import ActorStopped
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -75,18 +76,21 @@ def upgrade_actor(
         raise UsageError(f"{cls.__name__} has no public method, so {ref.name!r} could no longer be called. Add one.")
     check_supports_event_loop(cls, ref.spec.is_pool or isinstance(ref, PooledRef), ref.spec.atomic)
     options = CarryOver("", bool(let_finish), _task_labels(restart), between_rounds=not interrupt)
-    attempt = partial(_upgrade_with_retries, cls, methods, options, timeout)
+    upgrade = partial(_upgrade_under_lock, cls, methods, options, timeout)
     if not ref.spec.is_pool:
-        current.with_recovery(attempt, repeatable=True)
+        upgrade(current)
         router.refresh_version()
         return None
     label = f"{cls.__module__}.{cls.__qualname__}"
     members = [member for member in pool_of(ref).members(MAX_POOL_MEMBERS) if member.facts.kind == label]
     if not members:
         raise UsageError(f"pool {ref.name!r} has no actor of class {label}. Its status().objects lists its classes.")
-    for member in members:
-        with contextlib.suppress(ActorStopped):
-            router_for(member).locate().with_recovery(attempt, repeatable=True)
+    # Without the pool's own lock, a later upgrade could overtake this one between two members.
+    with UpgradeLock(ref.name, _deadline_after(timeout)) as lock:
+        for member in members:
+            lock.check()
+            with contextlib.suppress(ActorStopped):
+                upgrade(router_for(member).locate())
 
 
 def _task_labels(restart: Any) -> list[str]:
@@ -96,21 +100,31 @@ def _task_labels(restart: Any) -> list[str]:
     return labels
 
 
-def _upgrade_with_retries(
+def _upgrade_under_lock(
     cls: type, methods: dict[str, bool], options: CarryOver, timeout: float, router: CallRouter
+) -> None:
+    """Upgrade one actor. Overlapping upgrades could otherwise finish in reverse, or migrate its state twice."""
+    with UpgradeLock(router.ref.name, _deadline_after(timeout)) as lock:
+        router.with_recovery(partial(_upgrade_with_retries, cls, methods, options, timeout, lock), repeatable=True)
+
+
+def _upgrade_with_retries(
+    cls: type, methods: dict[str, bool], options: CarryOver, timeout: float, lock: UpgradeLock, router: CallRouter
 ) -> None:
     """Upgrade an actor, and start again for up to ``timeout`` seconds while its processes restart or move."""
     deadline = _deadline_after(timeout)
     while True:
         try:
-            return _upgrade_class(cls, methods, options, timeout, router)
+            return _upgrade_class(cls, methods, options, timeout, lock, router)
         except _Interrupted as reason:
             if monotonic() >= deadline:
                 raise EnvironmentProblem(f"nothing was upgraded, because {reason}; try again") from reason.__cause__
         time.sleep(RETRY_INTERVAL_S)
 
 
-def _upgrade_class(cls: type, methods: dict[str, bool], options: CarryOver, timeout: float, router: CallRouter) -> None:
+def _upgrade_class(
+    cls: type, methods: dict[str, bool], options: CarryOver, timeout: float, lock: UpgradeLock, router: CallRouter
+) -> None:
     """Make one attempt to upgrade an actor. It is safe to repeat, because it first compares the versions."""
     running = router.read_version()
     # Fix the location, now that the read has followed any move. The command's argument differs in a pool, and another
@@ -123,18 +137,19 @@ def _upgrade_class(cls: type, methods: dict[str, bool], options: CarryOver, time
     # For a pooled actor, the pool's leader does the dry run itself, on a separate copy of the actor's state.
     if isinstance(ref, PooledRef):
         version = ENCODE(PooledClass(version, code.version, methods, returns=code.returns))
+        lock.check()
         router.call_once(UPGRADE, (version,), {}, None, False)
         return
     # The command names its form, so that a replay need not choose one. An atomic actor has no coroutines.
     if ref.spec.atomic or not options.let_finish:
         with contextlib.suppress(CannotRunAgain):
-            _try_and_commit(router, running, version, {}, timeout)
+            _try_and_commit(router, running, version, {}, timeout, lock)
             return
-    _try_and_commit(router, running, version, options._replace(replaces=old_code.version)._asdict(), timeout)
+    _try_and_commit(router, running, version, options._replace(replaces=old_code.version)._asdict(), timeout, lock)
 
 
 def _try_and_commit(
-    router: CallRouter, running: bytes, version: bytes, options: dict[str, Any], timeout: float
+    router: CallRouter, running: bytes, version: bytes, options: dict[str, Any], timeout: float, lock: UpgradeLock
 ) -> None:
     """Dry-run a stand-alone actor's `UPGRADE` command with these keyword arguments, and then send it."""
     gateways = gateways_of(router.ref.name)
@@ -143,13 +158,15 @@ def _try_and_commit(
     state = next((each for each in snapshots if each and split_snapshot(each)[0] == running), None)
     if state is None:
         # A replica that has diverged has no snapshot either. If that is permanent, any call raises the remedy.
-        router.call_once("__ray_ready__", (), {}, None, False)
+        with contextlib.suppress(GetTimeoutError):
+            router.call_once("__ray_ready__", (), {}, timeout, False)
         raise _Interrupted("no replica is running at the moment")
     # Only the leader's own check needs the right moment, and it is much cheaper to repeat.
     at_any_moment = options and options | {"between_rounds": False}
     dry_run_on_gateways(gateways, state, pack((version,), at_any_moment), timeout)
     deadline = _deadline_after(timeout)
     while True:
+        lock.check()
         try:
             router.call_once(UPGRADE, (version,), options, None, False)
             return

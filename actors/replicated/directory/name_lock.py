@@ -23,6 +23,7 @@ LEASE_S = 5.0
 """How long a holder may go without renewing its lease before a waiter takes the lock over."""
 RENEWALS_PER_LEASE = 10
 POLL_INTERVAL_S = 0.005
+UPGRADE_POLL_INTERVAL_S = 0.05
 
 
 class NameLockLost(EnvironmentProblem):
@@ -32,9 +33,11 @@ class NameLockLost(EnvironmentProblem):
 class NameLock:
     """A context manager that holds the lock of one full name. Use each instance once."""
 
+    _KEY_PREFIX = b"name "
+
     def __init__(self, name: str) -> None:
         self._name = name
-        self._key = b"name " + blake2b(name.encode(), digest_size=16).digest()
+        self._key = self._KEY_PREFIX + blake2b(name.encode(), digest_size=16).digest()
         self._token = uuid.uuid4().bytes
         self._released, self._renewals = False, 0
         self._renewer = Job(name, "name lock renewal", self._renew, LEASE_S / RENEWALS_PER_LEASE)
@@ -76,10 +79,13 @@ class NameLock:
                 if self._take_over(holder, takeovers):
                     return
                 silent_s, takeovers = 0.0, takeovers + 1
-            time.sleep(POLL_INTERVAL_S)
+            self._pause()
             # Cap the time that one poll adds. While Ray's head or this process is paused, no renewal can be observed,
             # so that time must not count against the holder.
             silent_s += min(monotonic() - began, LEASE_S / RENEWALS_PER_LEASE)
+
+    def _pause(self) -> None:
+        time.sleep(POLL_INTERVAL_S)
 
     def _take_over(self, holder: bytes, attempt: int) -> bool:
         """Try to replace a holder whose lease has expired. Return False if another waiter wins.
@@ -101,6 +107,31 @@ class NameLock:
         self._renewer.cancel()
         if self._renewals:
             _internal_kv_del(_renewal_key(self._token), namespace=NAMESPACE)
+
+
+class UpgradeLock(NameLock):
+    """Makes an upgrade wait for the one in progress, until a monotonic ``deadline``. Lookups are not affected."""
+
+    _KEY_PREFIX = b"upgrade "
+
+    def __init__(self, name: str, deadline: float) -> None:
+        super().__init__(name)
+        self._deadline = deadline
+
+    def check(self) -> None:
+        """Raise EnvironmentProblem if a later upgrade has taken the lock over."""
+        if not self._is_held():
+            raise EnvironmentProblem(
+                f"a later upgrade of {self._name!r} has overtaken this one while this process was paused; "
+                "upgrade again to replace that version"
+            )
+
+    def _pause(self) -> None:
+        if monotonic() >= self._deadline:
+            raise EnvironmentProblem(
+                f"another upgrade of {self._name!r} is still in progress; try again with a longer timeout"
+            )
+        time.sleep(UPGRADE_POLL_INTERVAL_S)
 
 
 def _renewal_key(token: bytes) -> bytes:

@@ -31,6 +31,51 @@ def test_an_upgrade_is_refused_while_no_replica_has_a_snapshot(world, monkeypatc
         ledger.upgrade(ledger_class(1), timeout=3)
 
 
+def test_an_upgrade_times_out_if_the_actor_hangs_once_it_has_no_snapshot(world, monkeypatch):
+    def pause_and_find_none(name):
+        for process in world.ray.actor_processes().values():
+            world.kernel.pause(process)
+            world.kernel.call_later(20, partial(world.kernel.resume, process))
+        return {}
+
+    ledger = rayrdma.replicated(ledger_class(0)).remote()
+    monkeypatch.setattr(upgrade, "gateways_of", pause_and_find_none)
+    began = time.monotonic()
+    with pytest.raises(rayrdma.EnvironmentProblem, match="nothing was upgraded, because no replica is running"):
+        ledger.upgrade(ledger_class(1), timeout=3)
+    assert time.monotonic() - began < 10  # simulated seconds
+
+
+def test_a_dry_run_ignores_a_replica_that_lags_behind_the_previous_upgrade(world, monkeypatch):
+    class First:
+        def get_units(self):
+            return self.units
+
+    class Second(First):
+        @classmethod
+        def migrate(cls, old):
+            new = cls()
+            new.unit = "kg"
+            return new
+
+    class Third(First):
+        @classmethod
+        def migrate(cls, old):
+            new = cls()
+            new.units = [old["unit"]]
+            return new
+
+    tally = rayrdma.replicated(First).options(name="tally").remote()
+    outdated = [ray.get(upgrade.gateways_of("tally")["tally"].snapshot.remote())]
+    assert outdated[0]
+    tally.upgrade(Second)
+    snapshot = LocalReplica.snapshot
+    monkeypatch.setattr(LocalReplica, "snapshot", lambda replica: outdated.pop() if outdated else snapshot(replica))
+    tally.upgrade(Third)
+    assert not outdated
+    assert tally.get_units() == ["kg"]
+
+
 @pytest.mark.parametrize("fault", [{"return_value": None}, {"side_effect": ActorStopped}], ids=["restart", "stop"])
 def test_an_interrupted_dry_run_is_repeated_until_the_timeout(world, fault):
     ledger = rayrdma.replicated(ledger_class(0)).remote()

@@ -1,0 +1,79 @@
+"""An upgrade that begins during another one takes effect after it."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import rayrdma
+from rayrdma.actors.replicated.api import upgrade
+from rayrdma.actors.replicated.directory.name_lock import LEASE_S, NameLock
+
+
+def release(number):
+    class Shop:
+        def __init__(self):
+            self.releases = [number]
+
+        @classmethod
+        def migrate(cls, old):
+            new = cls()
+            new.releases[:0] = old["releases"]
+            return new
+
+        def history(self):
+            return self.releases
+
+    return Shop
+
+
+@pytest.fixture(params=[None, "pool"])
+def shop(world, request):
+    return rayrdma.replicated(release(0)).options(name="shop", pool=request.param).remote()
+
+
+@pytest.fixture
+def slow_upgrade(shop, monkeypatch):
+    """Yield the future of an upgrade to release 1, which has read the running version and then takes long."""
+
+    def bundle_slowly(*args):
+        monkeypatch.setattr(upgrade, "bundle_upgrade", bundle_upgrade)
+        time.sleep(2 * LEASE_S)
+        return bundle_upgrade(*args)
+
+    bundle_upgrade = upgrade.bundle_upgrade
+    monkeypatch.setattr(upgrade, "bundle_upgrade", bundle_slowly)
+    with ThreadPoolExecutor(1) as threads:
+        future = threads.submit(shop.upgrade, release(1))
+        while upgrade.bundle_upgrade is bundle_slowly:
+            time.sleep(0.1)
+        yield future
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize(("later", "history"), [(2, [0, 1, 2]), (1, [0, 1]), (0, [0, 1, 0])])
+def test_the_later_of_two_upgrades_finishes_last_and_each_migrates_once(shop, slow_upgrade, later, history):
+    shop.upgrade(release(later))
+    slow_upgrade.result()
+    assert shop.history() == history
+
+
+@pytest.mark.slow
+def test_an_upgrade_waits_for_another_only_until_its_timeout(shop, slow_upgrade):
+    with pytest.raises(rayrdma.EnvironmentProblem, match="another upgrade of 'shop' is still in progress"):
+        shop.upgrade(release(2), timeout=1)
+    slow_upgrade.result()
+    assert shop.history() == [0, 1]
+
+
+@pytest.fixture
+def without_renewals(monkeypatch):
+    monkeypatch.setattr(NameLock, "_renew", lambda lock: lock._renewer.cancel())
+
+
+@pytest.mark.slow
+def test_a_paused_upgrade_neither_blocks_nor_undoes_a_later_one(shop, without_renewals, slow_upgrade):
+    shop.upgrade(release(2))
+    with pytest.raises(rayrdma.EnvironmentProblem, match="a later upgrade of 'shop' has overtaken this one"):
+        slow_upgrade.result()
+    assert shop.history() == [0, 2]
