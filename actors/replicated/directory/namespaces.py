@@ -7,7 +7,7 @@ import re
 import ray
 
 from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.nodes import actor_names
+from rayrdma.actors.ray_support.nodes import NAMESPACE, actor_names
 from rayrdma.actors.replicated.common.fork_hooks import forks
 from rayrdma.actors.replicated.outside.step_context import namespace_of_step
 from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, check_actor_name
@@ -18,7 +18,16 @@ ANONYMOUS_NAMESPACE = re.compile(r"\w{8}(-\w{4}){3}-\w{12}")
 
 def running_actor_names() -> list[str]:
     """Return the full names of all running stand-alone actors and pools, without their helper Ray actors."""
-    return sorted(name for name in actor_names() if not re.search(r"/(replica|memory)-\d+$", name))
+    names = (name for name in actor_names() if not re.search(r"/(replica|memory)-\d+$", name))
+    return [name for name in sorted(names) if _is_gateway(name)]
+
+
+def _is_gateway(name: str) -> bool:
+    """Return whether a Ray actor hosts a replica. Our namespace also has plain actors, which methods have created."""
+    try:
+        return hasattr(ray.get_actor(name, namespace=NAMESPACE), "expect_replica")
+    except ValueError:  # it has ended since it was listed
+        return False
 
 
 def resolve_namespace(name: str, namespace: str | None = None) -> tuple[str, str]:
