@@ -8,7 +8,7 @@ import inspect
 import logging
 import secrets
 import uuid
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import lru_cache
 from pathlib import Path
@@ -35,7 +35,7 @@ from rayrdma.actors.replicated.api.own_handle import NewActor
 from rayrdma.actors.replicated.api.stand_in import ClassStandIn, ray_remote_error
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
 from rayrdma.actors.replicated.caller.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS
-from rayrdma.actors.replicated.code.bundle import ClassCode, bundle_class, user_modules_in
+from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode, bundle_class, user_modules_in
 from rayrdma.actors.replicated.code.class_inspection import (
     check_supports_event_loop,
     concurrency_limits,
@@ -47,11 +47,13 @@ from rayrdma.actors.replicated.common.ray_tasks import get_result
 from rayrdma.actors.replicated.directory.create import (
     NewMember,
     accept_existing,
+    accept_running,
     check_name_not_reserved,
     create_pooled,
     create_stand_alone,
     find_in_known_pool,
 )
+from rayrdma.actors.replicated.directory.existing import construction_lock, find_existing
 from rayrdma.actors.replicated.directory.lookup import build_actor_spec
 from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
 from rayrdma.actors.replicated.directory.ray_client import run_in_cluster
@@ -59,12 +61,13 @@ from rayrdma.actors.replicated.directory.ray_proxy import check_ray_name_is_free
 from rayrdma.actors.replicated.node.shared_credentials import hide_credentials
 from rayrdma.actors.replicated.node.transport import AUTO, Transport, validated_transport
 from rayrdma.actors.replicated.outside.context import running_machine
+from rayrdma.actors.replicated.persistence.pool_replay import is_stored
 from rayrdma.actors.replicated.persistence.storage_config import (
     check_seconds_options,
     check_storage_path,
     resolve_storage,
 )
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
+from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, NotRestored, Storage
 from rayrdma.actors.replicated.spec.limits import shape_for, state_capacity_bytes
 from rayrdma.actors.replicated.spec.names import check_actor_name, full_name
 from rayrdma.actors.replicated.spec.ray_options import NodeAffinity, apply_ray_options, node_affinity
@@ -263,10 +266,42 @@ class ReplicatedClass(ClassStandIn[T_co]):
             raise UsageError("a stored actor needs a name, by which it is restored. Add .options(name=...).")
         storage = resolve_storage(full_name(space or "", name), self._storage_path, self._settings)
         if self._shares and name and (known := find_in_known_pool(self._shares, full_name(space or "", name), storage)):
-            ref = accept_existing(known, self.label, storage, self._get_if_exists)
-            return self._make_handle(ref, _describe_for_pool(self._kind, b"", self.ready_made)[2])
+            return self._handle_of_existing(accept_existing(known, self.label, storage, self._get_if_exists))
         if self._settings.ray.is_detached and name and not self._shares:
             check_ray_name_is_free(full_name(space or "", name), space)
+        if not name or self.ready_made:  # a primitive's constructor has no effects, so it saves the extra lookup
+            return self._construct(name, space, storage, args, kwargs)
+        qualified = full_name(space or "", name)
+        if not self._shares:
+            running = self._published(qualified, accept_running, qualified, self.label, storage, self._get_if_exists)
+            if running is not None:
+                return self._handle_of_existing(running)
+        with construction_lock(qualified):
+            if (existing := self._find_or_restore(name, space, storage)) is not None:
+                return self._handle_of_existing(existing)
+            return self._construct(name, space, storage, args, kwargs)
+
+    def _find_or_restore(self, name: str, space: str | None, storage: Storage | None) -> ActorRef | None:
+        """Return the actor that has a name, or None. A stored one is restored, with the options of this class."""
+        qualified = full_name(space or "", name)
+        pool = self._shares or ""
+        ref = self._published(qualified, find_existing, qualified, name, self.label, storage, self._get_if_exists, pool)
+        if ref is not None or storage is None or not run_in_cluster(is_stored, storage.place):
+            return ref
+        try:
+            return self._create_stand_alone(name, self._build_spec(b"", NO_CODE, storage, space))
+        except NotRestored:
+            if run_in_cluster(is_stored, storage.place):
+                raise
+        return None  # it has been stopped meanwhile
+
+    def _handle_of_existing(self, ref: ActorRef) -> Handle:
+        return self._make_handle(ref, _describe_for_pool(self._kind, b"", self.ready_made)[2])
+
+    def _construct(
+        self, name: str, space: str | None, storage: Storage | None, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Handle:
+        """Run the constructor, and create an actor from its instance."""
         args, kwargs = tuple(map(_resolved, args)), {key: _resolved(each) for key, each in kwargs.items()}
         actor_id = secrets.token_hex(POOLED_ACTOR_ID_DIGITS // 2) if self._shares else uuid.uuid4().hex
         name = name or f"{self._kind.__name__}-{actor_id if self._shares else actor_id[:8]}"
@@ -289,17 +324,23 @@ class ReplicatedClass(ClassStandIn[T_co]):
         return self._make_handle(ref, code.version)
 
     def _create_stand_alone(self, name: str, spec: ActorSpec) -> ActorRef:
-        """Create or find a stand-alone actor, and make ``ray.get_actor`` find it."""
+        """Create or find a stand-alone actor."""
+        qualified = full_name(spec.namespace or "", name)
+        ref = self._published(qualified, create_stand_alone, name, spec, self._get_if_exists, self._storage_path == "")
+        assert ref is not None
+        return ref
+
+    def _published(self, name: str, function: Callable[..., ActorRef | None], *args: Any) -> ActorRef | None:
+        """Run a function that finds or creates the actor of a full name, and make ``ray.get_actor`` find it too."""
         try:
-            ref: ActorRef = run_in_cluster(
-                create_stand_alone, name, spec, self._get_if_exists, self._storage_path == ""
-            )
+            ref = run_in_cluster(function, *args)
         except ValueError:
             # The caller has lost a race for the name, and may call ray.get_actor before the winner has its proxy.
             with contextlib.suppress(ValueError, RayActorError, EnvironmentProblem):
-                self._publish(run_in_cluster(find_running_actor, full_name(spec.namespace or "", name)))
+                self._publish(run_in_cluster(find_running_actor, name))
             raise
-        self._publish(ref)
+        if ref is not None:
+            self._publish(ref)
         return ref
 
     def _publish(self, ref: ActorRef) -> None:

@@ -86,10 +86,10 @@ def find_in_known_pool(pool: str, name: str, storage: Storage | None) -> PooledR
 
     This shortcut costs one read and takes no name lock. None means that a full lookup is needed.
     """
-    return _touch_member(find_in_cached_pool(pool_ray_name(pool, storage), name))
+    return touch_member(find_in_cached_pool(pool_ray_name(pool, storage), name))
 
 
-def _touch_member(found: PooledRef | None) -> PooledRef | None:
+def touch_member(found: PooledRef | None) -> PooledRef | None:
     """Return a lookup's result if it is a pooled actor that still exists, or else None.
 
     If the actor has a ttl, this counts as a call to it, so that it does not expire right after it was returned.
@@ -127,7 +127,7 @@ def create_pooled(name: str, request: NewMember, get_if_exists: bool, meant_to_e
             ref = None
             try:
                 ref = (
-                    _touch_member(found)
+                    touch_member(found)
                     if found
                     else _create_in_pool(open_pool(request.pool, request.storage, request.transport), request, lock)
                 )
@@ -188,6 +188,21 @@ def accept_existing(ref: ActorRef, kind: str, storage: Storage | None, get_if_ex
     return ref
 
 
+def accept_running(name: str, kind: str, storage: Storage | None, get_if_exists: bool) -> ActorRef | None:
+    """Do what `accept_existing` does for the running stand-alone actor of a full name. Return None if there is none."""
+    if name not in actor_names():
+        return None
+    if not get_if_exists:
+        raise name_taken_error(name)
+    try:
+        running = find_running_actor(name)
+    except (ValueError, RayActorError, NotRestored):
+        return None
+    if storage is not None:
+        snapshot_at_exit(name)
+    return accept_existing(running, kind, storage, get_if_exists)
+
+
 def create_stand_alone(name: str, spec: ActorSpec, get_if_exists: bool, meant_to_end: bool) -> ActorRef:
     """Create a stand-alone actor with `create_actor`, and return its reference.
 
@@ -196,19 +211,12 @@ def create_stand_alone(name: str, spec: ActorSpec, get_if_exists: bool, meant_to
     qualified_name = full_name(spec.namespace or "", name)
     if spec.namespace is None:
         return create_actor(name, spec, DIRECTORY, get_if_exists, meant_to_end)
-    if qualified_name in actor_names():  # finding an actor needs no lock, but taking its name once it has gone does
-        if not get_if_exists:
-            raise name_taken_error(qualified_name)
-        running = None
-        with contextlib.suppress(ValueError, RayActorError, NotRestored):
-            running = find_running_actor(qualified_name)
-        if running is not None:
-            if spec.storage is not None:
-                snapshot_at_exit(qualified_name)
-            return accept_existing(running, spec.kind, spec.storage, get_if_exists)
+    # Finding an actor needs no lock, but taking its name once it has gone does.
+    if (running := accept_running(qualified_name, spec.kind, spec.storage, get_if_exists)) is not None:
+        return running
     while True:
         with contextlib.suppress(NameLockLost), NameLock(qualified_name) as lock:
-            if (found := _touch_member(find_pooled(qualified_name, name, spec.storage)[0])) is not None:
+            if (found := touch_member(find_pooled(qualified_name, name, spec.storage)[0])) is not None:
                 return accept_existing(found, spec.kind, spec.storage, get_if_exists)
             lock.check()
             return create_actor(name, spec, DIRECTORY, get_if_exists, meant_to_end)
