@@ -20,6 +20,7 @@ from rayrdma.actors.replicated.code.data_files import first_outdated, upgrade_pr
 from rayrdma.actors.replicated.code.ray_guard import install_ray_guard
 from rayrdma.actors.replicated.code.result_check import check_results
 from rayrdma.actors.replicated.code.shipped_modules import ShippedModules, Source
+from rayrdma.actors.replicated.code.stray_threads import install_thread_guard
 from rayrdma.actors.replicated.determinism.install import install
 from rayrdma.actors.replicated.determinism.torch_generator import dedicate_process
 from rayrdma.model.errors import UsageError
@@ -129,6 +130,7 @@ def make_class_loader(modules: Modules, first: ClassCode) -> Callable[[bytes], t
     """
     install()  # every process that runs methods creates a class loader first
     install_ray_guard()
+    install_thread_guard()
 
     def load(version: bytes) -> type:
         code = read_code(version) if version else first
@@ -144,6 +146,7 @@ def make_pool_class_loader(modules: BundleImporter) -> ClassLoader:
     """Return the function with which a `Pool` loads the classes of its actors."""
     install()
     install_ray_guard()
+    install_thread_guard()
     code_of = lru_cache(maxsize=MAX_CACHED_CLASSES)(read_code)
     class_of = lru_cache(maxsize=MAX_CACHED_CLASSES)(lambda code: cloudpickle.loads(code_of(code).kind))
 

@@ -7,15 +7,13 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from contextvars import copy_context
-from functools import cache, partial, wraps
+from functools import cache, wraps
 from pkgutil import resolve_name
-from threading import Thread
 from types import ModuleType
 from typing import Any
 
 from rayrdma.actors.replicated.determinism.patches import Patch, PatchGroup, replace_attribute
-from rayrdma.actors.replicated.outside.context import IN_METHODS_THREAD, begin_effect, outside_method
+from rayrdma.actors.replicated.outside.context import begin_effect, outside_method
 from rayrdma.actors.replicated.outside.step_context import IN_STEPS, blocked_actor
 from rayrdma.replication.state_machine.context import (
     current_context,
@@ -88,20 +86,6 @@ def _refused(path: str, real: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
-def with_method_context(start: Callable[[Thread], None]) -> Callable[[Thread], None]:
-    """Wrap `Thread.start` so that a thread that a replicated method starts can never call Ray."""
-
-    @wraps(start)
-    def started(thread: Thread) -> None:
-        if in_replicated_method():
-            context = copy_context()
-            context.run(IN_METHODS_THREAD.set, True)
-            thread.run = partial(context.run, thread.run)  # type: ignore[method-assign]
-        start(thread)
-
-    return started
-
-
 def _ray_patches(ray: ModuleType) -> Iterator[Patch]:
     wrappers = dict.fromkeys(IN_METHODS, redirected) | dict.fromkeys(LEADER_ONLY, _as_effect)
     for path, wrap in (*wrappers.items(), ("ray.actor.exit_actor", _refused)):
@@ -112,7 +96,6 @@ def _ray_patches(ray: ModuleType) -> Iterator[Patch]:
         # A class that did `from ray import get` looks it up in the defining module when it is unpickled.
         if isinstance(owner, ModuleType):
             yield replace_attribute(sys.modules[function.__module__], name, function)
-    yield replace_attribute(Thread, "start", with_method_context(Thread.start))
 
 
 _PATCHES = PatchGroup({"ray": _ray_patches})

@@ -71,6 +71,7 @@ def replay(
     accept: bool = False,
     drops: bool = False,
     avoids_tail: bool = False,
+    keeps_history: bool = False,
 ) -> Snapshot:
     """Replay an actor's stored state, and return the result as the snapshot from which the next cluster starts.
 
@@ -78,6 +79,7 @@ def replay(
         accept: whether to keep the result of a replay that differs from the acknowledged calls.
         drops: whether to end the waiting calls and tasks, even if their frames cannot be loaded.
         avoids_tail: whether the result should have no commands to replay, as far as that needs no eviction.
+        keeps_history: whether to prepare for a resulting state that cannot be pickled.
     """
     snapshot = read_snapshot(stored.state)
     if other_python := snapshot.python != PYTHON_VERSION:
@@ -107,7 +109,12 @@ def replay(
         first = _first_snapshot(machine, name, replayed.time, new_base_reason, avoids_tail)
     except UsageError as error:
         problem = found.cause if (found := find_copy_problem(machine.value)) else str(error)
-        raise SystemExit(_explain_unpicklable_state(problem, modules, shape, stored, name)) from error
+        first = machine.snapshot_with_history(b"")  # G4
+        if new_base_reason or drops or (keeps_history and not first):
+            raise SystemExit(_explain_unpicklable_state(problem, modules, shape, stored, name)) from error
+        if not first:
+            return replay(shape, stored, name, accept, drops, avoids_tail, keeps_history=True)
+        logger.warning("%r takes no writes until a call removes a value, because %s", name, problem)
     code = read_code(machine.version) if machine.version else snapshot.code
     if other_python:
         _check_only_own_code(machine, first)

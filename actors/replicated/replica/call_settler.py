@@ -30,6 +30,7 @@ from rayrdma.actors.replicated.replica.local_calls import LocalCalls
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.consensus.interface import SETTLE
+from rayrdma.replication.coroutines.protocol import StateNotCopyable
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import error_in, pack
 from rayrdma.replication.state_machine.outbox_records import OutsideCall
@@ -227,7 +228,8 @@ class CallSettler:
             return []
         if len(batch) > 1:
             return [error for key, answer in batch.items() for error in self._settle({key: answer})]
-        if isinstance(refusal, UsageError):  # it would be refused again, so the waiting code gets the reason instead
+        # Such an answer would be refused again, so the waiting code gets the reason instead.
+        if isinstance(refusal, UsageError) and not isinstance(refusal, StateNotCopyable):
             error = UsageError(f"the call has finished, but its result was discarded: {refusal}")
             refusal = self._log(dict.fromkeys(batch, failure(error)))
         return [] if refusal is None else [refusal]

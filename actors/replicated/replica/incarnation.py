@@ -80,6 +80,7 @@ class Incarnation:
             stored.
         on_diverged_leader: called before this replica, as the leader, fails a call because it has diverged.
         machine: an unused result of `build_machine`, which saves loading the initial state again.
+        checked_methods: as in `Host`. The set outlives the incarnation.
     Attributes:
         running: whether the incarnation may be used. After a failure, its state may contain a partly applied call.
         error: the error that ended the incarnation, or None if it has not failed.
@@ -100,7 +101,9 @@ class Incarnation:
         create_wal_writer: Callable[[LocalSocket], WalWriter] | None = None,
         on_diverged_leader: Callable[[Difference], None] = lambda difference: None,
         machine: ActorMachine | None = None,
+        checked_methods: set[str] | None = None,
     ) -> None:
+        self._checked_methods = set() if checked_methods is None else checked_methods
         self._loaded_machines = [] if machine is None else [machine]
         self.running = True
         self._on_diverged_leader = on_diverged_leader
@@ -190,6 +193,7 @@ class Incarnation:
         attributes = {"spec": spec, "modules": modules, "segments": segments, "socket": socket, "blobs": log_dir.blobs}
         attributes |= {"life": replica_id.life, "markers": markers, "clock": self.clock, "capacity": self.capacity}
         attributes |= {"on_diverged_leader": self._on_diverged_leader, "loaded_machines": self._loaded_machines}
+        attributes |= {"checked_methods": self._checked_methods, "fail": self.fail}
         self.process: ReplicaProcess = ReplicaProcess(
             id,
             n,

@@ -17,6 +17,7 @@ import msgspec
 from rayrdma.actors.process.live_process import LiveProcess
 from rayrdma.actors.process.omega import is_process_running
 from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Modules
+from rayrdma.actors.replicated.code.stray_threads import end_stray_threads
 from rayrdma.actors.replicated.common.forked_call import fork_call
 from rayrdma.actors.replicated.common.time_slices import TimeSlices
 from rayrdma.actors.replicated.determinism.written_bytes import start_measuring
@@ -37,6 +38,7 @@ from rayrdma.replication.consensus.interface import NO_STATE, CodeUnavailable, S
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.log_clock import LogClock
 from rayrdma.replication.consensus.serving import ClientRequest, Redirect, Response, Server
+from rayrdma.replication.consensus.state import ExecutionLost
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
@@ -157,6 +159,8 @@ class ReplicaProtocol(Protocol):
     capacity: ClassVar[Callable[[int], int]]
     loaded_machines: ClassVar[list[ActorMachine]]
     on_diverged_leader: ClassVar[Callable[[Difference], None]]
+    checked_methods: ClassVar[set[str]]
+    fail: ClassVar[Callable[[Exception], None]]
 
     @classmethod
     def regions(cls, n: int) -> list[Region]:
@@ -180,6 +184,10 @@ class ReplicaProtocol(Protocol):
             new_blob=partial(new_blob_in, self.blobs),
             initial_state=self.spec.first,
             watch_writes=start_measuring,
+            is_leader=lambda: self.replica.leader is not None,
+            restart_to_check=self._restart_to_check,
+            checked_methods=self.checked_methods,
+            end_threads=end_stray_threads,
         )
         self.replica = Replica(
             process,
@@ -217,6 +225,13 @@ class ReplicaProtocol(Protocol):
     def _diverged(self, difference: Difference) -> None:
         if self.replica.leader is not None:
             type(self).on_diverged_leader(difference)
+
+    def _restart_to_check(self, method: str) -> None:
+        if method not in self.checked_methods:
+            self.checked_methods.add(method)
+            error = ExecutionLost("the replica restarted, so that it can roll a call back")
+            type(self).fail(error)
+            raise error
 
     def _fail_upgrade(self, slot: int) -> None:
         """Raise CodeUnavailable, which ends this incarnation, because an upgrade differs from the leader's.

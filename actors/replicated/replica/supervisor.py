@@ -121,6 +121,7 @@ class ReplicaSupervisor:
         self.last_error = ""
         self.leader_changes: deque[tuple[float, int]] = deque(maxlen=MAX_LEADER_CHANGES)
         self._yielded_slots: deque[int] = deque(maxlen=MAX_REMEMBERED_YIELDS)
+        self._checked_methods: set[str] = set()
         self.reports = FollowerReports(self.spec.origin, self._current_report, lambda: self.log_dir, self.stopped)
         # If the class cannot be loaded, raise here, before a process id is claimed. A pool loads no class yet.
         machine = build_machine(spec, modules, on_main_thread, blobs=log_dir.blobs)
@@ -212,6 +213,7 @@ class ReplicaSupervisor:
                 create_wal_writer,
                 self._yield_once,
                 machine,
+                self._checked_methods,
             )
 
     def _yield_once(self, difference: Difference) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Protocol
 
 import msgspec
@@ -102,7 +103,8 @@ class ReplicaState:
         )
         self.sessions.current_moment, self.sessions.current_time_ns = self.moment, clock.peek
         if self.sessions.size < shape.large_bytes:  # a large size is already known, and would be slow to measure
-            self.sessions.measure()
+            with suppress(UsageError):  # a restored state may be waiting for its repair
+                self.sessions.measure()
         self.clock = clock
         self._diverged = diverged
         self._memory_limit = capacity

@@ -96,7 +96,7 @@ from rayrdma.replication.state_machine.methods import async_method, offers_async
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import Message, Receipt
 from rayrdma.replication.state_machine.outbox_upgrade import check_pending_messages
-from rayrdma.replication.state_machine.outcomes import has_digest
+from rayrdma.replication.state_machine.outcomes import has_digest, state_digest
 from rayrdma.replication.state_machine.reference_table import pending_references
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot
 from rayrdma.replication.state_machine.upgrade import check_sent_nothing, convert_state
@@ -121,6 +121,7 @@ class CoroutineMachine(ActorMachine):
     _close_loop: Callable[[], object] = int
     _message: Message | None = None
     _is_in_command = False
+    _keeps_history = False  # whether a class without async methods gets a scheduler too, for its base and its tail
     _steps_before = 0  # the loop's step counter before the latest command
     _base: Image | None
     _blockers: list[Task] | None  # the result of `blockers`, until the next command
@@ -138,7 +139,8 @@ class CoroutineMachine(ActorMachine):
         self._differing: Sequence[tuple[int, int]] = ()  # from the last `Rejection`
         self.scheduler = self._run_on_loop = None
         cls: type = type(value)
-        if offers_async_methods(cls) or (record is not None and (record.table.last_ticket or record.roots)):
+        has_calls = record is not None and (record.table.last_ticket or record.roots)
+        if offers_async_methods(cls) or has_calls or self._keeps_history:
             self._start_loop(loop or new_loop(self), record or LoopRecord(CallTable()))
         return None
 
@@ -151,6 +153,7 @@ class CoroutineMachine(ActorMachine):
 
     def _add_scheduler(self, loop: ReplicatedLoop, table: CallTable) -> Scheduler:
         self.scheduler = Scheduler(self, loop, table)
+        self._base = None  # no tail has been kept since one that was installed
         self._run_on_loop = self._execute_on_loop
         self._close_loop = weakref.finalize(self, _discard, loop)
         return self.scheduler
@@ -174,7 +177,11 @@ class CoroutineMachine(ActorMachine):
         if self.tail.is_base_due(is_promising) and not self._begin_base(is_promising):
             self._try_rebase()
         if self._base is None:
-            self._adopt(self._capture([]))
+            try:
+                self._adopt(self._capture([]))
+            except UsageError:  # the class has only just got a scheduler, from `_defer_result`
+                self.is_uncopyable = True
+                return ActorMachine.call(self, method, arguments, moment)
         return self._record((method, arguments, moment))
 
     def _record(self, command: Call) -> bytes:
@@ -295,14 +302,14 @@ class CoroutineMachine(ActorMachine):
         assert self.scheduler is not None
         if not self.scheduler.loop.is_idle:
             return None if self.blockers() else self._base
-        self._adopt(self._capture([], is_checked=True))
+        self._adopt(self._capture([]))
         return self._base
 
     def _try_rebase(self) -> None:
         try:
             is_blocked = bool(self._blockers or self._rebase(self.tail.is_at_limit))
-        except UsageError:  # the next snapshot reports it
-            is_blocked = True
+        except UsageError:
+            is_blocked = self.is_uncopyable = True
         if is_blocked:
             self.tail.postpone()
 
@@ -405,10 +412,11 @@ class CoroutineMachine(ActorMachine):
         self._differing = () if isinstance(found, Image) else found.differing
         return found if isinstance(found, Image) else found.roots
 
-    def _capture(self, roots: Sequence[Task], is_checked: bool = False) -> Image:
+    def _capture(self, roots: Sequence[Task]) -> Image:
         assert self.scheduler is not None
         pickle = partial(self._pickle_with_origins, roots)
-        state = checked_pickle(self.value, pickle, _load_aside) if is_checked else pickle()
+        # A base with roots is loaded when it is validated.
+        state = pickle() if roots else checked_pickle(self.value, pickle, _load_aside)
         return Image(record_loop(self.scheduler.loop, self.scheduler.table, roots), state, self.outbox.snapshot())
 
     def _pickle_with_origins(self, roots: Sequence[Task]) -> bytes:
@@ -493,18 +501,34 @@ class CoroutineMachine(ActorMachine):
             self._try_rebase()
         image = self.image()
         if image is not None and image.state:
-            state = image.state
-            outbox = image.outbox
-            image = replace(image, state=b"", outbox=b"")
-        else:
-            state = (pickle or self.pickled_state)()
-            outbox = self.outbox.snapshot()
+            return self._join(version, image.state, image.outbox, image)
+        state = checked_pickle(self.value, self.pickled_state, _load_aside) if pickle is None else pickle()
+        return self._join(version, state, self.outbox.snapshot(), image)
+
+    def _join(self, version: bytes, state: bytes, outbox: bytes, image: Image | None) -> bytes:
         new_blob = self.execution.new_blob
-        return join_snapshot(version, state, outbox, b"" if image is None else encode_record(image, new_blob), new_blob)
+        coroutines = b"" if image is None else encode_record(replace(image, state=b"", outbox=b""), new_blob)
+        return join_snapshot(version, state, outbox, coroutines, new_blob)
+
+    def keep_history(self) -> None:
+        self._keeps_history = True
+        if self.scheduler is None and self.value is not None:
+            self._add_scheduler(new_loop(self), CallTable())
+
+    def snapshot_with_history(self, version: bytes) -> bytes:
+        if self.scheduler is None or self._base is None:
+            return b""
+        image = replace(self._base, tail=tuple(self.tail.commands), digest=self._digest_after_tail())
+        return self._join(version, image.state, image.outbox, image)
+
+    def _digest_after_tail(self) -> int:
+        """Return `digest`, or if that fails, a digest of the attributes that have one."""
+        return state_digest(self.digest) or digest(attribute_digests(self.value)) ^ self.digest_without_instance()
 
     def restore(self, data: bytes) -> None:
         version, state, outbox, coroutines = self._split(data)
         image = read_image(coroutines) if coroutines else None
+        self._keeps_history |= image is not None and bool(image.tail)
         with loading_into(self._prepare_loop(image)):
             self.restore_parts(version, state, outbox)
         if image is not None and (image.loop.roots or image.tail):
@@ -533,7 +557,7 @@ class CoroutineMachine(ActorMachine):
             with self.execution.replaying():
                 self._record(command)
                 uses_other_inputs |= bool(self.execution.input_difference(command[2].inputs))
-        if image.digest and (uses_other_inputs or not has_digest(self.digest, image.digest)):
+        if image.digest and (uses_other_inputs or not has_digest(self._digest_after_tail, image.digest)):
             self.execution.unreproduced.append(("", TICK))
 
     # Upgrades

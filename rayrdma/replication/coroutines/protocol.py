@@ -38,7 +38,7 @@ class CallCancelled(RayrdmaError, RuntimeError):
 
 
 class StateNotCopyable(UsageError):
-    """A call that is replicated by state was refused, because a waiting coroutine blocks snapshots. Retry it later."""
+    """A call was refused, because a waiting coroutine or an unpicklable value blocks snapshots. Retry it later."""
 
 
 class CallSuspended(RayrdmaError):

@@ -7,7 +7,7 @@ that disagrees sends a `Report`. The leader then logs its state.
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -35,6 +35,7 @@ from rayrdma.replication.executor.commands import (
 from rayrdma.replication.executor.follower import Follower, read_report
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.values import dump
+from rayrdma.replication.state_machine.execution import StrayThreads
 from rayrdma.replication.state_machine.outcomes import state_digest
 from rayrdma.replication.state_machine.verifier import Difference, MethodNames
 from rayrdma.version import DIGEST_FORMAT
@@ -90,6 +91,11 @@ class Host(NamedTuple):
         initial_state: the snapshot from which every replica starts; empty if it is unknown.
         watch_writes: returns a function that tells, once, whether this thread has written to a file since then.
         new_blob: turns the large parts of results, states and batches into blobs.
+        is_leader: returns whether this replica leads.
+        restart_to_check: adds a method's name to ``checked_methods``, and raises, so that this replica restarts and
+            loses what it has not committed. It does nothing if the name is there already.
+        checked_methods: the methods whose calls are all checked. If there are any, the state machine keeps its history.
+        end_threads: takes threads and instances, and ends the threads that keep referring to one of those.
     """
 
     key: bytes = b"\0"
@@ -102,6 +108,10 @@ class Host(NamedTuple):
     initial_state: bytes = b""
     watch_writes: Callable[[], Callable[[], bool]] = lambda: bool
     new_blob: NewBlob | None = None
+    is_leader: Callable[[], bool] = bool
+    restart_to_check: Callable[[str], None] = lambda method: None
+    checked_methods: Collection[str] = ()
+    end_threads: Callable[[list[Any], Iterable[Any]], StrayThreads] = lambda threads, instances: StrayThreads.NONE
 
 
 class Auditor(Follower):

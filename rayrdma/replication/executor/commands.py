@@ -8,6 +8,7 @@ from typing import TypeAlias
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import REFUSE
+from rayrdma.replication.coroutines.protocol import StateNotCopyable
 from rayrdma.replication.serde.class_state import check_class_attributes_unchanged, copy_class_attributes
 from rayrdma.replication.serde.global_state import read_globals, warn_if_globals_changed
 from rayrdma.replication.serde.process_settings import changed_settings, read_settings
@@ -16,6 +17,7 @@ from rayrdma.replication.state_machine.dry_run import pack_refusal
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.replication.state_machine.verifier import MethodNames
 
+NOT_EXECUTED = "was not executed"
 COSTLY_CHECK_BYTES = 1 << 20
 """The state size in bytes from which a check, which pickles the state, is too slow to be a routine precaution."""
 
@@ -69,16 +71,28 @@ class MethodInfo:
 
 
 class Replaced(Exception):
-    """The leader logs another command in place of a call. The call has not been executed, or has been rolled back."""
+    """The leader logs another command in place of a call. The call has not been executed, or has been rolled back.
 
-    def __init__(self, method: str, arguments: bytes) -> None:
+    Attributes:
+        error: what the caller gets, if the other command comes from `refusal`.
+    """
+
+    def __init__(self, method: str, arguments: bytes, error: BaseException | None = None) -> None:
+        self.error = error
         self.method = method
         self.arguments = arguments
 
 
 def refusal(error: BaseException) -> Replaced:
     """Return the replacement that gives ``error`` to the caller and changes nothing."""
-    return Replaced(REFUSE, pack_refusal(error))
+    return Replaced(REFUSE, pack_refusal(error), error)
+
+
+def refusal_after_io(error: BaseException) -> Replaced:
+    """Return the refusal of a call that may have acted outside the actor before it was rolled back."""
+    reason = str(error).replace(NOT_EXECUTED, "was refused", 1)
+    error.args = (f"{reason}; the call was rolled back, except for its I/O",)
+    return refusal(error)
 
 
 def fatal_call_refusal(name: str, reason: str, is_pooled: bool = False) -> Replaced:
@@ -91,7 +105,10 @@ def fatal_call_error(name: str, reason: str, is_pooled: bool) -> UsageError:
     remedy = (
         "; the actor stays in its pool because it is used in transactions, so fix the method or raise call_deadline="
     )
-    return UsageError(f"{name} was aborted and changed nothing, because it {reason}{remedy if is_pooled else ''}")
+    return UsageError(
+        f"{name} was aborted and changed nothing, because it {reason}{remedy if is_pooled else ''}; "
+        "any I/O that it did before that has happened"
+    )
 
 
 def describe_copying(method: str, size: int) -> str:
@@ -104,7 +121,15 @@ def describe_copying(method: str, size: int) -> str:
 
 def not_executed(cls: type, method: str, error: UsageError) -> UsageError:
     """Return the error for a call that was rolled back because of ``error``."""
-    return UsageError(f"{cls.__name__}.{method.removeprefix(OUTBOX_PREFIX)} was not executed, because {error}")
+    return UsageError(f"{cls.__name__}.{method.removeprefix(OUTBOX_PREFIX)} {NOT_EXECUTED}, because {error}")
+
+
+def still_uncopyable(cls: type, method: str, error: UsageError) -> StateNotCopyable:
+    """Return the error for a call that has not repaired a state which could not be pickled before it either."""
+    return StateNotCopyable(
+        f"{not_executed(cls, method, error)}; an earlier call has stored that value, so first remove it "
+        'with a method, or as in actor.__ray_call__(setattr, "name", None)'
+    )
 
 
 def watch_class(cls: type, info: MethodInfo) -> Callable[[], None]:

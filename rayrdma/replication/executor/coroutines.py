@@ -117,6 +117,8 @@ class CoroutineExecutor(StandAloneExecutor):
     def next_own_command(self) -> tuple[Command | None, float]:
         if (planner := self.planner) is None or self.expired or self.has_diverged:  # every tick would be refused
             return None, math.inf
+        if self.machine.is_uncopyable:  # G4. A refused tick would cancel its tasks.
+            return None, math.inf
         if (due_ns := planner.next_plan_ns) > self.current_time_ns():
             return None, due_ns
         with self.working("a snapshot"):
@@ -132,7 +134,8 @@ class CoroutineExecutor(StandAloneExecutor):
         if request.session != OWN_SESSION or self.expired:
             return super()._apply_without_session(request, moment)
         result = self.execute(request.method, request.arguments, moment)
-        if self._outcomes is not None and self.planner is not None and (error := error_in(result)):
+        is_final = self._outcomes is not None and not self.machine.is_uncopyable
+        if is_final and self.planner is not None and (error := error_in(result)):
             self.planner.on_refusal(error.partition(": ")[2], moment.time_ns)
         return result
 

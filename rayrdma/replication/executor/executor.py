@@ -17,6 +17,8 @@ What users can rely on as a result:
     G2  A difference that no write has revealed may go unnoticed until a digest finds it, unless ``verify=True``.
         Digests and trials only decide how soon that is. No measured duration selects them.
     G3  A method that is found to have an effect, or to be unfit for replay, is replicated by state at any size.
+    G4  If an unchecked call leaves a state that cannot be pickled, a later call can repair it. Until then, snapshots
+        hold an earlier state with the commands since, other writes are refused, and timers wait.
 """
 
 from __future__ import annotations
@@ -29,6 +31,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import UNLIMITED_BYTES
 from rayrdma.replication.consensus.entries import (
     Batch,
@@ -51,9 +54,11 @@ from rayrdma.replication.executor.commands import (
     Replaced,
     describe_copying,
     refusal,
+    refusal_after_io,
 )
 from rayrdma.replication.executor.trial import TRIAL_DIFFERS, sets_in
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
+from rayrdma.replication.state_machine.execution import THREAD_REMEDY, StrayThreads
 from rayrdma.replication.state_machine.outcomes import StateDigester, outcome_of, state_digest, with_all_results
 from rayrdma.replication.state_machine.step_inputs import weight_of
 
@@ -75,10 +80,12 @@ class Savepoint(NamedTuple):
     Attributes:
         check: takes the command's result. If the command must not be logged, it rolls it back and raises `Replaced`.
         reproduces: returns whether a trial on a copy of the earlier state leads to the given digest.
+        roll_back: returns to the earlier state. None if the savepoint only serves a trial.
     """
 
     check: Callable[[bytes], None]
     reproduces: Callable[[StateDigester], bool]
+    roll_back: Callable[[], None] | None = None
 
 
 class Executor(Auditor):
@@ -116,6 +123,10 @@ class Executor(Auditor):
     @abstractmethod
     def instance_of(self, actor: str) -> Any:
         """Return an actor's instance, or None if it is not loaded."""
+
+    @abstractmethod
+    def is_uncopyable(self, actors: Actors) -> bool:
+        """Return whether the latest attempt to pickle one of these actors has failed."""
 
     @abstractmethod
     def run(self, command: Call) -> bytes:
@@ -248,7 +259,8 @@ class Executor(Auditor):
         is_due = info.is_user_code and not by_state and not info.calls & (info.calls + 1)  # call 1, 2, 4 and so on
         needs_trial = is_due and self._needs_large_trial(info, addressed)
         info.large_trials += needs_trial
-        savepoint = self.savepoint(info, addressed, command, by_state, needs_trial)
+        must_check = by_state or info.method in self._host.checked_methods
+        savepoint = self.savepoint(info, addressed, command, must_check, needs_trial)
         execution.effect = "is replicated by state" if by_state else ""
         execution.clock_ns = 0
         execution.other_results = []
@@ -260,19 +272,20 @@ class Executor(Auditor):
         if self._step_down_error is not None:
             raise self._step_down_error
         if execution.unreproduced and (error := self._abandon_rollback()):
-            raise refusal(error)
+            raise refusal_after_io(error) if self._has_done_io() else refusal(error)
         # The checks below run user code too, which may overwrite these.
         effect = execution.effect
         clock_ns = execution.clock_ns
         other_results = execution.other_results
         is_sampled = False
         digest = None
-        has_dropped_inputs = execution.cursor is not None and execution.cursor.has_dropped
+        has_dropped_inputs = execution.has_dropped_inputs
         if effect and clock_ns:
             # A jump of no length, which tells every later replay of this command how far its clock has got.
             command[2].clock_jumps.append((clock_ns, clock_ns))
+        if savepoint is not None or execution.has_started_thread:
+            self._check_call(info, addressed, savepoint, result)
         if savepoint is not None:
-            savepoint.check(result)
             info.checks += 1
             if needs_trial and not (effect or has_dropped_inputs or info.changes_globals):
                 with suppress(Exception):  # a huge state may not load, which its next stored snapshot reports
@@ -290,7 +303,10 @@ class Executor(Auditor):
             by_state = self.logs_state(info, command[2], by_state)
         if clock_ns > self.clock_ns:
             self.clock_ns = clock_ns
-        if (by_state or self._needs_state) and (state := self._log_state(actors)):
+        state = self._log_state(actors) if by_state or self._needs_state else b""
+        if by_state and self.is_uncopyable(actors):  # every replay would repeat the call's effects
+            self._host.restart_to_check(info.method)
+        if state:
             if len(state) > MAX_SHARED_SLOT_STATE_BYTES:
                 self._logs_large_states.add(info.method)
             self._record_copy(info, len(state))
@@ -309,6 +325,39 @@ class Executor(Auditor):
             with self.inspecting(addressed[0]):
                 outcome = with_all_results(outcome, info.method, result, other_results)
         return result, outcome
+
+    def _has_done_io(self) -> bool:
+        return bool(self._execution.effect) or self._execution.cursor is not None
+
+    def _check_call(self, info: MethodInfo, actors: Actors, savepoint: Savepoint | None, result: bytes) -> None:
+        """Raise `Replaced` if the call that has just run must not be logged."""
+        has_done_io = self._has_done_io()
+        try:
+            if self._execution.threads:
+                self._check_threads(info, actors, savepoint)
+            if savepoint is not None:
+                savepoint.check(result)
+        except Replaced as replacement:
+            if has_done_io and replacement.error is not None:  # the caller must know that a retry repeats it
+                raise refusal_after_io(replacement.error) from None
+            raise
+
+    def _check_threads(self, info: MethodInfo, actors: Actors, savepoint: Savepoint | None) -> None:
+        execution = self._execution
+        execution.has_started_thread = False
+        strays = self._host.end_threads(execution.threads, map(self.instance_of, actors))
+        if strays is StrayThreads.NONE:
+            return
+        if strays is StrayThreads.ENDED:
+            cause = f"it left a thread running that can change the state outside the log; {THREAD_REMEDY}"
+            if savepoint is not None and savepoint.roll_back is not None:
+                info.calls = 0  # so that the next call is checked too
+                savepoint.roll_back()
+                raise refusal(UsageError(f"{self.call_label(info, actors)} was rolled back, because {cause}"))
+            self._host.restart_to_check(info.method)
+            # That has returned, so this kind of command never has a savepoint.
+            self._host.warn(f"a thread of {self.call_label(info, actors)} was ended, because {cause}")
+        self._needs_state = True  # a replay would not wait for the thread
 
     def inspecting(self, actor: str) -> AbstractContextManager[None]:
         """Return a context in which a hang or a crash is blamed on an actor, although its method has returned."""

@@ -19,6 +19,7 @@ from rayrdma.replication.executor.commands import (
     Replaced,
     not_executed,
     refusal,
+    still_uncopyable,
     watch_class,
     watch_for_trial,
 )
@@ -159,7 +160,7 @@ class MemberChecks:
         """Return a savepoint that allows a trial, and never rolls its call back."""
         savepoint = self._begin_check(info, member, command, None, None, limit)
         self._saved = None
-        return savepoint._replace(check=watch_for_trial(member.use_modules(), info))
+        return savepoint._replace(check=watch_for_trial(member.use_modules(), info), roll_back=None)
 
     def _begin_check(
         self,
@@ -178,18 +179,22 @@ class MemberChecks:
         self._saved = saved
         self.save_participant(member)
 
+        def roll_back() -> None:
+            self._saved = None
+            for each in saved.values():
+                pool.replace_record(each)
+
         def check(result: bytes) -> None:
             nonlocal member
             # The pool may have evicted this member as idle and reloaded it for the call, so use the current instance.
             member = pool.loaded.get(actor_id, member)
             self._saved = None
             try:
-                self._check_copy(info, member, check_class)
+                self._check_copy(info, member, saved[actor_id], check_class)
                 self._check_size(member, saved[actor_id], result, full, limit)
             except Replaced:
                 info.calls = 0  # so that the next call is checked too
-                for each in saved.values():
-                    pool.replace_record(each)
+                roll_back()
                 raise
             check_policy.record_check(info, command, result, record.size - saved[actor_id].size, member.cost)
 
@@ -207,7 +212,7 @@ class MemberChecks:
                 pool.markers.end_call()
 
         member.has_called_others = False
-        return Savepoint(check, trial)
+        return Savepoint(check, trial, roll_back)
 
     def save_participant(self, member: Member) -> None:
         """Keep a member's state from before the running command, if that command is checked."""
@@ -216,14 +221,17 @@ class MemberChecks:
                 self._pool.pack(member)
             self._saved[member.record.origin] = replace(member.record)
 
-    def _check_copy(self, info: MethodInfo, member: Member, check_class: Callable[[], None] | None) -> None:
+    def _check_copy(
+        self, info: MethodInfo, member: Member, before: MemberRecord, check_class: Callable[[], None] | None
+    ) -> None:
         """Raise `Replaced` if a call has changed a class attribute, or has left a state that cannot be pickled."""
         try:
             if check_class is not None:
                 check_class()
             self._pool.pack(member, must_pickle=True)
         except UsageError as error:
-            raise refusal(not_executed(type(member.value), info.method, error)) from None
+            explain = still_uncopyable if before.since else not_executed
+            raise refusal(explain(type(member.value), info.method, error)) from None
 
     def _check_size(
         self, member: Member, before: MemberRecord, result: bytes, full: StateTooLarge | None, limit: int

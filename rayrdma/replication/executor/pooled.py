@@ -186,6 +186,9 @@ class PoolExecutor(Executor):
         member = self._pool.loaded.get(actor)
         return None if member is None else member.value
 
+    def is_uncopyable(self, actors: Actors) -> bool:
+        return any(record.since for record in self._records(actors))
+
     def is_user_actor(self, actor: str) -> bool | None:
         record = self._pool.records.get(actor)
         return None if record is None else not self._pool.classes[record.key].ready_made

@@ -44,6 +44,7 @@ from rayrdma.replication.executor.commands import (
     fatal_call_refusal,
     not_executed,
     refusal,
+    still_uncopyable,
     watch_class,
     watch_for_trial,
 )
@@ -117,6 +118,8 @@ class StandAloneExecutor(Executor):
         self._read_counts: dict[str, int] = {}
         self._saved: SavedState | None = None  # the current state, if it was pickled for the log after the last command
         self._at_least: tuple[int, int] = 0, 0  # a size that the state was found to reach, and until when to assume so
+        if host.checked_methods:
+            machine.keep_history()
 
     def describe(self, method: str, arguments: bytes) -> tuple[MethodInfo, Actors] | None:
         if (call := self._methods.get(method)) is None:
@@ -136,6 +139,9 @@ class StandAloneExecutor(Executor):
 
     def instance_of(self, actor: str) -> Any:
         return self.machine.value
+
+    def is_uncopyable(self, actors: Actors) -> bool:
+        return self.machine.is_uncopyable
 
     def is_user_actor(self, actor: str) -> bool | None:
         return None if actor else not type(self.machine.value).__module__.startswith("rayrdma.")
@@ -185,6 +191,34 @@ class StandAloneExecutor(Executor):
         self._instance_cost = copy_cost(saved.state) - len(saved.state)
         return saved
 
+    def snapshot(self) -> bytes:
+        try:
+            return super().snapshot()
+        except UsageError:
+            # A follower leaves this to the leader, which thus learns that it must keep the history from growing (G4).
+            if self._host.is_leader() and (snapshot := self._snapshot_with_history()):
+                return self._snapshot_around(snapshot)
+            raise
+
+    def _snapshot_with_history(self) -> bytes:
+        """Return a snapshot of a state that has just failed to pickle; empty if there is none."""
+        self.machine.is_uncopyable = True
+        snapshot = self.machine.snapshot_with_history(self.machine.version)
+        # Most actors never need a history, so a replica only now builds one, by replaying its log.
+        if not snapshot:
+            self._host.restart_to_check("")
+        return snapshot
+
+    def _return_to(self, snapshot: bytes) -> None:
+        changes = self.machine.outbox.change_count
+        self.machine.restore(snapshot)
+        self.machine.outbox.change_count += changes + 1  # so that the dispatcher notices
+        self._saved = None
+        self._on_new_state()
+
+    def _on_new_state(self) -> None:
+        """React to a state that has been loaded."""
+
     def _savepoint_image(self) -> Image | None:
         """Return the coroutines with their tail, in a form that only `_roll_back` and `_reproduces` can use."""
         return None
@@ -208,6 +242,7 @@ class StandAloneExecutor(Executor):
         try:
             saved = self._saved or self._save(is_for_log=True)
         except UsageError:
+            self.machine.is_uncopyable = True
             return b""
         self.machine.forget_calls()
         return encode_record(saved, self.new_blob)
@@ -251,6 +286,7 @@ class StandAloneExecutor(Executor):
     def begin_term(self) -> None:
         super().begin_term()
         self._markers.refresh_suspects()
+        self.machine.is_uncopyable = False  # a follower does not notice a repair
 
     def needs_own_slot(self, request: Request) -> bool:
         if type(request) is Command:
@@ -322,7 +358,7 @@ class StandAloneExecutor(Executor):
             with suppress(UsageError):  # if the state cannot be pickled, the savepoint reports that
                 self.measure()
             decision = self._decide(info, command)
-        is_checked = decision is not SKIP or by_state
+        is_checked = decision is not SKIP or by_state or self.machine.is_uncopyable
         if not (is_checked or needs_trial):
             return None
         cls = type(self.machine.value)
@@ -330,16 +366,32 @@ class StandAloneExecutor(Executor):
             before = self._saved or self._save(is_for_log=by_state)
             before = before._replace(image=before.image or self._savepoint_image())
         except UsageError as error:
-            if not is_checked:
-                return None
-            info.calls = 0
-            raise refusal(not_executed(cls, method, error)) from None
+            return self._savepoint_for_repair(info, error)
+        self.machine.is_uncopyable = False
         self.machine.forget_calls()
         if not is_checked:
             return Savepoint(watch_for_trial(cls, info), partial(self._reproduces, command, before))
         check_class = watch_class(cls, info) if decision is CHECK else None
         check = partial(self._check, info, command, before, check_class, by_state)
-        return Savepoint(check, partial(self._reproduces, command, before))
+        return Savepoint(check, partial(self._reproduces, command, before), partial(self._roll_back, before))
+
+    def _savepoint_for_repair(self, info: MethodInfo, error: UsageError) -> Savepoint:
+        """Return the savepoint of a state that cannot be pickled. Only a call that repairs it passes the check (G4)."""
+        cls = type(self.machine.value)
+        before = self._snapshot_with_history()
+        if not before:
+            raise refusal(not_executed(cls, info.method, error))
+
+        def check(result: bytes) -> None:
+            try:
+                self._save(is_for_log=True)
+            except UsageError as remaining:
+                self._return_to(before)
+                raise refusal(still_uncopyable(cls, info.method, remaining)) from None
+            self.machine.is_uncopyable = False
+            self._needs_state = True  # no later replay has to recreate the value
+
+        return Savepoint(check, lambda expected: True, partial(self._return_to, before))
 
     def _decide(self, info: MethodInfo, command: Call) -> check_policy.Decision:
         cost = self.size + self._instance_cost

@@ -117,6 +117,7 @@ class ActorMachine:
         waits: what the running method has done in ``ray.get`` and ``ray.wait``; None until it calls one.
         actor_id: the id of a pooled actor; empty for a stand-alone one.
         can_roll_back: whether a method that raises may be undone, together with ``outgoing``.
+        is_uncopyable: whether the latest attempt to pickle the state has failed.
         fork: lets a subclass copy the state in the background; None if this process never forks.
     Raises:
         UsageError: part of ``value`` cannot be copied to other replicas. The message names the attribute.
@@ -130,6 +131,7 @@ class ActorMachine:
 
     actor_id = ""
     can_roll_back = False
+    is_uncopyable = False
     waits: Any = None
     _addresses = ITSELF, ITSELF  # those of the latest `Receive`
     fork: Fork | None = None
@@ -538,6 +540,16 @@ class ActorMachine:
         if len(state) < HUGE_SNAPSHOT_BYTES:  # test-loading a huge state is left until it is stored
             check_loads(self.value, state)
         return join_snapshot(self.version, state, self.outbox.snapshot(), new_blob=self.execution.new_blob)
+
+    def keep_history(self) -> None:
+        """From now on, keep what `snapshot_with_history` needs. The current state must be one that was loaded."""
+
+    def snapshot_with_history(self, version: bytes) -> bytes:
+        """Return a snapshot of a state that cannot be pickled: an earlier state, and the commands since.
+
+        The result is empty if this state machine has not kept those.
+        """
+        return b""
 
     def pickled_state(self) -> bytes:
         """Return the pickled state alone, without the class version and the outbox."""

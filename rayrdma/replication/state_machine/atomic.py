@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import Callable
 from typing import Any
 
+from msgspec.structs import astuple
+
+from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
+from rayrdma.replication.serde.load_check import checked_pickle
 from rayrdma.replication.serde.values import load_snapshot
-from rayrdma.replication.state_machine.history import History
+from rayrdma.replication.state_machine.snapshot_format import join_snapshot
 from rayrdma.replication.state_machine.unit import (
     COMMANDS_PER_CHECKPOINT,
     MAX_HISTORY_BYTES,
     ExecutionUnit,
+    PastCall,
     call_weight,
 )
 
@@ -32,25 +38,44 @@ class AtomicMachine(ExecutionUnit):
 
     clock: Callable[[], int] = int
     has_unfit_methods: Callable[[], bool] = bool
+    _needs_checkpoint = True  # before the next command. The old one stays until then, in case that fails.
 
     def pickled(self) -> bytes:
-        return self.pickled_state()
+        return checked_pickle(self.value, self.pickled_state, load_snapshot)
 
     def _load_checkpoint(self) -> Any:
         return load_snapshot(self.checkpoint)
 
     def _set_state(self, value: Any, version: bytes) -> None:
         super()._set_state(value, version)
-        self.forget_calls()
+        self.set_checkpoint(b"")
+
+    def set_checkpoint(self, state: bytes) -> None:
+        super().set_checkpoint(state)
+        self._needs_checkpoint = not state
+
+    def snapshot_with_history(self, version: bytes) -> bytes:
+        calls = pickle.dumps([*map(astuple, self.history.commands)])
+        return self.checkpoint and join_snapshot(
+            version, self.checkpoint, self.outbox.snapshot(), calls, self.execution.new_blob
+        )
+
+    def restore(self, data: bytes) -> None:
+        version, state, outbox, calls = self._split(data)
+        self.restore_parts(version, state, outbox)
+        if calls:
+            self.history.commands = [PastCall(*each) for each in pickle.loads(bytes(calls))]
+            self.roll_back()
 
     def restore_parts(self, version: bytes, data: bytes, stored_outbox: bytes) -> None:
         super().restore_parts(version, data, stored_outbox)
         self.set_checkpoint(data)
 
     def forget_calls(self, may_fork: bool = False) -> None:
-        if not (may_fork and self.is_costly and self.fork is not None and self.begin_checkpoint(self.fork)):
-            self.checkpoint = b""
-            self.history = History()
+        if may_fork and self.is_costly and self.fork is not None and self.begin_checkpoint(self.fork):
+            return
+        self.history.set_pending(None)
+        self._needs_checkpoint = True
 
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Take a checkpoint if one is due. Then execute the call, and return its packed result or exception."""
@@ -59,7 +84,7 @@ class AtomicMachine(ExecutionUnit):
         # Commands with the same `Moment` (log timestamp and seed) share one random sequence. A checkpoint must not
         # separate them, because a replay would restart that sequence in the middle.
         commands = self.history.commands
-        if not (commands and commands[-1].moment == moment):
+        if self._needs_checkpoint or not (commands and commands[-1].moment == moment):
             self._renew_checkpoint(moment.time_ns)
         began_ns = self.clock()
         result = super().call(method, arguments, moment)
@@ -69,13 +94,20 @@ class AtomicMachine(ExecutionUnit):
     def _renew_checkpoint(self, time_ns: int) -> None:
         if not self.collect_checkpoint():
             self.forget_calls()
-        elif len(self.history.commands) >= COMMANDS_PER_CHECKPOINT or self.history.weight >= MAX_HISTORY_BYTES:
+        is_long = len(self.history.commands) >= COMMANDS_PER_CHECKPOINT or self.history.weight >= MAX_HISTORY_BYTES
+        if is_long and not self._needs_checkpoint:
             if self.has_unfit_methods():  # a rollback would repeat their effects
                 self.forget_calls()
             elif self.is_checkpoint_due or self._has_old_commands(time_ns):
                 self.forget_calls(may_fork=True)
-        if not self.checkpoint:
-            self.set_checkpoint(self.pickled())
+        if self._needs_checkpoint:
+            try:
+                self.set_checkpoint(self.pickled())
+            except UsageError:
+                if not self.checkpoint:
+                    raise
+                self._needs_checkpoint = False
+                self.is_uncopyable = True
 
     def _has_old_commands(self, time_ns: int) -> bool:
         if self.history.pending is not None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from enum import Enum, auto
 from typing import Any, Protocol
 
 from rayrdma.replication.blobs.blob import NewBlob
@@ -11,6 +12,19 @@ from rayrdma.replication.consensus.entries import Outcome, StepInputs
 from rayrdma.replication.serde.digest import WorkMeter
 from rayrdma.replication.state_machine.outside_calls import CallNews
 from rayrdma.replication.state_machine.step_inputs import InputCursor
+
+THREAD_REMEDY = (
+    "join the thread, or turn its loop into an async method that awaits asyncio.sleep, and start that with "
+    "asyncio.create_task, or call rayrdma.send(self.method, every=seconds) from a method"
+)
+
+
+class StrayThreads(Enum):
+    """What has become of the threads that could still reach the state when a call had returned."""
+
+    NONE = auto()
+    FINISHED_LATE = auto()
+    ENDED = auto()
 
 
 class CallContext(Protocol):
@@ -81,6 +95,8 @@ class Execution:
         new_blob: turns the large parts of results and snapshots into blobs.
         call_news: what the leader's batch has changed in ``.remote()`` calls, each with the id of its pooled actor.
         has_started_calls: whether the leader's latest command has started calls before its commit (rule O4).
+        threads: those that methods have started, and that may still run.
+        has_started_thread: whether one has started since the leader last looked at them.
         launcher: starts the calls to Ray; None if this process runs no replica.
     """
 
@@ -92,6 +108,7 @@ class Execution:
         "digest_work",
         "effect",
         "has_started_calls",
+        "has_started_thread",
         "is_first",
         "is_replay",
         "launcher",
@@ -102,6 +119,7 @@ class Execution:
         "other_results",
         "read_answers",
         "sources",
+        "threads",
         "unreproduced",
     )
 
@@ -123,6 +141,8 @@ class Execution:
         self.new_blob: NewBlob | None = None
         self.call_news: list[tuple[str, CallNews]] = []
         self.has_started_calls = False
+        self.threads: list[Any] = []
+        self.has_started_thread = False
         self.launcher: Launcher | None = None
 
     @property

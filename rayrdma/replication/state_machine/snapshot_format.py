@@ -3,6 +3,8 @@
 If the actor was never upgraded and its outbox was never used, the snapshot is the pickled state alone, unless that is a
 bundle. Otherwise it is a record of ``(version, state)``, ``(version, state, outbox)`` or, if the actor has an event
 loop, ``(version, state, outbox, coroutines)``. The first byte distinguishes the forms.
+
+If the current state cannot be pickled, ``state`` is an earlier one, and the fourth part has the commands since.
 """
 
 from __future__ import annotations

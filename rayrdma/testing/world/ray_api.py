@@ -9,7 +9,6 @@ import sys
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial
-from threading import Thread
 from types import SimpleNamespace
 from typing import Any, NoReturn
 
@@ -24,7 +23,7 @@ from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.ray_support.hash_seed import read_worker_seed
 from rayrdma.actors.ray_support.nodes import run_on_nodes
 from rayrdma.actors.replicated.caller.remote import ray_hooks, waiting, without_hooks
-from rayrdma.actors.replicated.code.ray_guard import install_ray_guard, redirected, replacement_for, with_method_context
+from rayrdma.actors.replicated.code.ray_guard import install_ray_guard, redirected, replacement_for
 from rayrdma.actors.replicated.code.worker_setup import export_worker_setup
 from rayrdma.actors.replicated.common.threads import prepare_for_shutdown
 from rayrdma.actors.replicated.directory.ray_proxy import (
@@ -208,7 +207,6 @@ def _install_for_user(kernel: Kernel, linker: Linker) -> None:
         )
     for name in REFUSED_FUNCTIONS:
         linker.patch(ray, name, partial(_refuse, f"ray.{name}"))
-    linker.patch(Thread, "start", with_method_context(Thread.start))
     linker.patch(ray, "init", _init)
     linker.patch(ray, "kill", redirected("ray.kill", partial(kill_replicated, partial(ray_handles.kill, kernel))))
     linker.patch(ray, "get_actor", redirected("ray.get_actor", partial(_get_plain_actor, kernel)))
