@@ -206,7 +206,7 @@ class Handle(Generic[T_co]):
 
     @unless_the_actor_has_it
     def stop(self, *, keep_history: bool = False) -> None:
-        """Stop the actor and delete its state, also from storage.
+        """Run the actor's ``__ray_shutdown__`` and ``__del__``, stop it, and delete its state, also from storage.
 
         Later calls through any handle raise ``ray.exceptions.ActorDiedError``. Stopping an actor again has no effect.
 
@@ -230,7 +230,7 @@ class Handle(Generic[T_co]):
                 is_moving = bool(router.ref.method_suffix)
         if keep_history:
             protect_history(router.ref)
-        router.ref.stop()
+        router.ref.stop(is_graceful=True)
         if is_moving:
             stop_stand_alone_copy(router.ref)
         withdraw_proxy(router.ref)

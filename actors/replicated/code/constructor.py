@@ -15,6 +15,7 @@ from rayrdma.actors.replicated.code.stray_threads import end_stray_threads, reco
 from rayrdma.actors.replicated.determinism.install import constructing
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.construction import ConstructionLoop
+from rayrdma.replication.serde.finalizers import disarm
 from rayrdma.replication.state_machine.execution import THREAD_REMEDY, StrayThreads
 from rayrdma.replication.state_machine.methods import offers_async_methods, uses_event_loop
 
@@ -58,7 +59,7 @@ def construct(
         constructing() as seeded,
         running,
     ):
-        value = cls(*args, **kwargs)
+        value = disarm(cls(*args, **kwargs))
         configured.append(value)
         seeded.append(value)
     if end_stray_threads(threads, [value]) is StrayThreads.ENDED:

@@ -55,7 +55,7 @@ from rayrdma.actors.replicated.hosting.replica_actor import assign_replicas, rel
 from rayrdma.actors.replicated.hosting.reservation import replica_resources
 from rayrdma.actors.replicated.hosting.spare_nodes import SpareNodes
 from rayrdma.actors.replicated.hosting.spreading import MIN_SPREAD_NODES, SPREAD_CHECK_INTERVAL_S, SpreadPlanner
-from rayrdma.actors.replicated.hosting.ttl import CREATION_GRACE_S, TTL_RETRY_DELAY_S, check_ttl
+from rayrdma.actors.replicated.hosting.ttl import CREATION_GRACE_S, TTL_RETRY_DELAY_S, check_ttl, run_finalizers
 from rayrdma.actors.replicated.node.errors import (
     ActorStopped,
     DirectoryGone,
@@ -460,6 +460,17 @@ class ActorManager(Gateway):
         self._release_resources()
         if self._spec.storage is not None:
             end_epoch(self._spec.storage, self._spec.origin)
+
+    def may_have_finalizers(self) -> bool:
+        """Return whether a graceful stop needs `finalize`."""
+        return bool(self._spec.replicas) and (self._replica is None or self._replica.has_finalizers)
+
+    def finalize(self) -> str:
+        """Run the actor's finalizers, and return their failures. It takes no more calls, so the caller must stop it."""
+        failures = run_finalizers(self._client)
+        # The caller may have been interrupted meanwhile.
+        self._clean_up_and_exit(self._delete, REFUSAL_LINGER_S)
+        return failures
 
     def stop(self) -> None:
         """Permanently stop the actor's other Ray actors, remove its memories and end its epoch in storage.

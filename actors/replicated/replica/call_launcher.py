@@ -133,6 +133,9 @@ class CallLauncher:
             self._is_stored(incarnation.replica.state.applied, STORAGE_WAIT_S)
         return self._step_thread.run(step, arguments, execution.new_blob)
 
+    def run_finalizers(self, instance: Any, timeout_s: float) -> str:
+        return self._step_thread.run_finalizers(instance, timeout_s)
+
     def close(self) -> None:
         """Cancel the calls that the next leader repeats, and log the results of the others. The replica has stopped."""
         self.settler.abandon_repeated()

@@ -29,6 +29,7 @@ from rayrdma.actors.replicated.replica.outbox_view import OutboxView
 from rayrdma.actors.replicated.replica.status_reporter import StatusReporter
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.replication.serde.finalizers import finalizers_of
 from rayrdma.replication.state_machine.outbox_records import Receiver
 
 
@@ -98,6 +99,11 @@ class LocalReplica:
     def size(self) -> int:
         """The size of the state in bytes, as last measured."""
         return self._supervisor.incarnation.replica.state.sessions.size
+
+    @property
+    def has_finalizers(self) -> bool:
+        """Whether the actor is stand-alone, and its class has a method that runs at its end."""
+        return bool(finalizers_of(type(getattr(self._supervisor.incarnation.machine, "value", None))))
 
     def snapshot(self) -> bytes | None:
         """Return this replica's serialized state, or None while the replica restarts or has diverged."""

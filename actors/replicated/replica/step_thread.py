@@ -8,6 +8,10 @@ Threads and locks: the method's thread holds the replica's lock throughout.
 
 from __future__ import annotations
 
+import asyncio
+import inspect
+import logging
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
 from typing import Any
@@ -18,7 +22,11 @@ from rayrdma.actors.replicated.steps.answers import pack_error, pack_result
 from rayrdma.actors.replicated.steps.functions import StepFunctions
 from rayrdma.actors.replicated.steps.step import Step
 from rayrdma.replication.blobs.blob import NewBlob
+from rayrdma.replication.serde.finalizers import finalizers_of
 from rayrdma.replication.serde.values import load_received
+from rayrdma.steady_clock import monotonic
+
+logger = logging.getLogger(__name__)
 
 
 class StepThread:
@@ -38,6 +46,33 @@ class StepThread:
         future = self._executor.submit(Context().run, self._run, step, arguments, new_blob)
         error = future.exception()
         return future.result() if error is None else pack_error(step.__name__, error)
+
+    def run_finalizers(self, instance: Any, timeout_s: float) -> str:
+        """Run an actor's finalizers as ordinary code, beside its steps' connections. Log and return their failures."""
+        failures = []
+        deadline = monotonic() + timeout_s
+        for name in finalizers_of(type(instance)):
+            label = f"{type(instance).__name__}.{name}"
+            future = self._executor.submit(Context().run, self._finalize, getattr(instance, name))
+            try:
+                error = future.exception(max(0.0, deadline - monotonic()))
+            except TimeoutError:
+                failures.append(f"{label} did not return within {timeout_s:g} s")
+                self.close()  # a pool needs a thread for its other actors
+                self._executor = ThreadPoolExecutor(1, "rayrdma-step")
+                break
+            if error is not None:
+                failures.append(f"{label} raised {error!r:.300}")
+        if not failures:
+            return ""
+        message = f"{' and '.join(failures)}, and the actor has ended anyway; do work that must succeed in a method"
+        logger.warning("%s", message)
+        return message
+
+    def _finalize(self, finalizer: Callable[[], Any]) -> None:
+        BLOCKED_ACTOR.set(self._actor)
+        if inspect.iscoroutine(result := finalizer()):
+            asyncio.run(result)
 
     def close(self) -> None:
         """Let the thread exit."""

@@ -110,6 +110,10 @@ class Upgraded(Record, frozen=True):
     state: int
 
 
+UNCONDITIONAL = -1
+"""The `Expire.after` of an actor that is being stopped."""
+
+
 class Expire(Record, frozen=True):
     """A request to expire an actor that has been idle for its whole ttl. No command is executed afterwards.
 

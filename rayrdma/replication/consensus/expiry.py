@@ -3,7 +3,10 @@
 1. The actor's manager (the Ray actor that holds its name) sends the read `CHECK_TTL`, which only a leader with a quorum
    handles.
 2. If the ttl has elapsed, the leader proposes `Expire`. It takes effect only if nothing else was decided meanwhile.
-3. From then on no command is executed, and the read's result instructs the manager to delete the actor.
+3. From then on no command is executed. The leader that has proposed it runs the actor's finalizers, so they run at most
+   once, on the last state. The read's result then instructs the manager to delete the actor.
+
+`EXPIRE_NOW` does the same for an actor with finalizers that is being stopped.
 """
 
 from __future__ import annotations
@@ -11,12 +14,14 @@ from __future__ import annotations
 from typing import Any
 
 from rayrdma.model.tasks import Event
-from rayrdma.replication.consensus.entries import Expire
+from rayrdma.replication.consensus.entries import UNCONDITIONAL, Expire
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.state import ReplicaState
 
 CHECK_TTL = "check the ttl"
 """A read whose argument is the ttl. It returns 0 if the actor has expired, or else the seconds until the next check."""
+EXPIRE_NOW = "expire now"
+"""A read without arguments. It returns the failures of the finalizers as text, or None if it must be sent again."""
 TTL_RECHECK_INTERVAL_S = 0.1
 
 
@@ -29,10 +34,18 @@ async def check_ttl(replica: Replica, ttl: float) -> float:
     if not state.sessions.expired:
         if (seconds := seconds_to_live(state, ttl)) > 0:
             return seconds
-        decided: Event[Any] = replica.process.event()
-        replica.submit(Expire(state.applied), decided.set)
-        await decided
+        await expire(replica, state.applied)
     return 0.0 if state.sessions.expired else TTL_RECHECK_INTERVAL_S
+
+
+async def expire(replica: Replica, after: int = UNCONDITIONAL) -> str | None:
+    """Propose `Expire`, and return the result of `EXPIRE_NOW`."""
+    sessions = replica.state.sessions
+    if sessions.expired:
+        return ""
+    decided: Event[Any] = replica.process.event()
+    replica.submit(Expire(after), decided.set)
+    return sessions.finalize() if await decided is True else None
 
 
 def seconds_to_live(state: ReplicaState, ttl: float) -> float:

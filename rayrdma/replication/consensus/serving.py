@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 from rayrdma.model.process import Process
 from rayrdma.model.regions import Record
 from rayrdma.replication.consensus.entries import Command, Configure, MemorySet, Open
-from rayrdma.replication.consensus.expiry import CHECK_TTL, check_ttl
+from rayrdma.replication.consensus.expiry import CHECK_TTL, EXPIRE_NOW, check_ttl, expire
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.requests import discard_result
 from rayrdma.replication.consensus.sessions import AskAgain, Forgotten, Opened, RequestRefused, UnknownSession
@@ -25,7 +25,7 @@ LOG_TIME = "log time"
 """A built-in read that returns the current log time in nanoseconds."""
 FOLLOWER_REPORT = "report of a follower"
 """A built-in read with which a follower reports that it has reproduced the log, or that it has diverged."""
-LEADER_READS = LOG_TIME, CHECK_TTL, FOLLOWER_REPORT
+LEADER_READS = LOG_TIME, CHECK_TTL, EXPIRE_NOW, FOLLOWER_REPORT
 """Reads that only a leader serves. They do not reach the state machine."""
 READS_PER_TASK_CLEANUP = 256
 """The number of reads after which the server drops its references to finished read tasks."""
@@ -201,13 +201,16 @@ class Server:
         self._reveal(client, number, replica.state.sessions.read(call.method, call.arguments))
 
     async def _serve_leader_read(self, client: int, number: int, read: ReadCall) -> None:
-        process, replica, result = self._process, self._replica, 0.0
+        process, replica = self._process, self._replica
+        result: object = 0.0
         if replica.leader is None:
             return process.send(client, Redirect(number, process.leader()))
         if read.method == FOLLOWER_REPORT:
             for audit in replica.state.sessions.receive_report(read.arguments):
                 replica.submit(audit, discard_result)
             replica.state.release_visible()
+        elif read.method == EXPIRE_NOW:
+            result = await expire(replica)
         elif read.method == LOG_TIME:
             result = replica.state.now()
         else:

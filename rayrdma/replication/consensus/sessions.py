@@ -25,6 +25,7 @@ from rayrdma.replication.blobs.bundle import Bundle
 from rayrdma.replication.blobs.records import encode_record, record_decoder
 from rayrdma.replication.consensus.command_parts import join_parts
 from rayrdma.replication.consensus.entries import (
+    UNCONDITIONAL,
     Audit,
     Batch,
     Command,
@@ -222,7 +223,7 @@ class Sessions:
                     self.memories = MemorySet(slot, request.memories)
                 answers.append(self.memories)
             elif type(request) is Expire:
-                self.expired |= place == (request.after + 1) * POSITIONS_PER_SLOT
+                self.expired |= request.after == UNCONDITIONAL or place == (request.after + 1) * POSITIONS_PER_SLOT
                 answers.append(self.expired)
             elif type(request) is Audit:
                 answers.append(self.audit(request, slot))
@@ -330,6 +331,10 @@ class Sessions:
 
     def on_installed(self, slot: int) -> None:
         """Record that this replica has installed a snapshot that ends with this slot."""
+
+    def finalize(self) -> str:
+        """Run the finalizers of the actor, which has expired, unless they have run. Return their failures."""
+        return ""
 
     def begin_term(self) -> None:
         """Prepare for this replica to become the leader."""

@@ -58,6 +58,7 @@ from rayrdma.replication.serde.calls import (
     pack_exception,
 )
 from rayrdma.replication.serde.digest import is_quick_to_digest
+from rayrdma.replication.serde.finalizers import FINALIZER_TIMEOUT_S
 from rayrdma.replication.serde.instance import load_state, pack_loadable_state, pack_state
 from rayrdma.replication.serde.state import is_smaller
 from rayrdma.replication.serde.values import dump, load
@@ -99,6 +100,7 @@ class StandAloneExecutor(Executor):
     """The sessions of an actor that has a log to itself."""
 
     machine: ActorMachine
+    _is_finalized = False
 
     def __init__(
         self,
@@ -282,6 +284,14 @@ class StandAloneExecutor(Executor):
     def audit(self, request: Audit, slot: int) -> bytes:
         with self.working("an audit"):
             return super().audit(request, slot)
+
+    def finalize(self) -> str:
+        launcher = self._execution.launcher
+        if self._is_finalized or launcher is None:
+            return ""
+        self._is_finalized = True
+        with self.working("its finalizers"):
+            return launcher.run_finalizers(self.machine.value, FINALIZER_TIMEOUT_S)
 
     def begin_term(self) -> None:
         super().begin_term()

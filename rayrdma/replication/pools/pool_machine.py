@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import islice
 from typing import Any
 
@@ -41,6 +42,7 @@ from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, r
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.members import ClassLoader
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack_exception, unpack
+from rayrdma.replication.serde.finalizers import finalizers_of
 from rayrdma.replication.serde.values import dump, load
 
 CREATE_MEMBER, STOP_MEMBER, EXPIRE_MEMBER, LOCATE_MEMBER = "make", "stop", "expire", "where"
@@ -215,8 +217,8 @@ class Pool(MemberCalls):
             self._no_expiry_before_ns = min(self._no_expiry_before_ns, record.used + (record.ttl or math.inf) * 1e9)
         return ENCODE(self.facts(self.records[self._ids_by_name[record.name]]))
 
-    def _stop(self, moment: Moment, actor_id: str) -> None:
-        """Remove a member.
+    def _stop(self, moment: Moment, actor_id: str, is_graceful: bool = False) -> None:
+        """Remove a member, after running its finalizers if the stop is graceful.
 
         Raise `NotHere` if it is unknown, or is being moved and the move has not failed. The client must then stop it at
         its new location.
@@ -224,12 +226,28 @@ class Pool(MemberCalls):
         record = self.records.get(actor_id)
         if record is None or (record.leaves and not record.trouble):
             raise NotHere
+        if is_graceful:
+            self._finalize(record)
         self.remove(actor_id)
         self.tickets.pop(actor_id, None)
+
+    def _finalize(self, record: MemberRecord) -> None:
+        """As the leader, run the finalizers of a member that this command removes. A replay needs nothing of that."""
+        launcher = self.execution.launcher
+        is_user_actor = not self.classes[record.key].ready_made
+        if not (launcher and self.execution.is_first and is_user_actor) or record.origin in self.markers.suspects:
+            return
+        timeout_s = self.deadline(record)
+        with suppress(Exception):  # a member that cannot be loaded must still be removable
+            member = self.load_member(record.origin)
+            if member is not None and finalizers_of(member.use_modules()):
+                with self.pickling(member, 2 * timeout_s):  # later leaders skip one that keeps killing them
+                    launcher.run_finalizers(member.value, timeout_s)
 
     def _expire(self, moment: Moment, actor_id: str) -> None:
         """Remove a member and raise `NotHere`. The leader proposes this in place of a call after the ttl expired."""
         if actor_id in self.records and not self.records[actor_id].leaves:
+            self._finalize(self.records[actor_id])
             self.remove(actor_id)
         raise self.reject_call(actor_id)
 
@@ -292,6 +310,7 @@ class Pool(MemberCalls):
         before = len(self.records)
         for record in filter(None, map(self.records.get, expired)):
             if not record.leaves and record.ttl * 1e9 <= moment.service_ns(record.used):
+                self._finalize(record)
                 self.remove(record.origin)
         for actor_id in ended:
             if self.moved.pop(actor_id, None) is not None:

@@ -19,6 +19,7 @@ from weakref import WeakSet
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.event_loop.origins import name_of
 from rayrdma.replication.serde.definitions import is_importable
+from rayrdma.replication.serde.finalizers import disarm
 from rayrdma.replication.serde.pickling import CloudPickler
 from rayrdma.replication.serde.script_classes import (
     find_member,
@@ -78,9 +79,10 @@ def uses_migrate(value: Any, kind: type) -> bool:
 
 
 def check_migrated(value: Any, kind: type) -> None:
-    """Raise UsageError unless the result of a class's ``migrate`` is an instance of that class."""
+    """Raise UsageError unless the result of a class's ``migrate`` is an instance of that class, and disarm it."""
     if type(value) is not kind:
         raise UsageError(f"{kind.__name__}.migrate returned a {type(value).__name__}; return the new instance")
+    disarm(value)
 
 
 def with_classes_of(kind: type, value: Any) -> Any:

@@ -26,6 +26,7 @@ from rayrdma.replication.serde.extra_attributes import (
     reduce_with_omitted,
     with_attributes,
 )
+from rayrdma.replication.serde.finalizers import DISARMED_CLASSES, reduce_disarmed
 from rayrdma.replication.serde.frames import is_frame, is_pandas
 from rayrdma.replication.serde.linked import Flattened
 from rayrdma.replication.serde.outside_resources import (
@@ -36,6 +37,7 @@ from rayrdma.replication.serde.outside_resources import (
 )
 from rayrdma.replication.serde.paths import path_to
 from rayrdma.replication.serde.pickling import CloudPickler, Pickler, is_ordinary
+from rayrdma.replication.serde.plain_data import is_of_library
 from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, warn_safely
 from rayrdma.replication.serde.sentinels import (
     Name,
@@ -114,7 +116,7 @@ class _Pass(dict[type, Reducer | None]):
             reducer = partial(self._reduce_part, refuse_writable_memoryview)
         elif kind is weakref.finalize:
             reducer = partial(self._reduce_part, check_finalizer)
-        elif deletes_files_when_collected(kind):
+        elif deletes_files_when_collected(kind) and kind not in DISARMED_CLASSES:
             reducer = partial(self._reduce_part, refuse_owner)
         elif kind is TensorStorage:
             reducer = self._reduce_storage
@@ -138,8 +140,21 @@ class _Pass(dict[type, Reducer | None]):
             self.ordinary.add(kind)
         elif issubclass(kind, type):
             reducer = _note_class
+        if kind in DISARMED_CLASSES:
+            self.ordinary.discard(kind)
+            reducer = partial(reduce_disarmed, reducer)
+        elif hasattr(kind, "__del__") and not (is_of_library(kind) or deletes_files_when_collected(kind)):
+            self.ordinary.discard(kind)
+            reducer = partial(self._note_finalizer, reducer)
         self[kind] = reducer
         return reducer
+
+    def _note_finalizer(self, reducer: Reducer | None, part: Any) -> Any:
+        # It cannot be disarmed, because each copy may own something that only its finalizer frees.
+        loss = "its __del__ runs whenever one of its copies is discarded; clean up in the actor's __ray_shutdown__"
+        if part is not self.instance and not type(part).__module__.startswith("rayrdma."):
+            self.losses.setdefault(loss, part)
+        return NotImplemented if reducer is None else reducer(part)
 
     def _reduce_part(self, reducer: Reducer, part: Any) -> Any:
         try:

@@ -46,6 +46,7 @@ from rayrdma.replication.serde.calls import (
 )
 from rayrdma.replication.serde.decimal_settings import ActorDecimals
 from rayrdma.replication.serde.digest import WorkMeter, cached_property_names, decompose_part, digest
+from rayrdma.replication.serde.finalizers import disarm
 from rayrdma.replication.serde.inputs import FailedInput, dump_result
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES, mentions
 from rayrdma.replication.serde.references import Reference
@@ -161,7 +162,7 @@ class ActorMachine:
         return self._version_loader(version)
 
     def _set_state(self, value: Any, version: bytes) -> None:
-        self.value = value
+        self.value = disarm(value)
         self.version = version
         self.decimals = ActorDecimals(value)
         # The class version and converted state of the last upgrade dry run, which the real upgrade reuses.

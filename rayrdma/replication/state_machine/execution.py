@@ -63,6 +63,9 @@ class Launcher(Protocol):
     def run_step(self, step: Any, arguments: bytes) -> bytes:
         """Run a blocking step with packed arguments, and return its answer (S2)."""
 
+    def run_finalizers(self, instance: Any, timeout_s: float) -> str:
+        """Run the finalizers of an actor that ends. Return one line about those that fail, or an empty string."""
+
     def outcome(self, name: str) -> bytes | list[Any] | None:
         """Return the answer or the ObjectRefs of a stand-alone actor's call; None if it has not been started."""
 

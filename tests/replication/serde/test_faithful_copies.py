@@ -294,7 +294,7 @@ class Link:
 def test_cleanup_that_deletes_no_file_is_accepted():
     link = Link()
     link.finalizer = weakref.finalize(link, int)
-    with pytest.warns(UserWarning, match="weakref.finalize of a Link"):
+    with pytest.warns(UserWarning, match="weakref.finalize of a Link|its __del__ runs"):
         assert type(copied(link=link).link) is Link
 
 

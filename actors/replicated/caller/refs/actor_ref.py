@@ -10,6 +10,7 @@ Everything runs on the calling thread, without locks. Sessions and gateways are 
 from __future__ import annotations
 
 import contextlib
+import logging
 from collections.abc import Collection
 from dataclasses import replace
 from operator import methodcaller
@@ -52,9 +53,12 @@ from rayrdma.actors.replicated.spec.status import Status
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.waits import WaitCall
+from rayrdma.replication.serde.finalizers import FINALIZER_TIMEOUT_S
 from rayrdma.replication.state_machine.context import forbid_call_in_method
 from rayrdma.transports.ownership import UntrustedPath
 from rayrdma.version import FORMAT
+
+logger = logging.getLogger(__name__)
 
 
 class ActorRef:
@@ -235,15 +239,18 @@ class ActorRef:
         except ActorDiedError:
             raise ActorStopped from None
 
-    def stop(self, keeps_storage: bool = False) -> None:
+    def stop(self, keeps_storage: bool = False, is_graceful: bool = False) -> None:
         """Stop the actor for all of its callers. Do nothing if it has already been stopped.
 
         Args:
             keeps_storage: whether a stored actor can be restored afterwards. Otherwise it is stopped permanently.
+            is_graceful: whether its finalizers run first.
         """
         try:
             manager = self.gateways.manager
             head().wait_until_reachable()
+            if is_graceful:
+                _finalize(manager)
             if keeps_storage:
                 stopped = manager.__ray_call__.remote(methodcaller("_release_resources"))
             else:
@@ -269,6 +276,13 @@ class ActorRef:
         # The call above does not wait to learn that an actor on another node has stopped.
         if (callers := vars(self).get("callers")) is not None:
             callers.close()
+
+
+def _finalize(manager: Any) -> None:
+    if not ray.get(manager.may_have_finalizers.remote(), timeout=SHUTDOWN_TIMEOUT_S):
+        return
+    if failures := ray.get(manager.finalize.remote(), timeout=FINALIZER_TIMEOUT_S + 2 * SHUTDOWN_TIMEOUT_S):
+        logger.warning("%s", failures)
 
 
 def find_global_actor(name: str, running: Collection[str]) -> ActorRef | None:

@@ -175,19 +175,19 @@ class PooledRef(ActorRef):
                 return current.status()
         return members[0]
 
-    def stop(self, keeps_storage: bool = False) -> None:
+    def stop(self, keeps_storage: bool = False, is_graceful: bool = False) -> None:
         """Stop the actor permanently, for all of its callers, whether it is in its pool or has moved out."""
         assert not keeps_storage
         with contextlib.suppress(ActorStopped):
             try:
-                self.pool.call(STOP_MEMBER, self.facts.origin)
+                self.pool.call(STOP_MEMBER, self.facts.origin, is_graceful)
             except NotHere:
                 try:
-                    self.follow().stop()
+                    self.follow().stop(is_graceful=is_graceful)
                 except ActorStopped:
                     return
                 except EnvironmentProblem:  # the move has failed, so the actor is still in the pool
-                    self.pool.call(STOP_MEMBER, self.facts.origin)
+                    self.pool.call(STOP_MEMBER, self.facts.origin, is_graceful)
 
 
 def require_here(response: bytes) -> bytes:
