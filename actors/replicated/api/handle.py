@@ -45,6 +45,7 @@ from rayrdma.actors.replicated.spec.status import Status
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.state_machine.context import forbid_in_method, in_released_command, in_replicated_method
+from rayrdma.replication.state_machine.identity import ray_id_of
 from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver
 from rayrdma.steady_clock import monotonic
 from rayrdma.storage.journal import Moved
@@ -85,6 +86,11 @@ class Handle(Generic[T_co]):
     def _receiver(self) -> Receiver:
         """What identifies the actor in a message."""
         return receiver_of(self._info)
+
+    @property
+    def _actor_id(self) -> ray.ActorID:
+        """The id that the actor gets from its runtime context. Ray's handles have it under this name."""
+        return ray.ActorID(bytes.fromhex(ray_id_of(self._origin)))
 
     def _default_returns(self, method: str) -> int:
         """Return a method's ``num_returns``, without contacting the actor."""

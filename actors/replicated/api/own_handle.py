@@ -10,7 +10,7 @@ from typing import Any
 
 from rayrdma.actors.replicated.api.handle import Handle, Method
 from rayrdma.actors.replicated.caller.call_router import CallRouter
-from rayrdma.actors.replicated.determinism.current_actor import ATTRIBUTE, NEW_ACTOR
+from rayrdma.actors.replicated.determinism.current_actor import ATTRIBUTE, NEW_ACTOR, NEW_IDENTITY
 from rayrdma.actors.replicated.directory.lookup import find_or_restore
 from rayrdma.actors.replicated.directory.ray_proxy import hook_ray_kill
 from rayrdma.actors.replicated.directory.recovery import router_for
@@ -18,6 +18,7 @@ from rayrdma.actors.replicated.node.errors import ActorStopped
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.state_machine.context import current_context, forbid_call_in_method, in_replicated_method
+from rayrdma.replication.state_machine.identity import identity_of
 from rayrdma.replication.state_machine.outbox_records import Receiver
 
 
@@ -78,12 +79,15 @@ class NewActor:
         return self._handle
 
     @contextmanager
-    def constructing(self) -> Iterator[None]:
+    def constructing(self, namespace: str | None) -> Iterator[None]:
         """Give the constructor in the ``with`` block this actor as its ``current_actor``."""
+        name, actor_id, _ = self._address
         token = NEW_ACTOR.set(self._own_handle)
+        identity_token = NEW_IDENTITY.set(identity_of(actor_id, name, namespace))
         try:
             yield
         finally:
+            NEW_IDENTITY.reset(identity_token)
             NEW_ACTOR.reset(token)
 
     def give_handle_to(self, value: Any) -> None:

@@ -309,7 +309,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
             full_name(space or "", name), actor_id, "" if storage is None else storage_path_of(storage.place)
         )
         with construction_loop(self._kind, self._settings.atomic) as loop:
-            with new.constructing():
+            with new.constructing(space):
                 value = construct(self._kind, args, kwargs, self._settings.ray.env_vars, loop)
             new.give_handle_to(value)
             handle = self._create_in_pool(self._shares, value, space, name, actor_id, storage) if self._shares else None

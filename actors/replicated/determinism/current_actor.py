@@ -1,6 +1,6 @@
-"""Ray's ``current_actor`` in a constructor or a method: the replicated actor's own handle.
+"""Ray's runtime context in a constructor or a method: the replicated actor's own handle, id and name.
 
-Ray would return the creator's handle in a constructor, and that of one replica's process in a method.
+Ray would return the creator's in a constructor, and those of one replica's process in a method.
 """
 
 from __future__ import annotations
@@ -18,11 +18,12 @@ from rayrdma.replication.state_machine.context import current_context
 ATTRIBUTE = "_rayrdma_handle"
 """The instance attribute that holds the actor's own handle, if its class uses it. Stored states contain this name."""
 NEW_ACTOR: ContextVar[Callable[[], Any]] = ContextVar("the handle of the actor whose constructor is running")
+NEW_IDENTITY: ContextVar[tuple[str, str]] = ContextVar("the id and the name of that actor")
 _CALLERS = CallerRule(("ray",))
 
 
 def current_actor_patches(runtime_context: ModuleType) -> Iterator[Patch]:
-    """Yield the patch for the property ``current_actor``."""
+    """Yield the patches for the class ``RuntimeContext`` of a module."""
     real = vars(runtime_context.RuntimeContext)["current_actor"].fget
 
     def current_actor(self: Any) -> Any:
@@ -33,6 +34,18 @@ def current_actor_patches(runtime_context: ModuleType) -> Iterator[Patch]:
         return real(self)
 
     yield replace_attribute(runtime_context.RuntimeContext, "current_actor", property(current_actor))
+    for index, name in enumerate(("get_actor_id", "get_actor_name")):
+        getter = _identity_getter(index, vars(runtime_context.RuntimeContext)[name])
+        yield replace_attribute(runtime_context.RuntimeContext, name, getter)
+
+
+def _identity_getter(index: int, real: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    def get(self: Any) -> Any:
+        identity = getattr(current_context(None), "identity", None) or NEW_IDENTITY.get(None)
+        # Ray's own code, such as its logging, means the process.
+        return identity[index] if identity and _CALLERS.is_method_calling() else real(self)
+
+    return get
 
 
 def _handle_in(value: Any) -> Any:

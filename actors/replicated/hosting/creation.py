@@ -85,7 +85,7 @@ def create_actor(
     is_new = name not in running
     if is_new and get_if_exists and (existing := find_global_actor(short_name, running)) is not None:
         return require_class(existing, spec.kind)
-    spec = _with_environment(spec, is_new)
+    spec = _with_environment(replace(spec, name=name), is_new)
     if is_new:
         spec = replace(spec, machines=nodes_with_free_resources(spec))
     for attempts_left in reversed(range(CREATION_ATTEMPTS)):

@@ -48,6 +48,7 @@ from rayrdma.replication.serde.state import state_pieces
 from rayrdma.replication.serde.values import check_copyable, check_loads, find_copy_problem, load_snapshot
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
+from rayrdma.replication.state_machine.identity import identity_of
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outcomes import replay_remedy
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot, split_snapshot
@@ -87,7 +88,9 @@ def replay(
     modules = BundleImporter()
     imitate(snapshot.early_pickles)
     with _explaining_refused_frames(snapshot, name, drops):
-        machine = _initial_machine(modules, snapshot, drops)
+        machine = _initial_machine(modules, snapshot, name, drops)
+        if keeps_history:
+            machine.keep_history()
         pending_before = machine.outbox.next_own_number
         apply_batches(replayed := start_replay(machine, shape, snapshot), stored, snapshot)
     imitate(None)
@@ -129,7 +132,7 @@ def replay(
 def check_opens(snapshot: Snapshot, name: str) -> None:
     """Check that a result of `replay` can be loaded in this process too."""
     with _explaining_refused_frames(snapshot, name, drops=False):
-        if _initial_machine(BundleImporter(), snapshot).execution.unreproduced:
+        if _initial_machine(BundleImporter(), snapshot, name).execution.unreproduced:
             raise FramesRefused("replaying the calls that recreate its coroutines produces a different state")
 
 
@@ -193,7 +196,7 @@ def _first_snapshot(machine: ActorMachine, name: str, time_ns: int, new_base_rea
     return machine.snapshot_as(b"", partial(_pickle_state, machine))
 
 
-def _initial_machine(modules: BundleImporter, snapshot: Snapshot, drops: bool = False) -> ActorMachine:
+def _initial_machine(modules: BundleImporter, snapshot: Snapshot, name: str, drops: bool = False) -> ActorMachine:
     begin_step(LOADING_STEP, STEP_TIMEOUT_S)
     modules.use(snapshot.code)
     _, first, outbox, coroutines = split_snapshot(snapshot.first)
@@ -201,6 +204,7 @@ def _initial_machine(modules: BundleImporter, snapshot: Snapshot, drops: bool = 
     machine = (AtomicMachine if snapshot.atomic else DroppingMachine if drops else RestoringMachine)(
         None, lambda: snapshot.python != PYTHON_VERSION, make_class_loader(modules, snapshot.code)
     )
+    machine.identity = identity_of(snapshot.origin, name, "")
     if isinstance(machine, RestoringMachine):
         machine.is_other_release = snapshot.python_release != PYTHON_RELEASE
     if coroutines:
@@ -275,7 +279,7 @@ def _explain_unpicklable_state(
     batches = (*snapshot.batches, *stored.batches)
 
     def after(count: int) -> tuple[ActorMachine, Replay]:
-        machine = _initial_machine(modules, snapshot)
+        machine = _initial_machine(modules, snapshot, name)
         apply_batches(replayed := start_replay(machine, shape, snapshot), stored, snapshot, count)
         return machine, replayed
 

@@ -22,6 +22,7 @@ from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
+from rayrdma.replication.state_machine.identity import identity_of
 from rayrdma.steady_clock import monotonic_ns
 from rayrdma.transports.blob_files import BlobFiles
 from rayrdma.version import FORMAT, VERSION
@@ -63,6 +64,7 @@ def build_machine(
         return pool
     load = make_class_loader(modules, spec.code)
     machine = (AtomicMachine if spec.atomic else CoroutineMachine)(None, signalled, load, NO_STATE)
+    machine.identity = identity_of(spec.origin, spec.name, spec.namespace)
     # The initial state is known to be picklable, and checking that again is slow if the state is large.
     machine.arguments_checked = True
     try:

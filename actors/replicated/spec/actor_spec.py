@@ -91,7 +91,7 @@ class Storage:
         return Storage(name, sibling_actor_path(self.place, name), settings, self.flush_seconds, self.keep)
 
 
-@hashed_without("leader_node", "environment", "missing")
+@hashed_without("leader_node", "environment", "missing", "name")
 @dataclass(frozen=True)
 class ActorSpec:
     """Everything that is needed to create a replicated actor and to connect to it.
@@ -131,6 +131,7 @@ class ActorSpec:
         leader_node: the node that the user has named in ``scheduling_strategy``; empty if there is none.
         environment: that of the job which first created the actor.
         missing: the part of ``environment`` that the actor's processes lack, because another job has restored it.
+        name: the actor's full name; empty until it is created.
     """
 
     kind: str
@@ -165,6 +166,7 @@ class ActorSpec:
     leader_node: str = ""
     environment: JobEnvironment = NO_ENVIRONMENT
     missing: JobEnvironment = NO_ENVIRONMENT
+    name: str = ""
 
     @property
     def has_memory_actors(self) -> bool:

@@ -158,6 +158,12 @@ class CoroutineMachine(ActorMachine):
         self._close_loop = weakref.finalize(self, _discard, loop)
         return self.scheduler
 
+    def blank_copy(self) -> CoroutineMachine:
+        """Return another state machine for the same actor, without a state."""
+        copy = CoroutineMachine(None, self.is_interruptible)
+        copy.identity = self.identity
+        return copy
+
     def close(self) -> None:
         """Discard the coroutines. The garbage collector would run their ``finally`` blocks with real effects."""
         self._close_loop()
@@ -432,7 +438,7 @@ class CoroutineMachine(ActorMachine):
 
     @contextmanager
     def _restored_copy(self, base: Image) -> Iterator[tuple[Any, ReplicatedLoop]]:
-        with closing(CoroutineMachine(None, self.is_interruptible)) as copy:
+        with closing(self.blank_copy()) as copy:
             copy.install(base)
             assert copy.scheduler is not None
             yield copy.value, copy.scheduler.loop
@@ -597,7 +603,7 @@ class CoroutineMachine(ActorMachine):
         assert self.scheduler is not None
         load_old = partial(self._load_version, self.version)
         load_new = partial(self._load_version, version)
-        copy = CoroutineMachine(None, self.is_interruptible)
+        copy = self.blank_copy()
         copy.execution.new_blob = self.execution.new_blob
         loop = copy._prepare_loop(Image(record_frames(self.scheduler)))
         try:
@@ -643,7 +649,7 @@ class CoroutineMachine(ActorMachine):
             return super()._convert_state(version, trial)
         roots = [family[0] for family in scheduler.roots().values()]
         record = record_loop(scheduler.loop, scheduler.table, roots)
-        target = CoroutineMachine(None, self.is_interruptible) if trial else self
+        target = self.blank_copy() if trial else self
         wrap, loop = with_origins(self.value, roots), new_loop(target)
         value = convert_state(self, self._load_version, self.version, version, trial, wrap, loop)
         target._pending_loop = loop, record
@@ -661,7 +667,7 @@ class CoroutineMachine(ActorMachine):
         """Run the roots again on a copy, in the current code, and return what that changes."""
         assert self.scheduler is not None
         before = attribute_digests(self.value)
-        with closing(CoroutineMachine(None, self.is_interruptible)) as copy:
+        with closing(self.blank_copy()) as copy:
             copy.install(self._capture(roots))
             assert copy.scheduler is not None
             after = upgraded = attribute_digests(copy.value)

@@ -212,7 +212,7 @@ class CoroutineExecutor(StandAloneExecutor):
 
     @contextmanager
     def _copy_of(self, saved: SavedState) -> Iterator[CoroutineMachine]:
-        with closing(CoroutineMachine(None, self.machine.is_interruptible)) as copy:
+        with closing(self.machine.blank_copy()) as copy:
             copy.install(saved.image, partial(load_state, saved.state, type(self.machine.value)), saved.outbox)
             yield copy
 

@@ -52,6 +52,7 @@ def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine, expected: St
         if id(each) not in shared:
             reorder(each, original)
     copy.execution = actor.execution
+    copy.identity = actor.identity
     with actor.execution.replaying():
         copy.call(*call)
         if actor.execution.input_difference(call[2].inputs):

@@ -29,6 +29,7 @@ from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 from rayrdma.replication.state_machine.earlier_code import ShippedVersions
 from rayrdma.replication.state_machine.execution import Execution
+from rayrdma.replication.state_machine.identity import identity_of
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import Outgoing
 from rayrdma.replication.state_machine.unit import MIN_HISTORY_BYTES, ExecutionUnit, PastCall
@@ -87,6 +88,7 @@ class Member(ExecutionUnit):
         self.group = group
         self.record = record
         self.actor_id = record.origin
+        self.identity = identity_of(record.origin, record.name, record.namespace)
         self.pooled = pooled
         self.outbox = outbox
         self.arguments_checked = True

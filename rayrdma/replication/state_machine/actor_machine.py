@@ -117,6 +117,7 @@ class ActorMachine:
         references: the pending references in the state.
         waits: what the running method has done in ``ray.get`` and ``ray.wait``; None until it calls one.
         actor_id: the id of a pooled actor; empty for a stand-alone one.
+        identity: the actor's id, and its name as Ray would give it; both empty if they are unknown.
         can_roll_back: whether a method that raises may be undone, together with ``outgoing``.
         is_uncopyable: whether the latest attempt to pickle the state has failed.
         fork: lets a subclass copy the state in the background; None if this process never forks.
@@ -131,6 +132,7 @@ class ActorMachine:
     )  # fmt: skip
 
     actor_id = ""
+    identity = "", ""
     can_roll_back = False
     is_uncopyable = False
     waits: Any = None
