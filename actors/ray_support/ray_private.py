@@ -15,6 +15,8 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from functools import cache, partial
+from itertools import islice
+from traceback import walk_stack
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
@@ -55,7 +57,7 @@ FREE_RESOURCES = "ray._private.state.available_resources_per_node"
 """If Ray lacks this name, creating an actor that reserves resources waits until they are free on the chosen nodes."""
 GLOBAL_WORKER = "ray._private.worker.global_worker"
 """If Ray lacks this name, a driver that runs as root while Ray runs as another user makes its calls over TCP and cannot
-join an actor. Also, a program that started Ray takes no snapshots when it exits.
+join an actor. Also, a program that started Ray takes no snapshots when it exits, and ``ends_with_job`` fails.
 """
 AUTO_INIT = "ray._private.auto_init_hook.auto_init_ray", "ray._private.client_mode_hook.auto_init_ray"
 """If Ray lacks these names, a watch or a lease renewal that runs during ``ray.shutdown()`` may start a new Ray."""
@@ -215,6 +217,21 @@ def free_resources_by_node() -> dict[str, dict[str, float]] | None:
 def raylet_socket() -> str | None:
     """Return the path of the socket of this process's Ray node, or None if it has none. Sends no request to Ray."""
     return getattr(getattr(find(GLOBAL_WORKER), "node", None), "raylet_socket_name", None)
+
+
+def has_job_ended() -> bool:
+    """Return whether the driver of this process's job has exited. The processes of a detached actor outlive it."""
+    job = ray.get_runtime_context().get_job_id()
+    entries = find(GLOBAL_WORKER).gcs_client.get_all_job_info(
+        job_or_submission_id=job, skip_submission_job_info_field=True, skip_is_running_tasks_field=True, timeout=10
+    )
+    return any(entry.is_dead and entry.job_id.hex() == job for entry in entries.values())
+
+
+def is_validated_by_serve() -> bool:
+    """Return whether the caller runs because pydantic checks the type of a field of Ray Serve's configuration."""
+    frames = islice(walk_stack(sys._getframe(1)), 1, 3)
+    return [frame.f_globals.get("__name__") for frame, _ in frames] == ["pydantic.main", "ray.serve.config"]
 
 
 def owns_cluster() -> bool:

@@ -74,6 +74,7 @@ def replicated(
     verify: bool = False,
     call_deadline: float | None = None,
     transport: Transport = "auto",
+    ends_with_job: bool = False,
     **ray_options: Any,
 ) -> Callable[[type[T_co]], ReplicatedClass[type[T_co]]]: ...
 def replicated(
@@ -94,6 +95,7 @@ def replicated(
     verify: bool = False,
     call_deadline: float | None = None,
     transport: Transport = "auto",
+    ends_with_job: bool = False,
     **ray_options: Any,
 ) -> Callable[[type], ReplicatedClass] | ReplicatedClass:
     """Turn a class into a replicated actor class. Use as ``@replicated`` or ``@replicated(replicas=5)``.
@@ -138,6 +140,8 @@ def replicated(
         transport: how the replicas reach the copies of the log. "auto" uses RDMA if the actor spans nodes that all have
             a working device, and otherwise shared memory and TCP. "verbs" requires RDMA, even on one node, and "tcp"
             never uses it. In a pool, the option applies to the whole pool.
+        ends_with_job: if True, the actor ends with the job that has created or restored it, as if by ``ray.kill``.
+            What it has stored remains. If False, it outlives that job.
         **ray_options: the options of a Ray actor, such as ``num_cpus``, ``runtime_env`` or ``lifetime``. The guide
             "Migrating from @ray.remote" says what each one does.
     Returns:
@@ -176,6 +180,7 @@ def replicated(
     )
     pool = pool_argument(pool, shares)
     check_pool(pool, settings)
+    ray_options["ends_with_job"] = ends_with_job
 
     def decorate(kind: Any) -> ReplicatedClass:
         return ReplicatedClass(kind, settings, storage_path, pool=pool)._with_defaults(ray_options)

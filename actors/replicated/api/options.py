@@ -15,7 +15,7 @@ from rayrdma.model.errors import UsageError
 
 STANDALONE_OPTIONS = "replicas", "memories", "machines", "resources", "labels"
 """The options that configure an actor's own processes. A pooled actor has none, so they conflict with ``pool=``."""
-STANDALONE_RAY_OPTIONS = "num_cpus", "num_gpus", "memory", "runtime_env"
+STANDALONE_RAY_OPTIONS = "num_cpus", "num_gpus", "memory", "runtime_env", "ends_with_job"
 """The options of Ray that conflict with ``pool=`` for the same reason, unless they are 0 or empty."""
 
 

@@ -34,6 +34,7 @@ from rayrdma.actors.replicated.api.options import (
 from rayrdma.actors.replicated.api.own_handle import NewActor
 from rayrdma.actors.replicated.api.stand_in import ClassStandIn, ray_remote_error
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
+from rayrdma.actors.replicated.caller.refs.left_running import warn_at_exit
 from rayrdma.actors.replicated.caller.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS
 from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode, bundle_class, user_modules_in
 from rayrdma.actors.replicated.code.class_inspection import (
@@ -162,6 +163,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
         call_deadline: float | None = None,
         resources: Mapping[str, float] | None = None,
         transport: Transport | None = None,
+        ends_with_job: bool | None = None,
         **ray_options: Any,
     ) -> ReplicatedClass[T_co]:
         """Return a copy of this class with different options, as in ``Class.options(name="x").remote()``.
@@ -187,6 +189,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
             call_deadline: the seconds for which a call may run in a pool. None keeps the value given to `replicated`.
             resources: Ray resources that a node must have. None keeps the value given to `replicated`.
             transport: "auto", "verbs" or "tcp". None keeps the value given to `replicated`.
+            ends_with_job: whether the actor ends with this job. None keeps the value given to `replicated`.
             **ray_options: the options of a Ray actor, such as ``num_cpus``, ``runtime_env`` or ``lifetime``.
         Raises:
             UsageError: an option is invalid, the name is reserved for rayrdma, or ``pool`` conflicts with an option of
@@ -219,6 +222,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
             "call_deadline": validated_call_deadline(call_deadline) or None,
         }
         given = {option: value for option, value in given.items() if value is not None}
+        ray_options["ends_with_job"] = ends_with_job
         configured._settings = apply_ray_options(msgspec.structs.replace(self._settings, **given), ray_options)
         check_pool(configured._shares, configured._settings)
         check_supports_event_loop(self._kind, configured._shares is not None, configured._settings.atomic)
@@ -238,8 +242,8 @@ class ReplicatedClass(ClassStandIn[T_co]):
     def remote(self, *args: Any, **kwargs: Any) -> Handle[ReplicatedClass[T_co]]:
         """Create an actor, or get the existing one if ``get_if_exists`` is set, and return a handle to it.
 
-        The actor outlives its handles and this job. It runs until it is stopped, its ``ttl`` expires, or the Ray
-        cluster ends.
+        The actor outlives its handles and, without ``ends_with_job``, this job. It runs until it is stopped, its
+        ``ttl`` expires, or the Ray cluster ends. The constructor runs only if no actor has the name, also in storage.
 
         Args:
             *args: positional arguments for the class's constructor, which runs in the calling process. An ObjectRef
@@ -321,6 +325,8 @@ class ReplicatedClass(ClassStandIn[T_co]):
         first = self._validated_state(first)
         code = bundle_class(self._kind, self._reads, value)
         ref = self._create_stand_alone(name, replace(self._build_spec(first, code, storage, space), origin=actor_id))
+        if space is None and not (self._settings.ttl or self._settings.ray.has_lifetime):
+            warn_at_exit(ref.name)
         return self._make_handle(ref, code.version)
 
     def _create_stand_alone(self, name: str, spec: ActorSpec) -> ActorRef:

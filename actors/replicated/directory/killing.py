@@ -9,9 +9,8 @@ import ray
 from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
 from rayrdma.actors.replicated.caller.refs.ray_actors import SHUTDOWN_TIMEOUT_S, gateways_of, hosts_leader
-from rayrdma.actors.replicated.common.ray_tasks import get_result
-from rayrdma.actors.replicated.replica.checkpoints import SNAPSHOT_JOB
-from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.actors.replicated.hosting.last_snapshot import store_snapshot
+from rayrdma.model.errors import UsageError
 
 
 def end_actor(ref: ActorRef) -> None:
@@ -26,17 +25,8 @@ def end_actor(ref: ActorRef) -> None:
     if (running := _running_instance(ref)) is None:
         return None
     if running.spec.storage is not None and running.spec.storage.flush_seconds:  # acknowledged calls may be unstored
-        _store_snapshot(running)
+        store_snapshot(running.name, running.status)
     return running.stop(keeps_storage=True)
-
-
-def _store_snapshot(ref: ActorRef) -> None:
-    for call in [gateway.checkpoint.remote() for gateway in gateways_of(ref.name).values()]:
-        get_result(call)
-    if any(failure.job == SNAPSHOT_JOB for failure in ref.status().failures):
-        raise EnvironmentProblem(
-            f"{ref.name!r} was not killed, because its latest calls cannot be stored; see status() for the cause"
-        )
 
 
 def _running_instance(ref: ActorRef) -> ActorRef | None:

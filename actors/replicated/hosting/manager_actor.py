@@ -34,7 +34,7 @@ from rayrdma.actors.ray_support.nodes import (
     this_node_id,
     was_restarted,
 )
-from rayrdma.actors.ray_support.ray_private import actor_class_by_name
+from rayrdma.actors.ray_support.ray_private import actor_class_by_name, has_job_ended
 from rayrdma.actors.ray_support.spread_record import forget_spread, record_spread, spread_nodes
 from rayrdma.actors.replicated.caller.refs.ray_actors import stop_helper_actors
 from rayrdma.actors.replicated.common import background_failures
@@ -49,6 +49,7 @@ from rayrdma.actors.replicated.hosting.health import (
     rebalance_replicas,
     scale_replicas_to_state,
 )
+from rayrdma.actors.replicated.hosting.last_snapshot import store_snapshot
 from rayrdma.actors.replicated.hosting.manager_jobs import ManagerJobs, is_orphaned
 from rayrdma.actors.replicated.hosting.placement import MemoryPlacement
 from rayrdma.actors.replicated.hosting.replica_actor import assign_replicas, release_free_heap, start_replica_actors
@@ -87,6 +88,7 @@ from rayrdma.transports.shm import NoRoom
 
 REFUSAL_LINGER_S = 5.0
 """How long a manager that could not create its actor keeps the name after it has reported the error."""
+JOB_CHECK_INTERVAL_S = 1.0
 MANAGER_RESTART_JOB, SHUTDOWN_JOB = "manager restart", "shutdown"
 
 logger = logging.getLogger(__name__)
@@ -232,6 +234,8 @@ class ActorManager(Gateway):
             step = partial(check_ttl, self._spec.ttl, self._client, self._stop_and_exit)
             delay_s = 0 if self._placement is None or self._restarted else CREATION_GRACE_S
             self._jobs.start("ttl check", step, TTL_RETRY_DELAY_S, delay_s)
+        if self._spec.ray.ends_with_job:
+            self._jobs.start("job check", self._end_with_job, JOB_CHECK_INTERVAL_S)
         if self._spec.is_pool:
             directory_name = self._log_directory.path.name
             self._directory.start_pool_controller(
@@ -422,6 +426,14 @@ class ActorManager(Gateway):
         self._log_directory.remove()
         delete_spec(self._spec)
         forget_spread(self._spec.birth)
+
+    def _end_with_job(self) -> None:
+        if not has_job_ended():
+            return
+        if self._spec.storage is not None and self._spec.storage.flush_seconds:  # acknowledged calls may be unstored
+            store_snapshot(self._name, self.status)
+        self._lookup_error = ActorStopped()
+        self._clean_up_and_exit(self._release_resources)
 
     def _stop_and_exit(self) -> None:
         """Stop the actor permanently, including its storage, and then exit this process."""

@@ -77,6 +77,12 @@ def _is_detached(option: str, value: Any) -> bool:
     return bool(value == "detached")
 
 
+def _flag(option: str, value: Any) -> bool:
+    if not isinstance(value, bool):
+        raise UsageError(f"{option} must be True or False, not {value!r:.80}.")
+    return value
+
+
 def _concurrency(option: str, value: Any) -> dict[str, int]:
     limits = {"": value} if option == "max_concurrency" else _mapping(option, value)
     if not all(type(limit) is int and limit > 0 for limit in limits.values()):
@@ -95,6 +101,7 @@ _RAY_SETTINGS: dict[str, tuple[str, Callable[[str, Any], Any]]] = {
     **{option: (option, _amount) for option in ("num_cpus", "num_gpus", "memory")},
     "runtime_env": ("runtime_env", _runtime_env),
     "lifetime": ("is_detached", _is_detached),
+    "ends_with_job": ("ends_with_job", _flag),
 }
 """For each option that `RaySettings` holds: its field, and the function that validates and converts the value."""
 ACTOR_OPTIONS = frozenset(
@@ -145,6 +152,8 @@ def apply_ray_options(settings: Settings, options: Mapping[str, Any]) -> Setting
             settings = replace(settings, resources=settings.resources | {f"{option}:{value}": ACCELERATOR_AMOUNT})
         elif option in REFUSED_UNLESS_DEFAULT and value not in REFUSED_UNLESS_DEFAULT[option][0]:
             raise UsageError(f"a replicated actor cannot have {option}=. {REFUSED_UNLESS_DEFAULT[option][1]}.")
+    if settings.ray.is_detached and settings.ray.ends_with_job:
+        raise UsageError('lifetime="detached" contradicts ends_with_job=True. Remove one of them.')
     return settings
 
 

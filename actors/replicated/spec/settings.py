@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 
 from rayrdma.model.regions import Record
+from rayrdma.replication.serde.added_fields import hashed_without
 
 POOL_KIND = "pool"
 """The class label (`ActorSpec.kind`) of a pool. It is part of the storage format."""
 
 
+@hashed_without("ends_with_job")
 class RaySettings(Record, frozen=True):
     """The options of a Ray actor that affect the processes of a replicated actor.
 
@@ -19,6 +21,7 @@ class RaySettings(Record, frozen=True):
         runtime_env: the runtime environment of the replicas as JSON; empty if there is none.
         is_detached: whether ``ray.get_actor`` finds the actor.
         concurrency: ``max_concurrency`` under the empty name, and the size of each of the ``concurrency_groups``.
+        ends_with_job: whether the actor ends with the job that has created or restored it.
     """
 
     num_cpus: float = 0.0
@@ -27,6 +30,12 @@ class RaySettings(Record, frozen=True):
     runtime_env: str = ""
     is_detached: bool = False
     concurrency: tuple[tuple[str, int], ...] = ()
+    ends_with_job: bool = False
+
+    @property
+    def has_lifetime(self) -> bool:
+        """Whether the user has said if the actor outlives its job."""
+        return self.is_detached or self.ends_with_job
 
     @property
     def resources(self) -> dict[str, float]:

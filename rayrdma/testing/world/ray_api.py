@@ -169,6 +169,7 @@ def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
     linker.substitute(ray_private.current_task_id, lambda: None)
     linker.substitute(ray_private.is_worker, lambda: False)
     linker.substitute(ray_private.is_worker_exiting, lambda: False)
+    linker.substitute(ray_private.has_job_ended, lambda: False)
     linker.substitute(hook_ray_kill, lambda: None)
     linker.substitute(run_on_nodes, lambda nodes, function, *args: [function(*args) for _ in nodes])
     linker.patch(ray_objects, "pickled", {})

@@ -39,6 +39,7 @@ from rayrdma.actors.replicated.caller.refs.endpoints import (
     shared_session_pool,
 )
 from rayrdma.actors.replicated.caller.refs.gateway_selector import GatewaySelector, find_gateways
+from rayrdma.actors.replicated.caller.refs.left_running import on_stopped
 from rayrdma.actors.replicated.caller.refs.ray_actors import SHUTDOWN_TIMEOUT_S, stop_helper_actors
 from rayrdma.actors.replicated.caller.sessions.placement_dialers import TunnelDialer, remote_dialer
 from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
@@ -246,6 +247,7 @@ class ActorRef:
             keeps_storage: whether a stored actor can be restored afterwards. Otherwise it is stopped permanently.
             is_graceful: whether its finalizers run first.
         """
+        on_stopped(self.name)
         try:
             manager = self.gateways.manager
             head().wait_until_reachable()
