@@ -7,7 +7,9 @@ import sys
 from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any
 
-from rayrdma.actors.ray_support.ray_private import is_called_by_ray_remote
+from ray.actor import ActorClass
+
+from rayrdma.actors.ray_support.ray_private import is_called_by_ray_remote, is_validated_by_serve
 from rayrdma.actors.replicated.api.generics import ClassLike, Generic, T_co
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.state_machine.methods import CALLABLE_SPECIAL_METHODS
@@ -40,6 +42,9 @@ class ClassStandIn(Generic[T_co], ClassLike):
     else:
 
         def __getattribute__(self, name: str) -> Any:
+            # Serve's DeploymentActorConfig demands an ActorClass, and then uses only what this class has too.
+            if name == "__class__" and is_validated_by_serve():
+                return ActorClass
             if (cls := _user_class_for(self, name)) is not None and _defines(cls, name):
                 return _attribute(cls, name)
             return object.__getattribute__(self, name)
@@ -51,7 +56,7 @@ class ClassStandIn(Generic[T_co], ClassLike):
             return object.__setattr__(self, name, value)
 
         def __getattr__(self, name: str) -> Any:
-            if name == "__wrapped__":  # a property would make `inspect` unwrap this class itself
+            if name in ("__wrapped__", "__ray_actor_class__"):  # a property would make `inspect` unwrap this class
                 return self._kind
             if name in ("__name__", "__qualname__") or (name != "_kind" and not _is_special(name)):
                 return _attribute(self._kind, name)
