@@ -28,10 +28,10 @@ class InterimHeartbeats:
     """
 
     def __init__(self, path: str, write: Callable[[StorageFiles], None], interval_s: float) -> None:
-        self._path = path
+        # Open the files now, because pyarrow creates an S3 client only when the process has no request in flight.
+        self._files = open_storage_files(path)
         self._write = write
         self._interval_s = interval_s
-        self._files: StorageFiles | None = None
         self._is_needed = False
         self._writing = threading.Lock()
         self._job = Job("", "writing a heartbeat", self._beat, interval_s)
@@ -55,6 +55,5 @@ class InterimHeartbeats:
                 return NEVER
             # The storage thread finds a takeover or a failing storage itself, before it acknowledges anything.
             with suppress(EnvironmentProblem):
-                self._files = self._files or open_storage_files(self._path)
                 self._write(self._files)
         return max(0.0, started_at + self._interval_s - monotonic())

@@ -405,7 +405,7 @@ class WalWriter:
 
     def _write_interim_heartbeat(self, files: StorageFiles) -> None:
         """Write a heartbeat on a background thread, on behalf of the storage thread, which holds `_journal_lock`."""
-        if not self._closed and self._replica.leader is self._term and self._has_log():
+        if not self._closed and self._replica.leader is not None and self._has_log():
             self._pause_s = 0.0
             run_storage_steps(files, heartbeat_steps(self._journal))
 

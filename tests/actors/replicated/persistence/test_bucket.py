@@ -16,6 +16,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import ray
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
@@ -154,3 +155,31 @@ def test_a_blob_takes_one_upload_and_one_download_and_a_heartbeat_passes_the_upl
         written.result()
         assert bytes(run_storage_steps(files, read_epoch(1)).state) == bytes(state)
     assert Counter(method for method, _ in requests) == dict.fromkeys(("PUT", "HEAD", "GET"), len(sizes))
+
+
+@pytest.mark.slow
+def test_a_leaders_heartbeats_continue_while_its_blob_is_uploaded(on_ray: str, server: Server) -> None:
+    uploading, released, heartbeats = threading.Event(), threading.Event(), []
+
+    def hold_blobs(method: str, path: str) -> None:
+        if ".blob" in path:
+            uploading.set()
+            released.wait()
+        elif method == "PUT" and "/alive-" in path and uploading.is_set():
+            heartbeats.append(path)
+
+    class Keeper:
+        def keep(self, value):
+            self.value = value
+
+    with slow_proxy(server.address, hold_blobs) as address:
+        stored = rayrdma.replicated(storage_path=server.uri.replace(server.address, address), flush_seconds=0)(Keeper)
+        keeper = stored.options(name="keeper").remote()
+        kept = keeper.keep.remote(bytes(1 << 19))
+        try:
+            wait_for(lambda: len(heartbeats) >= 3, "heartbeats")
+            assert not ray.wait([kept], timeout=0)[0]
+        finally:
+            released.set()
+        ray.get(kept)
+        keeper.stop()
