@@ -64,14 +64,14 @@ def create_actors(storage, lines):
 
 def end_cluster(mark):
     """End everything but the storage."""
-    refs = [find_running_actor(name) for name in running_actor_names()]
+    directories = [find_running_actor(name).log_directory() for name in running_actor_names()]
     # A manager comes first, or it would replace its replicas.
     for named in sorted(ray.util.list_named_actors(all_namespaces=True), key=lambda named: named["name"]):
         with suppress(ValueError):
             ray.kill(ray.get_actor(**named))
     wait_until_gone(lambda: actors(mark))
-    for ref in refs:
-        ref.log_directory().remove()
+    for directory in directories:
+        directory.remove()
 
 
 @pytest.fixture

@@ -76,10 +76,16 @@ class Gate:
         self.event.set()
         return 1
 
+class Wider:
+    def open(self):
+        return 2
+
 first, second = (ray.init(address, allow_multiple=True, log_to_driver=False) for address in sys.argv[1:])
 with first:
     earlier = Gate.remote()
     ray.get(earlier.open.remote())
+    earlier.upgrade(Wider)
+    assert earlier.open() == 2
     earlier.stop()
 with second:
     gate = Gate.remote()
