@@ -113,7 +113,7 @@ def replicated(
             arrive. Calls are fastest on a single node.
         state_bytes: the maximum size of the pickled state, in bytes. A call that would exceed it raises UsageError. The
             default value is special and sets no fixed limit: the state may then grow to about a sixth of the node's
-            free memory.
+            free memory, and a third of the /dev/shm that Ray's object store leaves.
         resources: Ray resources that a node must have to host any part of the actor, also when it replaces a lost node.
             None allows any node.
         labels: Ray node labels that a node must have, in the same way as ``resources``.
