@@ -9,9 +9,12 @@ from __future__ import annotations
 
 import time
 import uuid
+from collections.abc import Callable
 from hashlib import blake2b
+from typing import Self
 
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
+from ray.util.client import ray as ray_client
 
 from rayrdma.actors.ray_support.head import head
 from rayrdma.actors.ray_support.nodes import NAMESPACE
@@ -40,11 +43,11 @@ class NameLock:
         self._key = self._KEY_PREFIX + blake2b(name.encode(), digest_size=16).digest()
         self._token = uuid.uuid4().bytes
         self._released, self._renewals = False, 0
-        self._renewer = Job(name, "name lock renewal", self._renew, LEASE_S / RENEWALS_PER_LEASE)
+        self._renewer = Job(name, "name lock renewal", _with_ray_client(self._renew), LEASE_S / RENEWALS_PER_LEASE)
         # The monotonic time just before the lock was acquired; the lease cannot have begun earlier.
         self._requested_at = 0.0
 
-    def __enter__(self) -> NameLock:
+    def __enter__(self) -> Self:
         head().wait_until_reachable()
         self._acquire()
         self._renewer.run_in(LEASE_S / RENEWALS_PER_LEASE)
@@ -132,6 +135,22 @@ class UpgradeLock(NameLock):
                 f"another upgrade of {self._name!r} is still in progress; try again with a longer timeout"
             )
         time.sleep(UPGRADE_POLL_INTERVAL_S)
+
+
+def _with_ray_client(step: Callable[[], None]) -> Callable[[], None]:
+    """Make a background job use this thread's Ray Client. With ``allow_multiple``, other threads have none."""
+    if not ray_client.is_connected():
+        return step
+    context = ray_client.get_context()
+
+    def run() -> None:
+        previous = ray_client.set_context(context)
+        try:
+            step()
+        finally:
+            ray_client.set_context(previous)
+
+    return run
 
 
 def _renewal_key(token: bytes) -> bytes:

@@ -126,9 +126,10 @@ def run_client(imported: str) -> int:
 
 @pytest.mark.slow
 @pytest.mark.live
-def test_closing_one_client_leaves_the_calls_of_another(on_ray: str) -> None:
+def test_closing_one_client_leaves_the_calls_of_another(on_ray: str, capfd: pytest.CaptureFixture[str]) -> None:
     with client_server() as first, client_server() as second:
         assert run_program(TWO_CLIENTS, first, second) == 2
+    assert "renewal failed" not in capfd.readouterr().err  # of the upgrade's lock
 
 
 @pytest.mark.slow
