@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from sys import getallocatedblocks
 
 from msgspec.structs import replace
 
 from rayrdma.actors.ray_support.memory_monitor import free_ram_bytes
 from rayrdma.clusters.capacity import private_bytes
 from rayrdma.model.regions import UNLIMITED_BYTES
+from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.entries import LogShape
 from rayrdma.transports import SHARED_MEMORY
 from rayrdma.transports.shared_space import space_in
@@ -56,10 +58,26 @@ def _free_bytes(reserved_ram_bytes: int) -> int:
     return int(min(max(0, free_ram_bytes() - reserved_ram_bytes), space_in(SHARED_MEMORY).free))
 
 
-def _object_overhead_bytes(size: int) -> int:
-    """Estimate by how much this process's loaded state exceeds its pickled ``size``. Small objects do so many times."""
-    # A replica holds the state, and at times a pickle of it.
-    return max(0, min(private_bytes() - 2 * size, MAX_LOADED_BYTES_PER_STATE_BYTE * size))
+class _Heap:
+    """The memory of a process that only hosts a replica."""
+
+    def __init__(self) -> None:
+        self._peak_blocks = 1
+
+    def reserve_bytes(self, size: int) -> int:
+        """Return the memory that must stay free because the loaded state is larger than its pickled ``size``."""
+        # A replica holds the state, and at times a pickle of it.
+        overhead = max(0, min(private_bytes() - 2 * size, MAX_LOADED_BYTES_PER_STATE_BYTE * size))
+        reserve = SPARE_LOADED_COPIES * overhead
+        if 2 * reserve <= free_ram_bytes():  # far from the limit, it is not worth walking the heap to count its blocks
+            return reserve
+        # Python keeps the memory of deleted objects. Discount it, or removing data would not let the state grow again.
+        blocks = max(1, getallocatedblocks())
+        self._peak_blocks = max(self._peak_blocks, blocks)
+        return reserve * blocks // self._peak_blocks
+
+
+_heap = per_process(_Heap)
 
 
 def state_capacity_bytes(
@@ -77,7 +95,7 @@ def state_capacity_bytes(
         snapshot_bytes: measures the snapshots on this node. Without it, one snapshot of ``size`` bytes is assumed.
         owns_process: whether this process only hosts the replica, so that its memory is a measure of the state.
     """
-    reserve = SPARE_LOADED_COPIES * _object_overhead_bytes(size) if owns_process else 0
+    reserve = _heap.reserve_bytes(size) if owns_process else 0
     free = _free_bytes(reserve)
     snapshots = size
     if snapshot_bytes is not None and size > free * NEGLIGIBLE_STATE_SHARE:
