@@ -146,7 +146,7 @@ def _cannot_block(machine: ActorMachine, ref: Reference) -> str:
 
 
 def start_calls(machine: ActorMachine) -> Launcher:
-    """Start the calls that the running method has made so far, and all earlier ones. It must have begun an effect."""
+    """Start the running method's calls and its actor's earlier ones. It must have begun an effect."""
     launcher = machine.execution.launcher
     assert launcher is not None
     waits = waits_of(machine)
@@ -161,9 +161,8 @@ def start_calls(machine: ActorMachine) -> Launcher:
     waits.posted = len(machine.outgoing)
     machine.report_calls()
     machine.execution.has_started_calls = True
-    for (sender, name), error in outside_method(launcher.start_now).items():
-        if sender == machine.actor_id:  # in a later command, the earlier leader's result could come first
-            _settle(machine, name, error)
+    for name, error in outside_method(launcher.start_now, machine.actor_id).items():
+        _settle(machine, name, error)  # in a later command, the earlier leader's result could come first
     return launcher
 
 

@@ -100,25 +100,27 @@ class CallLauncher:
         self._take_news(state.applied + 1)
         state.after_next_commit(self._start_due)
 
-    def start_now(self) -> dict[CallKey, bytes]:
+    def start_now(self, sender: str) -> dict[str, bytes]:
         incarnation = self._supervisor.incarnation
         applied = incarnation.replica.state.applied
         self._take_news(applied + 1)
         if self._queue and not self._is_stored(applied, STORAGE_WAIT_S):
             raise EnvironmentProblem("the method cannot wait for its calls while the storage fails; see status()")
         overtaken: dict[CallKey, bytes] = {}
-        # A step's arguments may hold an idempotency key, which the method would draw anew if it ran again (S4).
-        uncommitted_steps = []
+        postponed = []
         while self._queue:
-            if self._queue[0].slot > applied and self._is_step(self._queue[0]):
-                uncommitted_steps.append(self._queue.popleft())
+            due = self._queue.popleft()
+            # This command could not settle the calls that another member of the pool would overtake (O3).
+            # A step's arguments may hold an idempotency key, which the method would draw anew if it ran again (S4).
+            if due.sender != sender or (due.slot > applied and self._is_step(due)):
+                postponed.append(due)
                 continue
-            if (route := self._route_with_orphans(self._queue[0])) is not None:
+            if (route := self._route_with_orphans(due)) is not None:
                 overtaken |= self._give_up_all(self._orphans_by_route.pop(route))
-            self._act_on(self._queue.popleft())
+            self._act_on(due)
         self._step_workers.flush()
-        self._queue.extend(uncommitted_steps)
-        return overtaken
+        self._queue.extend(postponed)
+        return {name: error for (_, name), error in overtaken.items()}
 
     def _is_step(self, due: Due) -> bool:
         call = self.settler.find((due.sender, due.name))

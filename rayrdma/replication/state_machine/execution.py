@@ -53,11 +53,11 @@ class Launcher(Protocol):
     def start_after_commit(self) -> None:
         """Take `Execution.call_news`, and act on it when the batch that has just been executed is stored (O1)."""
 
-    def start_now(self) -> dict[tuple[str, str], bytes]:
-        """Take `Execution.call_news`, and start all released calls, because a method is about to block (O4).
+    def start_now(self, sender: str) -> dict[str, bytes]:
+        """Take `Execution.call_news`, and start a sender's released calls, because its method is about to block (O4).
 
         Returns:
-            By sender and name, the errors with which to settle an earlier leader's calls that may have been overtaken.
+            By name, the errors with which to settle an earlier leader's calls that may have been overtaken.
         """
 
     def run_step(self, step: Any, arguments: bytes) -> bytes:

@@ -8,8 +8,8 @@ Rules:
     O3  The calls to one actor are released in order. Only the replica that has first executed the releasing command
         starts a call that must not be repeated. For any later leader, its outcome is unknown, and that leader settles
         it before it starts another call to the same actor.
-    O4  A blocking wait is an effect. It starts all released calls, so a command that releases one for Ray ends its
-        batch: the calls of earlier commands are then always committed.
+    O4  A blocking wait is an effect. It starts its actor's released calls, so a command that releases one for Ray ends
+        its batch: the calls of earlier commands are then always committed.
     O5  Creating or looking up a Ray actor is an effect too.
     O6  A Ray actor is never created again. In another cluster, its handle finds it by its name, or not at all.
     O7  ``rayrdma.send`` keeps its behaviour, and shares the outbox and the launcher.

@@ -9,7 +9,7 @@ from ray.exceptions import ActorUnavailableError
 from rayrdma.actors.replicated.replica import call_launcher
 from rayrdma.actors.replicated.replica.election import HANDOVER_S
 from rayrdma.testing import SimulatedCluster
-from tests.actors.replicated.outside.callees import Office, create
+from tests.actors.replicated.outside.callees import Office, Plain, create
 from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install, leader_of
 
@@ -81,3 +81,29 @@ def test_a_later_call_waits_briefly_for_a_leader_that_has_stepped_down(simulated
 def test_a_leader_that_ignores_the_earlier_calls_is_caught(monkeypatch):
     install(Mutant("overtaking", "", (("if call.method:  # tasks have no order", "if False:"),)), monkeypatch)
     assert run("send") == (["second", "first"], 2, 1)
+
+
+def test_a_neighbour_in_the_pool_starts_no_call_that_would_overtake(simulated_cluster):
+    def kill_and_look_up(self):
+        ray.kill(self.kept)
+        ray.get_actor("office")  # this starts the kill at once
+
+    def record_and_submit(launcher, key, call):
+        if call.method == "note":
+            unsettled.append(sum(each.method == "note" for _, each in launcher.settler.pending_calls()))
+        return submit(launcher, key, call)
+
+    office = Office.options(name="office").remote()
+    clerk = create(Clerk, office, pool="pool")
+    neighbour = create(Plain, Office.remote(), pool="pool")
+    clerk.send("first", 3)
+    simulated_cluster.advance(1)
+    unsettled = []
+    submit = call_launcher.CallLauncher.submit
+    simulated_cluster._world.linker.patch(call_launcher.CallLauncher, "submit", record_and_submit)
+    simulated_cluster.kill_leader(clerk)
+    clerk.send("second")
+    neighbour.run(kill_and_look_up)
+    simulated_cluster.advance(15)
+    assert unsettled == [1], "the second call has started while the first could still report success"
+    assert (clerk.outcome("first"), clerk.outcome("second")) == ("unknown", 2)
