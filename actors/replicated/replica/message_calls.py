@@ -46,6 +46,8 @@ CANCEL_GRACE_S = 5.0
 """How long a running call gets to finish after its message was cancelled."""
 DEATH_NOTICE_TIMEOUT_S, DEATH_POLL_INTERVAL_S = 2.0, 0.05
 """After a call has lost its connection: how long, and at what interval, to poll Ray for the Ray actor's death."""
+IMPORT_FAILURE = "failed to import on the worker"
+"""A part of the error that Ray raises for each call if it cannot load an actor's class."""
 
 
 class Undelivered(EnvironmentProblem):
@@ -144,7 +146,7 @@ def _final_error(call: OutsideCall, error: Exception, restarts: int) -> BaseExce
     """Return the result of a message whose call has failed, or raise as `deliver` does."""
     if isinstance(error, RayTaskError):
         cause: BaseException = error.cause
-        if isinstance(cause, RaySystemError) or "failed to import on the worker" in str(error.cause):
+        if _has_failed_to_load(call, error):
             # The call never started, so it is safe to retry until the workers have the missing modules.
             raise Undelivered(f"Ray's workers cannot load the call: {str(cause).strip().splitlines()[-1]}") from error
         return cause
@@ -160,6 +162,19 @@ def _final_error(call: OutsideCall, error: Exception, restarts: int) -> BaseExce
     if entry is not None or isinstance(error, WorkerCrashedError | OutOfMemoryError):
         raise Undelivered(str(error)) from error
     raise error
+
+
+def _has_failed_to_load(call: OutsideCall, error: RayTaskError) -> bool:
+    """Return whether the worker could not load a call. The callee may raise the same errors, but has a frame then."""
+    if isinstance(error.cause, RaySystemError) and error.cause.traceback_str:
+        heading = "System error: "
+    elif IMPORT_FAILURE in str(error.cause):
+        heading = IMPORT_FAILURE
+    else:
+        return False
+    # The traceback of the loading follows the heading, and may have another function of the same name.
+    frames = str(error).partition(heading)[0]
+    return f", in {call.method or call.receiver.name.rpartition('.')[2]}\n" not in frames
 
 
 def _entry_after_death(call: OutsideCall, restarts: int) -> dict[str, Any] | None:

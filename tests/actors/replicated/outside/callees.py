@@ -4,6 +4,7 @@ import asyncio
 import time
 
 import ray
+from ray.exceptions import RaySystemError
 
 import rayrdma
 
@@ -111,3 +112,43 @@ def check_identities(actor):
         return unwrapped == pending, await unwrapped
 
     assert actor.wait(wraps) == (True, 4)
+
+
+class Unloadable:
+    """Can be copied only ``hops`` times, until ``path`` exists."""
+
+    def __init__(self, path, hops):
+        self.path = path
+        self.hops = hops
+
+    def __setstate__(self, state):
+        self.__init__(state["path"], state["hops"] - 1)
+        if self.hops < 0 and not self.path.exists():
+            raise ImportError("it is not installed")
+
+
+@ray.remote(num_cpus=0)
+def receive(function, *args, number):
+    return function(*args)
+
+
+def check_system_errors(actor, path, sleep):
+    """Check that a `Plain` actor retries a message that Ray cannot load, but none whose task raises the same error."""
+
+    def raises():
+        raise RaySystemError("of the task")
+
+    def wait_for(condition):
+        for _ in range(300):
+            if condition(actor.status().messages):
+                return
+            sleep(0.2)
+        raise AssertionError(actor.status().messages)
+
+    actor.run(lambda self: rayrdma.send(receive, raises))
+    actor.run(lambda self: rayrdma.send(receive, lambda: ray.get(ray.put(Unloadable(path, 0)))))
+    wait_for(lambda messages: messages.failed == 2)
+    actor.run(lambda self: rayrdma.send(receive, bool, Unloadable(path, 1)))
+    wait_for(lambda messages: "cannot load the call" in str(messages))
+    path.touch()
+    wait_for(lambda messages: (messages.due, messages.failed) == (0, 2))

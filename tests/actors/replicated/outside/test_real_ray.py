@@ -4,6 +4,7 @@ import asyncio
 import os
 import signal
 import threading
+import time
 
 import pytest
 import ray
@@ -11,7 +12,16 @@ from ray.exceptions import ActorDiedError, RayError, TaskCancelledError, WorkerC
 from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
 import rayrdma
-from tests.actors.replicated.outside.callees import Async, Office, Plain, apply, check_identities, create, double
+from tests.actors.replicated.outside.callees import (
+    Async,
+    Office,
+    Plain,
+    apply,
+    check_identities,
+    check_system_errors,
+    create,
+    double,
+)
 from tests.actors.replicated.steps.samples import do, do_async
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.versions]
@@ -107,3 +117,7 @@ def test_each_form_of_step_survives_a_kill(actor):
     actor.wait(steps)
     kill_leader(actor)
     assert actor.get() == [1, 2, 4]
+
+
+def test_a_message_is_not_retried_for_a_system_error_of_its_own(actor, tmp_path):
+    check_system_errors(actor, tmp_path / "installed", time.sleep)

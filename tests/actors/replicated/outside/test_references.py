@@ -27,6 +27,7 @@ from tests.actors.replicated.outside.callees import (
     Plain,
     apply,
     check_identities,
+    check_system_errors,
     create,
     double,
 )
@@ -328,3 +329,7 @@ def test_a_reference_keeps_its_identity(cluster):
 def test_a_long_wait_for_a_nested_reference_is_reported(cluster, caplog):
     ray.get(create(Plain).run.remote(lambda self, refs: None, [double.remote(1, 30)]))
     assert caplog.text.count("waits for an ObjectRef inside its arguments") == 1
+
+
+def test_a_message_is_not_retried_for_a_system_error_of_its_own(cluster, tmp_path):
+    check_system_errors(create(Plain), tmp_path / "installed", cluster.advance)
