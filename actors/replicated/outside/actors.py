@@ -13,6 +13,7 @@ from zlib import crc32
 import msgspec
 import ray
 from ray.actor import ActorHandle
+from ray.exceptions import ActorUnschedulableError
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
 from ray.runtime_env import RuntimeEnv
 
@@ -22,6 +23,7 @@ from rayrdma.actors.replicated.outside.calls import add_call
 from rayrdma.actors.replicated.outside.context import begin_effect, outside_method, running_machine, writing_machine
 from rayrdma.actors.replicated.outside.handles import DurableHandle, call_to, durable_handle
 from rayrdma.actors.replicated.outside.options import environment_option
+from rayrdma.actors.replicated.outside.placement_groups import check_group_exists
 from rayrdma.actors.replicated.outside.references import DurableRef
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
@@ -72,6 +74,7 @@ def _content_hash(value: Any) -> int:
 
 
 def _create(cls: Any, arguments: bytes, options: dict[str, Any], creator: str, derived: str) -> Any:
+    check_group_exists(options, ActorUnschedulableError)
     args, kwargs = load_received(arguments)
     is_owned = options.get("lifetime") != "detached"
     options = options | {"lifetime": "detached"}

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 import ray
 from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
+from rayrdma.actors.ray_support.nodes import connection
 from rayrdma.actors.replicated.outside.calls import PUT_LATER
 from rayrdma.actors.replicated.outside.context import begin_effect, outside_method, writing_machine
 from rayrdma.model.errors import UsageError
+from rayrdma.process_state import per_process
+
+_known_groups: set[tuple[object, str]] = per_process(set)
+"""The groups that Ray has confirmed, as connection and id. If one is removed later, Ray itself fails its tasks."""
 
 
 def create(*args: Any, **options: Any) -> Any:
@@ -24,3 +30,14 @@ def create(*args: Any, **options: Any) -> Any:
 def ready(group: Any) -> Any:
     """Implement ``PlacementGroup.ready`` by a task that runs in the group."""
     return PUT_LATER.options(scheduling_strategy=PlacementGroupSchedulingStrategy(group)).remote(group)
+
+
+def check_group_exists(options: Mapping[str, Any], error_type: type[Exception]) -> None:
+    """Raise if the options of a task or an actor name a group of another cluster, for which Ray would wait for ever."""
+    group: Any = getattr(options.get("scheduling_strategy"), "placement_group", options.get("placement_group"))
+    if group is None or isinstance(group, str) or group.is_empty:
+        return
+    key = connection(), group.id.hex()
+    if key not in _known_groups and not ray.util.placement_group_table(group):
+        raise error_type("its placement group has ended with its cluster; create another, and replace the old one")
+    _known_groups.add(key)

@@ -7,12 +7,13 @@ from functools import lru_cache
 from typing import Any
 
 import ray
-from ray.exceptions import ActorUnavailableError, WorkerCrashedError
+from ray.exceptions import ActorUnavailableError, TaskUnschedulableError, WorkerCrashedError
 
 from rayrdma.actors.replicated.outside.actors import KILL
 from rayrdma.actors.replicated.outside.answers import failure
 from rayrdma.actors.replicated.outside.handles import real_handle
 from rayrdma.actors.replicated.outside.options import Variables, environment_option
+from rayrdma.actors.replicated.outside.placement_groups import check_group_exists
 from rayrdma.process_state import per_process
 from rayrdma.replication.serde.references import INPUTS
 from rayrdma.replication.serde.values import dump, load, load_received
@@ -49,6 +50,7 @@ def submit(
         target = getattr(real_handle(call.callee), call.method)
     else:
         target = _function_of(call.callee, variables())
+        check_group_exists(target._default_options | options, TaskUnschedulableError)
         if "runtime_env" in options:  # it replaces the function's
             options |= environment_option(options, variables())
     token = INPUTS.set(inputs)

@@ -26,6 +26,7 @@ from ray.exceptions import (
     RaySystemError,
     RayTaskError,
     TaskCancelledError,
+    TaskUnschedulableError,
     WorkerCrashedError,
 )
 
@@ -104,8 +105,8 @@ def deliver(
         restarts = _count_restarts(call)
         with supervisor.lock:
             refs = launcher.submit(key, call, number=message.number)
-    except (TypeError, AttributeError, ImportError, ActorDiedError) as error:  # no retry would fare better
-        return failure_receipt(message, error)
+    except (TypeError, AttributeError, ImportError, ActorDiedError, TaskUnschedulableError) as error:
+        return failure_receipt(message, error)  # no retry would fare better
     awaited = refs
     while all(_wait(ref, is_cancelled) for ref in awaited):
         try:

@@ -8,7 +8,15 @@ import time
 
 import pytest
 import ray
-from ray.exceptions import ActorDiedError, RayError, TaskCancelledError, WorkerCrashedError
+from ray.exceptions import (
+    ActorDiedError,
+    ActorUnschedulableError,
+    RayError,
+    TaskCancelledError,
+    TaskUnschedulableError,
+    WorkerCrashedError,
+)
+from ray.util.placement_group import PlacementGroup
 from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
 import rayrdma
@@ -121,3 +129,17 @@ def test_each_form_of_step_survives_a_kill(actor):
 
 def test_a_message_is_not_retried_for_a_system_error_of_its_own(actor, tmp_path):
     check_system_errors(actor, tmp_path / "installed", time.sleep)
+
+
+def test_a_placement_group_of_another_cluster_raises(actor):
+    group = PlacementGroup(ray.PlacementGroupID.from_random(), [{"CPU": 1}])
+    options = {"scheduling_strategy": PlacementGroupSchedulingStrategy(group)}
+    for call in (
+        lambda self: double.options(**options).remote(1),
+        lambda self: ray.remote(**options)(lambda: 1).remote(),
+        lambda self: ray.get(group.ready()),
+    ):
+        with pytest.raises(TaskUnschedulableError, match="ended with its cluster"):
+            ray.get(actor.wait.remote(call), timeout=60)
+    with pytest.raises(ActorUnschedulableError, match="ended with its cluster"):
+        actor.keep(lambda self: Office.options(**options).remote())
