@@ -24,7 +24,7 @@ def check_results(machine: ActorMachine, use_new: Callable[[], object], use_old:
     pickles: dict[tuple[bytes, str], set[bytes]] = {}
     for name, target, callee, arguments in machine.outbox.awaited_from_ray():
         code = machine.outbox.earlier_code.find(name) or present
-        pickles.setdefault((code, target), set()).update((callee, arguments if may_import(arguments) else b""))
+        pickles.setdefault((code, target), set()).update((callee, *filter(may_import, arguments)))
     for (code, target), group in pickles.items():
         if lost := _lost_class(read_code(code), group):
             raise UsageError(

@@ -59,7 +59,7 @@ def create_actor(cls: Any, args: Any = None, kwargs: Any = None, **options: Any)
     machine.outbox.calls.created_actors += 1
     described = type(cls).__name__, options.get("name"), args, kwargs
     derived = f"{creator}/child-{machine.outbox.calls.created_actors}-{_content_hash(described):x}"
-    return durable_handle(outside_method(_create, cls, arguments, options, creator, derived))
+    return durable_handle(outside_method(_create, cls, arguments, options, launcher, derived))
 
 
 def _content_hash(value: Any) -> int:
@@ -73,9 +73,11 @@ def _content_hash(value: Any) -> int:
     return crc32(dump(value, "the arguments"))
 
 
-def _create(cls: Any, arguments: bytes, options: dict[str, Any], creator: str, derived: str) -> Any:
+def _create(cls: Any, arguments: bytes, options: dict[str, Any], launcher: Launcher, derived: str) -> Any:
     check_group_exists(options, ActorUnschedulableError)
-    args, kwargs = load_received(arguments)
+    with launcher.sharing_puts():
+        args, kwargs = load_received(arguments)
+    creator = launcher.actor_name
     is_owned = options.get("lifetime") != "detached"
     options = options | {"lifetime": "detached"}
     if options.get("runtime_env"):  # unlike ``options()``, ``_remote`` takes no plain dict

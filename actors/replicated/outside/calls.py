@@ -15,14 +15,17 @@ from rayrdma.actors.replicated.outside.context import running_machine, writing_m
 from rayrdma.actors.replicated.outside.options import changed_options
 from rayrdma.actors.replicated.outside.references import DurableRef
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.serde.inputs import FailedInput, dump_result
+from rayrdma.replication.serde.inputs import FailedInput, dump_result, pack_with_inputs
 from rayrdma.replication.serde.pickling import Reduced, dumps
-from rayrdma.replication.serde.references import UNMADE_CALL, noting_pending
+from rayrdma.replication.serde.references import UNMADE_CALL
 from rayrdma.replication.serde.result_digest import result_digest
 from rayrdma.replication.serde.values import PICKLE_PREFIXES
 from rayrdma.replication.state_machine.context import check_outbox_capacity, next_message_name
+from rayrdma.replication.state_machine.outbox import MAX_DELIVERY_BYTES
 from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver, Withdrawal
+
+MIN_SHARED_BYTES = 1 << 10
+"""The size from which calls to Ray share the answer of a reference, instead of each containing a copy."""
 
 _pickled_functions: WeakKeyDictionary[Any, bytes] = WeakKeyDictionary()
 
@@ -38,8 +41,9 @@ def add_call(call: OutsideCall, args: Sequence[Any], kwargs: Mapping[str, Any], 
     if not call.receiver.plain:  # Ray does this for its own tasks
         args = [*map(_by_value, args)]
         kwargs = {name: _by_value(value) for name, value in kwargs.items()}
-    call.arguments, pending = noting_pending(pack, args, dict(kwargs))
-    call.inputs = dict.fromkeys(sorted(pending), b"")
+    # A small message keeps its size, which decides how a replay groups messages into deliveries.
+    min_bytes = MIN_SHARED_BYTES if call.receiver.plain else MAX_DELIVERY_BYTES
+    call.arguments, call.inputs = pack_with_inputs(args, dict(kwargs), min_bytes)
     call.digest = crc32(f"{target} {call.receiver.origin}".encode(), checksum_of((args, kwargs), call.arguments))
     machine.outgoing.append(call)
     machine.on_outside_call()

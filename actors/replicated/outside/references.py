@@ -6,6 +6,7 @@ import asyncio
 import logging
 import os
 from collections.abc import Generator
+from functools import partial
 from hashlib import blake2b
 from typing import Any, NoReturn
 from zlib import crc32
@@ -17,10 +18,11 @@ from rayrdma.actors.replicated.outside import blocking
 from rayrdma.actors.replicated.outside.aliases import alias_of, forwarded
 from rayrdma.actors.replicated.outside.answers import NotReady, as_task_error, fetch_answer, put_answer, value_of
 from rayrdma.actors.replicated.outside.context import is_loading_for_ray, outside_method
+from rayrdma.actors.replicated.outside.shared_puts import put_once
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.serde.calls import error_in, unpack
-from rayrdma.replication.serde.references import INPUTS, PENDING, RAY_REDUCERS, Reference
+from rayrdma.replication.serde.references import INPUTS, PENDING, RAY_REDUCERS, SET_ASIDE, Reference
 from rayrdma.replication.state_machine.context import current_context, in_replicated_method
 from rayrdma.replication.state_machine.outbox_records import names_step
 
@@ -155,7 +157,11 @@ class DurableRef(Reference, ray.ObjectRef):  # type: ignore[misc]
     def __reduce__(self) -> Any:
         if not self.answer:  # rayrdma's own picklers use `_reduce_reference`, and see to it that the copy is settled
             raise UsageError("the reference of an unfinished call cannot be pickled; pass it as an argument instead")
-        return _reduce_reference(self)
+        return load_durable_ref, (self.identity(), self.answer)
+
+    def identity(self) -> tuple[Any, ...]:
+        """Return all that a pickle has besides the answer. Digests cover only this."""
+        return self.name, self.index, self.count, self.target, self.needs_commit, self.checksum, bool(self.answer)
 
     def __del__(self) -> None:
         is_expected = self._unseen_error.startswith("TaskCancelledError")
@@ -178,7 +184,10 @@ def load_durable_ref(identity: tuple[Any, ...], answer: bytes) -> ray.ObjectRef:
     if outcome and is_loading_for_ray():
         if (original := forwarded.get(ref.binary())) is not None:  # it equals only itself
             return original
-        return alias_of(put_answer(outcome, ref.index, ref.count, ref.target), ref.binary())
+        value = outcome, ref.index, ref.count, ref.target
+        # Two references to equal values need two ids, because ray.wait refuses duplicates.
+        real = put_once((ref.binary(), *value), partial(put_answer, *value))
+        return alias_of(real, ref.binary())
     ref.answer = outcome
     return ref
 
@@ -186,8 +195,8 @@ def load_durable_ref(identity: tuple[Any, ...], answer: bytes) -> ray.ObjectRef:
 def _reduce_reference(ref: DurableRef) -> Any:
     if not ref.answer:
         PENDING.get({}).setdefault(ref.name, ref)
-    identity = ref.name, ref.index, ref.count, ref.target, ref.needs_commit, ref.checksum, bool(ref.answer)
-    return load_durable_ref, (identity, ref.answer)
+    set_aside = SET_ASIDE.get(None)
+    return load_durable_ref, (ref.identity(), ref.answer if set_aside is None else set_aside(ref.answer))
 
 
 def _reduce_object_ref(ref: ray.ObjectRef) -> Any:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias
 
@@ -17,6 +17,7 @@ from ray.exceptions import TaskCancelledError
 
 from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.actors.replicated.outside.answers import failure
+from rayrdma.actors.replicated.outside.shared_puts import SharedPuts
 from rayrdma.actors.replicated.outside.submission import NO_RESULT, submit, unknown_outcome
 from rayrdma.actors.replicated.replica.call_code import CallCode
 from rayrdma.actors.replicated.replica.call_settler import CallKey, CallSettler
@@ -73,6 +74,7 @@ class CallLauncher:
         self._holders = HolderWatch(supervisor, self.settler, directory)
         self._step_thread = StepThread(supervisor.spec.origin, code)
         self._step_workers = StepWorkers(supervisor, self.settler, code)
+        self._puts = SharedPuts()
         self._queue: deque[Due] = deque()
         self._withheld: dict[Due, None] = {}  # the calls of actors that have diverged, in order and with slot 0
         self._term: object = None
@@ -270,10 +272,16 @@ class CallLauncher:
             if call.is_step:
                 self._step_workers.add(key, call)
                 return
-            outcome = self.submit(key, call) or NO_RESULT
+            with self._puts.sharing(self.code.code_of(*key).version) as puts:
+                outcome = self.submit(key, call) or NO_RESULT
         except Exception as error:
-            outcome = failure(error)
-        self.settler.add(key, outcome, call)
+            self.settler.add(key, failure(error))
+        else:
+            self.settler.add(key, outcome, call, puts)
+
+    def sharing_puts(self) -> AbstractContextManager[object]:
+        self._job.run_in(SWEEP_INTERVAL_S)  # which releases them
+        return self._puts.sharing(self.code.code_of("", "").version)
 
     def submit(self, key: CallKey, call: OutsideCall, **extra: Any) -> list[ray.ObjectRef]:
         """Hand a call or a message to Ray, with the code that made it."""
@@ -311,6 +319,7 @@ class CallLauncher:
             replica = supervisor.incarnation.replica
             if not supervisor.is_leader or replica.leader is not self._term:
                 self._holders.check(())
+                self._puts.release_unused()
                 if not supervisor.is_leader and supervisor.incarnation.omega.is_superseded:
                     self.settler.abandon_repeated()
                     self._step_workers.check_soon()
@@ -325,6 +334,8 @@ class CallLauncher:
             return SWEEP_INTERVAL_S if has_calls else NEVER
 
     def _sweep(self, slot: int) -> None:
+        if not self._queue and not any(flight.puts for flight in [*self.settler.flights.values()]):
+            self._puts.release_unused()
         for key in [key for key, deadline in self._orphans.items() if deadline <= monotonic()]:
             self._give_up(key)
         pending = dict(self.settler.pending_calls())

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
@@ -25,6 +25,7 @@ from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.actors.replicated.node.dialing import LocalDialer
 from rayrdma.actors.replicated.node.errors import ActorStopped
 from rayrdma.actors.replicated.outside.answers import NotReady, failure, fetch_answer
+from rayrdma.actors.replicated.outside.shared_puts import Put
 from rayrdma.actors.replicated.replica.call_code import CallCode
 from rayrdma.actors.replicated.replica.local_calls import LocalCalls
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
@@ -52,6 +53,7 @@ class Flight:
     Attributes:
         is_retried: whether a later leader starts the call again.
         inputs: the names of the calls whose references are among its arguments.
+        puts: the values of its settled references, which later calls share.
     """
 
     refs: list[ray.ObjectRef]
@@ -59,6 +61,7 @@ class Flight:
     is_retried: bool = False
     is_task: bool = False
     inputs: tuple[str, ...] = ()
+    puts: Sequence[Put] = ()
 
 
 class CallSettler:
@@ -91,14 +94,20 @@ class CallSettler:
             for name, call in outbox.calls.pending.items():
                 yield (sender, name), call
 
-    def add(self, key: CallKey, outcome: bytes | list[ray.ObjectRef], call: OutsideCall | None = None) -> None:
+    def add(
+        self,
+        key: CallKey,
+        outcome: bytes | list[ray.ObjectRef],
+        call: OutsideCall | None = None,
+        puts: Sequence[Put] = (),
+    ) -> None:
         """Log a call's answer, or the one that the ObjectRefs of ``call`` will give."""
         if isinstance(outcome, bytes):
             self.flights[key] = Flight([], outcome)
             self._on_arrival(key)
         else:
             assert call is not None
-            self.flights[key] = Flight(outcome, b"", call.is_retried, not call.method, tuple(call.inputs))
+            self.flights[key] = Flight(outcome, b"", call.is_retried, not call.method, tuple(call.inputs), puts)
             self.may_have_repeatable |= call.is_retried
             self._wait_for(outcome[-1], key)
 

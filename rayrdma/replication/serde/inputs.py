@@ -1,4 +1,4 @@
-"""Adds the answers of pending references to a value that was pickled before they had arrived."""
+"""Keeps the answers of references apart from a pickle, as its *inputs*, if they are large or have yet to arrive."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from rayrdma.replication.blobs.blob import NewBlob
 from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS
 from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.serde.pickling import Reduced
-from rayrdma.replication.serde.references import INPUTS, RECEIVER, noting_pending
+from rayrdma.replication.serde.references import INPUTS, RECEIVER, SET_ASIDE, noting_pending
 from rayrdma.replication.serde.values import MSGPACK_TYPES, dump, load, load_received
 
 
@@ -32,6 +32,31 @@ def load_durable_inputs(data: bytes, inputs: Mapping[str, Any]) -> Any:
         return load(data) if receiver is ... else load_received(data, receiver)
     finally:
         INPUTS.reset(token)
+
+
+def pack_with_inputs(args: Sequence[Any], kwargs: dict[str, Any], min_bytes: int) -> tuple[bytes, dict[str, bytes]]:
+    """Return packed arguments and their inputs: an empty one for each pending call, and the answers of ``min_bytes``.
+
+    Those answers are not copied, so any number of calls can share one.
+    """
+    names: dict[bytes, str] = {}
+
+    def set_aside(answer: bytes) -> Any:
+        if len(answer) < min_bytes:
+            return answer
+        return Reduced(load_input, names.setdefault(answer, f"settled {len(names)}"))
+
+    token = SET_ASIDE.set(set_aside)
+    try:
+        data, pending = noting_pending(pack, args, kwargs)
+    finally:
+        SET_ASIDE.reset(token)
+    return data, dict.fromkeys(sorted(pending), b"") | {name: answer for answer, name in names.items()}
+
+
+def load_input(name: str) -> Any:
+    """Return an answer that `pack_with_inputs` has set aside. Stored pickles name this function."""
+    return INPUTS.get()[name]
 
 
 def pack_settled(args: Sequence[Any], kwargs: dict[str, Any], what: str) -> bytes:

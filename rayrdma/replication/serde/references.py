@@ -17,6 +17,7 @@ RAY_REDUCERS: dict[type, Callable[[Any], Any]] = {}
 RECEIVER: ContextVar[type | None] = ContextVar("the class of the actor that receives a value, or None for a caller")
 INPUTS: ContextVar[Mapping[str, Any]] = ContextVar("the answers for the pending references that are loaded")
 PENDING: ContextVar[dict[str, Any]] = ContextVar("the pending references that have been pickled, by name")
+SET_ASIDE: ContextVar[Callable[[bytes], Any]] = ContextVar("returns what to pickle in place of a reference's answer")
 
 
 class Reference:

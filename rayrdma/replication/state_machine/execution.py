@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from enum import Enum, auto
 from typing import Any, Protocol
 
@@ -59,6 +59,9 @@ class Launcher(Protocol):
         Returns:
             By name, the errors with which to settle an earlier leader's calls that may have been overtaken.
         """
+
+    def sharing_puts(self) -> AbstractContextManager[object]:
+        """Return the context in which to load a new Ray actor's arguments, so that no value is put a second time."""
 
     def run_step(self, step: Any, arguments: bytes) -> bytes:
         """Run a blocking step with packed arguments, and return its answer (S2)."""

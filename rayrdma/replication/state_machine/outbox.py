@@ -57,6 +57,7 @@ from rayrdma.replication.state_machine.outbox_records import (
     Receipt,
     Receive,
     Receiver,
+    Settlement,
     Timer,
 )
 from rayrdma.replication.state_machine.outside_calls import OutsideCalls, StoredCalls
@@ -156,14 +157,14 @@ class Outbox:
         counts = {code: sum(map(self._is_pending, names)) for code, names in self.earlier_code.grouped().items()}
         return {code: count for code, count in counts.items() if count and code != JOB_CODE}
 
-    def awaited_from_ray(self) -> Iterator[tuple[str, str, bytes, bytes]]:
+    def awaited_from_ray(self) -> Iterator[tuple[str, str, bytes, Iterable[bytes]]]:
         """Yield the name, receiver's name, callee and arguments of each call or message that gets a result from Ray."""
         for name, call in self.calls.pending.items():
             if call.receiver.plain:
-                yield name, call.receiver.name, call.callee, call.arguments
+                yield name, call.receiver.name, call.callee, (call.arguments, *call.inputs.values())
         for name, receiver, message in self._waiting_messages():
             if receiver.plain and message.then:
-                yield name, receiver.name, message.callee, message.arguments
+                yield name, receiver.name, message.callee, (message.arguments,)
 
     def _waiting_messages(self) -> Iterator[tuple[str, Receiver, Message]]:
         for receiver, messages in self.due.items():
@@ -269,11 +270,24 @@ class Outbox:
         """Add, cancel or settle a ``.remote()`` call, and enqueue the messages that this releases."""
         if isinstance(change, OutsideCall):
             self._sent_hash = (31 * self._sent_hash + change.digest + time) % (1 << 61)
+        elif isinstance(change, Settlement):
+            self._move_inputs_to_message(change.name)
         count_before = len(self.calls.pending)
         for receiver, message in self.calls.apply(change):
             self._enqueue(receiver, message, time)
         self.pending_count += len(self.calls.pending) - count_before
         self.change_count = self.change_count or 1  # a pool ignores an outbox that has never changed
+
+    def _move_inputs_to_message(self, name: str) -> None:
+        """Complete the message of a call that is settled before its receipt arrives, since it may be sent again."""
+        call = self.calls.pending.get(name)
+        if call is None or call.receiver.plain or call.is_held or not call.inputs:
+            return
+        due = self.due.get(call.receiver, deque())
+        for position, message in enumerate(due):
+            if message.call == name:
+                due[position] = self.calls.completed(message)
+                return
 
     def _add_timer(self, timer: Timer) -> None:
         self.timers[timer.name] = timer
@@ -363,7 +377,7 @@ class Outbox:
             if due and due[0].number == receipt.number:  # else it was cancelled, or another dispatcher was quicker
                 self._settle(receiver, self._remove(due, 0), receipt, time)
         self._drop_if_empty(receiver)
-        batch = [] if command.last or not due else _next_batch(due, command)
+        batch = [] if command.last or not due else _next_batch(due, command, self.calls)
         checkout.held = batch[-1].number if batch else 0
         if not batch and _has_lasting_doubt(receiver, checkout):
             return None
@@ -371,6 +385,8 @@ class Outbox:
 
     def _settle(self, receiver: Receiver, message: Message, receipt: Receipt, time: int) -> None:
         if message.call:
+            if message.call in self.calls.pending:  # it may stay suspended for long
+                self.calls.pending[message.call].inputs = {}
             self.calls.record_response(message.call, receipt.answer, receipt.holder)
         elif message.then is not None:
             self._enqueue(ITSELF, Message(*message.then, answer=receipt.answer), time)  # M3
@@ -463,7 +479,7 @@ class _Staged:
         return self._latest.get(name)
 
 
-def _next_batch(due: deque[Message], command: Collect) -> list[Message]:
+def _next_batch(due: deque[Message], command: Collect, calls: OutsideCalls) -> list[Message]:
     """Return the first due messages, as many as may be delivered by one command."""
     limit = (
         MAX_MESSAGES_PER_DELIVERY
@@ -472,7 +488,7 @@ def _next_batch(due: deque[Message], command: Collect) -> list[Message]:
     )
     batch: list[Message] = []
     size = 0
-    for message in islice(due, limit):
+    for message in map(calls.completed, islice(due, limit)):
         size += len(message.arguments) + len(message.answer) + len(message.callee)
         if batch and (size > MAX_DELIVERY_BYTES or message.method != batch[0].method or command.receiver.plain):
             break

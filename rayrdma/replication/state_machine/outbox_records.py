@@ -108,7 +108,7 @@ class OutsideCall(msgspec.Struct, array_like=True):
 
     Attributes:
         receiver: for a plain Ray actor, its ``origin`` is Ray's id of that actor; for a task, that is empty.
-        inputs: the answers of the references in ``arguments`` that were pending, by name; empty while they still are.
+        inputs: the answers that ``arguments`` lacks, by name; empty for the calls that are still pending.
         callee, options: the pickled Ray task or actor, and Ray's options; empty for a replicated actor.
         is_retried: whether a later leader may start the call again.
         digest: as in `Timer`.

@@ -45,11 +45,18 @@ class CallNews(NamedTuple):
 
 
 class StoredCalls(msgspec.Struct, array_like=True):
-    """The stored form of `OutsideCalls`. Many calls share a callee, so each has an index into ``callees`` instead."""
+    """The stored form of `OutsideCalls`. What many calls share is stored once.
+
+    Attributes:
+        calls: each call without its callee and inputs, after its index into ``callees``.
+        inputs: by the name of a call, its inputs as indexes into ``answers``. Release 0.3.0 has left them in the call.
+    """
 
     callees: list[bytes] = []
     calls: list[tuple[int, OutsideCall]] = []
     created_actors: int = 0
+    answers: list[bytes] = []
+    inputs: dict[str, dict[str, int]] = {}
 
 
 class OutsideCalls:
@@ -69,15 +76,27 @@ class OutsideCalls:
         self._dependents: dict[str, list[OutsideCall]] = {}  # by the name of a missing input
         for index, call in stored.calls:
             call.callee = stored.callees[index]
+            call.inputs |= {name: stored.answers[each] for name, each in stored.inputs.get(call.name, {}).items()}
             self._add(call)
 
     def stored(self) -> StoredCalls:
         """Return the form for a snapshot."""
-        indexes: dict[bytes, int] = {}
-        calls = [
-            (indexes.setdefault(call.callee, len(indexes)), replace(call, callee=b"")) for call in self.pending.values()
-        ]
-        return StoredCalls([*indexes], calls, self.created_actors)
+        callees: dict[bytes, int] = {}
+        answers: dict[bytes, int] = {}
+        calls = []
+        inputs = {}
+        for call in self.pending.values():
+            calls.append((callees.setdefault(call.callee, len(callees)), replace(call, callee=b"", inputs={})))
+            if call.inputs:
+                inputs[call.name] = {name: answers.setdefault(each, len(answers)) for name, each in call.inputs.items()}
+        return StoredCalls([*callees], calls, self.created_actors, [*answers], inputs)
+
+    def completed(self, message: Message) -> Message:
+        """Return a due message with the inputs of its call. That copies them, so it waits until the delivery."""
+        call = self.pending.get(message.call)
+        if call is None or not call.inputs:
+            return message
+        return replace(message, arguments=with_inputs(message.arguments, call.inputs))
 
     def apply(self, change: CallChange) -> list[tuple[Receiver, Message]]:
         """Apply what a method has done, and return the messages that have become due."""
@@ -131,10 +150,8 @@ class OutsideCalls:
                     self.news.append(CallNews(call.name, is_release=True))
                     affected += self._dependents.get(call.name, ())
                 else:
-                    arguments = with_inputs(call.arguments, call.inputs)
-                    messages.append((call.receiver, Message(call.method, arguments, call=call.name)))
+                    messages.append((call.receiver, Message(call.method, call.arguments, call=call.name)))
                     call.arguments = b""
-                    call.inputs = {}
         return messages
 
     def _take_startable(self, key: Hashable) -> Iterator[OutsideCall]:
