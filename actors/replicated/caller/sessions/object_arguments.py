@@ -17,6 +17,7 @@ from rayrdma.actors.replicated.common.ray_tasks import get_result
 from rayrdma.actors.replicated.common.threads import in_new_thread
 from rayrdma.actors.replicated.outside.answers import NotReady, fetch_answer
 from rayrdma.actors.replicated.outside.references import SLOW_FETCH_S
+from rayrdma.process_state import per_process
 from rayrdma.replication.serde.inputs import with_inputs
 from rayrdma.replication.serde.values import MSGPACK_TYPES
 
@@ -26,8 +27,24 @@ SLOW_ARGUMENT = (
     "a call to a replicated actor waits for an ObjectRef inside its arguments, and so do this handle's later calls; "
     "if the value depends on those, let the actor start that task itself"
 )
+FIRST_WARNING_S = 0.1
+"""Replaces `SLOW_FETCH_S` until a process has warned once. Even a finished ObjectRef takes some time to fetch."""
 
 logger = logging.getLogger(__name__)
+
+
+class _WaitWarning:
+    """Warns of a process's first unfinished ObjectRef inside an argument, and after that only of slow ones."""
+
+    delay_s = FIRST_WARNING_S
+
+    def log(self, waited_s: float) -> None:
+        if waited_s >= self.delay_s:  # otherwise another call that began to wait at the same time has warned
+            self.delay_s = SLOW_FETCH_S
+            logger.warning(SLOW_ARGUMENT)
+
+
+_wait_warning = per_process(_WaitWarning)
 
 
 def has_object_refs(args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
@@ -94,10 +111,20 @@ async def _await_value(ref: ray.ObjectRef) -> Any:
 def with_nested_values(arguments: bytes, nested: dict[str, ray.ObjectRef], deadline: float | None) -> bytes:
     """Complete the result of `noting_pending`. Raise GetTimeoutError if a value is missing at the deadline."""
     try:
-        answers = {name: fetch_answer([ref], seconds_until(deadline)) for name, ref in nested.items()}
+        answers = {name: _fetch_or_warn(ref, deadline) for name, ref in nested.items()}
     except NotReady:
         raise GetTimeoutError("the call was not sent, because an ObjectRef in its arguments has no value yet") from None
     return with_inputs(arguments, answers)
+
+
+def _fetch_or_warn(ref: ray.ObjectRef, deadline: float | None) -> bytes:
+    timeout = seconds_until(deadline)
+    delay = _wait_warning.delay_s
+    if timeout is None or timeout > delay:
+        with suppress(NotReady):
+            return fetch_answer([ref], delay)
+        _wait_warning.log(delay)
+    return fetch_answer([ref], seconds_until(deadline))
 
 
 async def with_nested_values_async(arguments: bytes, nested: dict[str, ray.ObjectRef]) -> bytes:
@@ -105,7 +132,8 @@ async def with_nested_values_async(arguments: bytes, nested: dict[str, ray.Objec
     answers: dict[str, bytes] = {}
     for name, ref in nested.items():
         while name not in answers:
-            warning = asyncio.get_running_loop().call_later(SLOW_FETCH_S, logger.warning, SLOW_ARGUMENT)
+            delay = _wait_warning.delay_s
+            warning = asyncio.get_running_loop().call_later(delay, _wait_warning.log, delay)
             try:
                 with suppress(Exception):  # the answer has the error
                     await asyncio.shield(ref)

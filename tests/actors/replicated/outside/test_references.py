@@ -326,9 +326,16 @@ def test_a_reference_keeps_its_identity(cluster):
     check_identities(create(Async))
 
 
-def test_a_long_wait_for_a_nested_reference_is_reported(cluster, caplog):
-    ray.get(create(Plain).run.remote(lambda self, refs: None, [double.remote(1, 30)]))
-    assert caplog.text.count("waits for an ObjectRef inside its arguments") == 1
+@pytest.mark.parametrize("is_direct", [False, True])
+def test_the_first_wait_for_a_nested_reference_and_long_ones_are_reported(cluster, caplog, is_direct):
+    def warnings_after(ref):
+        arguments = lambda self, refs: None, [ref]
+        actor.run(*arguments) if is_direct else ray.get([actor.run.remote(*arguments)])
+        return caplog.text.count("waits for an ObjectRef inside its arguments")
+
+    actor = create(Plain)
+    assert warnings_after(ray.put(1)) == 0
+    assert [warnings_after(double.remote(1, seconds)) for seconds in (1, 1, 30)] == [1, 1, 2]
 
 
 def test_a_message_is_not_retried_for_a_system_error_of_its_own(cluster, tmp_path):
