@@ -28,6 +28,7 @@ from rayrdma.actors.replicated.outside.handles import DurableMethod, durable_han
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.early_pickles import imitating_release
 from rayrdma.replication.serde.inputs import pack_settled
 from rayrdma.replication.serde.values import PICKLE_PREFIX, load
 from rayrdma.replication.state_machine.context import (
@@ -35,6 +36,7 @@ from rayrdma.replication.state_machine.context import (
     check_outbox_capacity,
     command_context,
     next_message_name,
+    predates_steps,
 )
 from rayrdma.replication.state_machine.outbox_records import ITSELF, Message, Receiver, Timer
 
@@ -78,13 +80,15 @@ def send(
     context = _sender_context("send()")
     period = 0 if every is None else _nanoseconds("every", every, MIN_PERIOD_S)
     delay = period if after is None else _nanoseconds("after", after, 0)
-    receiver, message = _build_message(
-        context, *resolve_call_target(method, args, kwargs), _pack_callback(context, then)
-    )
-    check_outbox_capacity(context)
+    with imitating_release(predates_steps(context)):
+        receiver, message = _build_message(
+            context, *resolve_call_target(method, args, kwargs), _pack_callback(context, then)
+        )
+        check_outbox_capacity(context)
+        checksum = _digest(receiver, message)
     name = next_message_name(context)
     due_ns = context.moment.time_ns + delay
-    context.outgoing.append(Timer(name, due_ns, period, receiver, message, _digest(receiver, message)))
+    context.outgoing.append(Timer(name, due_ns, period, receiver, message, checksum))
     return name
 
 

@@ -20,6 +20,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.decimal_settings import DEFAULT_SETTINGS, keep_settings, settings_of
 from rayrdma.replication.serde.process_settings import changed_settings, read_settings
 from rayrdma.replication.serde.refusals import warn_safely
+from rayrdma.replication.serde.registered import keeping_serializers
 
 _SETS_DECIMAL_CONTEXT = re.compile(r"(?m)^[\w.]+(?: *= *[\w.]*)?(?<=[gs]etcontext)\(|^[\w.]*DefaultContext\.")
 _MAKES_NUMPY_RAISE = re.compile(r"(?m)^[\w.]*seterr\(.*(raise|call)")
@@ -40,7 +41,7 @@ def watching_settings(cls: type) -> Iterator[list[Any]]:
         context = decimal.Context()
     decimal_before = settings_of(context)
     try:
-        with decimal.localcontext(context):
+        with decimal.localcontext(context), keeping_serializers(instances):
             yield instances
             decimal_after = settings_of(decimal.getcontext())
     finally:

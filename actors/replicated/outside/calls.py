@@ -15,12 +15,18 @@ from rayrdma.actors.replicated.outside.context import running_machine, writing_m
 from rayrdma.actors.replicated.outside.options import changed_options
 from rayrdma.actors.replicated.outside.references import DurableRef
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.serde.early_pickles import imitating_release
 from rayrdma.replication.serde.inputs import FailedInput, dump_result, pack_with_inputs
 from rayrdma.replication.serde.pickling import Reduced, dumps
 from rayrdma.replication.serde.references import UNMADE_CALL
 from rayrdma.replication.serde.result_digest import result_digest
 from rayrdma.replication.serde.values import PICKLE_PREFIXES
-from rayrdma.replication.state_machine.context import check_outbox_capacity, next_message_name
+from rayrdma.replication.state_machine.context import (
+    check_outbox_capacity,
+    current_context,
+    next_message_name,
+    predates_steps,
+)
 from rayrdma.replication.state_machine.outbox import MAX_DELIVERY_BYTES
 from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver, Withdrawal
 
@@ -69,7 +75,8 @@ def checksum_of(value: Any, packed: bytes) -> int:
     """Return a hash that is equal for equal values, whose pickles may differ between replicas."""
     if packed[:1] not in PICKLE_PREFIXES:
         return crc32(packed)
-    with suppress(Exception):  # only cloudpickle can traverse the value
+    # This fails if only cloudpickle can traverse the value.
+    with imitating_release(predates_steps(current_context())), suppress(Exception):
         return result_digest(value) & 0xFFFF_FFFF
     return 0
 

@@ -42,7 +42,7 @@ from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.lifecycle.replay import Replay, read_stored_batch
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.serde.decimal_settings import ActorDecimals
-from rayrdma.replication.serde.early_pickles import imitate
+from rayrdma.replication.serde.early_pickles import EARLY_PICKLES, imitate
 from rayrdma.replication.serde.outside_resources import tolerating_resources
 from rayrdma.replication.serde.state import state_pieces
 from rayrdma.replication.serde.values import check_copyable, check_loads, find_copy_problem, load_snapshot
@@ -93,7 +93,7 @@ def replay(
             machine.keep_history()
         pending_before = machine.outbox.next_own_number
         apply_batches(replayed := start_replay(machine, shape, snapshot), stored, snapshot)
-    imitate(None)
+    imitate(EARLY_PICKLES)
     if isinstance(machine, DroppingMachine) and machine.unreplayed:
         raise SystemExit(f"{machine.unreplayed} has run since its frame was stored, and cannot run here; {DROP_THERE}")
     for difference in replayed.differences().values():

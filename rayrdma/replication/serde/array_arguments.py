@@ -6,12 +6,15 @@ import pickle
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any
 
 from rayrdma.replication.blobs.pickles import Unpickler
+from rayrdma.replication.serde.arrow import is_arrow_array, reduce_arrow_array
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES
-from rayrdma.replication.serde.references import ray_reducer
+from rayrdma.replication.serde.references import RAY_REDUCERS, ray_reducer
 from rayrdma.replication.serde.refusals import LosesDetail
+from rayrdma.replication.serde.registered import has_serializer, reduce_sent
 from rayrdma.replication.serde.shared_arrays import bytes_at
 from rayrdma.replication.serde.tensors import new_storage, reduce_tensor
 
@@ -29,22 +32,28 @@ DATA_CONSTRUCTORS = {
 
 
 class _Reducers(dict[type, Callable[[Any], Any] | None]):
+    def __init__(self, copies_arrays: bool) -> None:
+        self._copies_arrays = copies_arrays
+
     def __missing__(self, kind: type) -> Callable[[Any], Any] | None:
-        if kind is getattr(sys.modules.get("numpy"), "ndarray", None):
-            return _reduce_array
-        return _reduce_tensor if kind is getattr(sys.modules.get("torch"), "Tensor", None) else ray_reducer(kind)
+        if has_serializer(kind):
+            return reduce_sent
+        return _reducer_of(kind, self._copies_arrays, len(RAY_REDUCERS))
 
 
-ARGUMENT_REDUCERS = _Reducers()
+@lru_cache(maxsize=1024)
+def _reducer_of(kind: type, copies_arrays: bool, ray_reducers: int) -> Callable[[Any], Any] | None:
+    """Return a class's reducer. The number of `RAY_REDUCERS` is part of the cache's key, because imports add some."""
+    if kind is getattr(sys.modules.get("numpy"), "ndarray", None):
+        return _reduce_array if copies_arrays else None
+    if kind is getattr(sys.modules.get("torch"), "Tensor", None):
+        return _reduce_tensor
+    return reduce_arrow_array if is_arrow_array(kind) else ray_reducer(kind)
+
+
+ARGUMENT_REDUCERS = _Reducers(copies_arrays=True)
 """The ``reducers`` of a pickler for arguments. An array then loads as writable, even if it is from Ray's store."""
-
-
-class _ResultReducers(_Reducers):
-    def __missing__(self, kind: type) -> Callable[[Any], Any] | None:
-        return _reduce_tensor if kind is getattr(sys.modules.get("torch"), "Tensor", None) else ray_reducer(kind)
-
-
-RESULT_REDUCERS = _ResultReducers()
+RESULT_REDUCERS = _Reducers(copies_arrays=False)
 """The ``reducers`` of a pickler for results. PyTorch's own pickle of a tensor has no out-of-band buffer."""
 
 

@@ -31,12 +31,14 @@ from types import FunctionType, ModuleType
 from typing import Any, TypeAlias
 
 from rayrdma.replication.serde.added_fields import ADDED_FIELDS, without_added_fields
+from rayrdma.replication.serde.arrow import compacted, is_arrow_array
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.decimal_settings import DECIMAL_ATTRIBUTE
 from rayrdma.replication.serde.frames import is_pandas
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
 from rayrdma.replication.serde.python_versions import as_in_oldest_python, differs_between_pythons
-from rayrdma.replication.serde.state_parts import kept_content, reducer_for
+from rayrdma.replication.serde.registered import has_serializer
+from rayrdma.replication.serde.state_parts import kept_content, reduce_if_needed, reducer_for
 from rayrdma.replication.serde.views import VIEW_TYPES, reduce_view
 
 MARSHAL_TYPES = frozenset({int, float, complex, str, bytes, bool, type(None)})
@@ -180,6 +182,8 @@ def decompose_part(part: Any, kept_cached: frozenset[str] = frozenset()) -> tupl
     if kind is set or kind is frozenset:
         plain = sorted(dumps(each, MARSHAL_VERSION) for each in part if type(each) in MARSHAL_TYPES)
         return "set", [*plain, *(each for each in part if type(each) not in MARSHAL_TYPES)]
+    if has_serializer(kind) and (serialized := reduce_if_needed(part)) is not NotImplemented:
+        return "serialized", [_stable_name(kind), serialized[1][0]]
     if (names := _names_if_plain(kind)) and kind not in dispatch_table:  # a shortcut to the result at the end
         attributes = part.__getstate__()
         if type(attributes) is dict and _SPECIAL_ATTRIBUTES.isdisjoint(attributes):
@@ -199,6 +203,8 @@ def decompose_part(part: Any, kept_cached: frozenset[str] = frozenset()) -> tupl
         return "array", [part.dtype, part.shape, _elements(part)]
     if (kept := kept_content(part)) is not None:
         return "kept", kept
+    if is_arrow_array(kind):
+        part = compacted(part)
     reduced = dispatch_table[kind](part) if kind in dispatch_table else part.__reduce_ex__(4)
     if isinstance(reduced, str):
         return "name", [reduced]

@@ -3,15 +3,23 @@
 A digest covers what pickle sees of a value. The first releases of Python 3.11 pickle the member of an enum by its name,
 and later ones by its value. Both kinds of digest are in storage, so a snapshot records which classes had the early
 form.
+
+Releases up to 0.3.0 have recorded nothing. Their digests cover the whole buffers behind an Arrow slice, and ignore
+``ray.util.register_serializer``, so their commands are replayed with such pickles.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from enum import Enum, Flag
 from ipaddress import IPv6Address
 from operator import or_
+from types import SimpleNamespace
 from typing import Any
+
+from rayrdma.process_state import per_process
 
 _IS_EARLY = {
     "Enum": "getattr" in Enum.__reduce_ex__.__code__.co_names,
@@ -21,12 +29,33 @@ _IS_EARLY = {
 EARLY_PICKLES = tuple(name for name, is_early in _IS_EARLY.items() if is_early)
 """The classes whose instances this Python pickles in the early form."""
 _imitated: Collection[str] | None = None
+_process = per_process(lambda: SimpleNamespace(imitates_release=False))
+_IMITATES_RELEASE = ContextVar("whether values are pickled and hashed as in release 0.3.0", default=False)
 
 
 def imitate(early_pickles: tuple[str, ...] | None) -> None:
-    """Compute this process's digests as a Python with these `EARLY_PICKLES` does; for None, as this Python does."""
+    """Compute this process's digests as a Python with these `EARLY_PICKLES` does; for None, as release 0.3.0 does."""
     global _imitated
     _imitated = None if early_pickles == EARLY_PICKLES else early_pickles
+    _process.imitates_release = early_pickles is None
+
+
+@contextmanager
+def imitating_release(is_needed: bool) -> Iterator[None]:
+    """Pickle and hash values as release 0.3.0 does, in the ``with`` block.
+
+    Even after a restore, a replica may replay one of that release's commands to recreate a coroutine.
+    """
+    token = _IMITATES_RELEASE.set(is_needed)
+    try:
+        yield
+    finally:
+        _IMITATES_RELEASE.reset(token)
+
+
+def imitates_release() -> bool:
+    """Return whether values must be pickled and hashed as in release 0.3.0."""
+    return bool(_process.imitates_release) or _IMITATES_RELEASE.get()
 
 
 def as_imitated(part: Any, reduced: tuple[Any, ...]) -> tuple[Any, ...]:

@@ -16,6 +16,7 @@ from weakref import WeakSet
 from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process
 from rayrdma.replication.serde.digest import PICKLE_HOOKS
+from rayrdma.replication.serde.registered import has_serializer
 from rayrdma.replication.serde.state import PICKLED_TYPES
 from rayrdma.replication.serde.values import check_copyable
 
@@ -36,7 +37,7 @@ def checked_pickle(value: Any, dump: Callable[[], bytes], load: Callable[[bytes]
         state = dump()
     finally:
         PICKLED_TYPES.reset(token)
-    unproven = [kind for kind in types if kind not in _plain_types]
+    unproven = [kind for kind in types if kind not in _plain_types or has_serializer(kind)]
     if unproven:
         try:
             load(state)

@@ -20,8 +20,10 @@ import cloudpickle
 
 from rayrdma.replication.blobs.blob import NewBlob
 from rayrdma.replication.blobs.pickles import PickleFile, Unpickler
+from rayrdma.replication.serde.arrow import is_arrow_array, reduce_arrow_array
 from rayrdma.replication.serde.context_variables import reduce_variable
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
+from rayrdma.replication.serde.registered import has_serializer, reduce_sent
 from rayrdma.replication.serde.script_classes import assign_id, reduce_member
 
 Reducers: TypeAlias = Mapping[type, Callable[[Any], Any] | None]
@@ -57,6 +59,12 @@ def _reduce_exception(error: BaseException) -> Any:
     return recreate_exception, reduced[:2], *reduced[2:]
 
 
+def _default_reducer(kind: type) -> Callable[[Any], Any] | None:
+    if has_serializer(kind):
+        return reduce_sent
+    return reduce_arrow_array if is_arrow_array(kind) else None
+
+
 class Pickler(pickle.Pickler):
     """A standard pickler, which refers to classes and functions by name, that keeps exceptions intact.
 
@@ -71,7 +79,7 @@ class Pickler(pickle.Pickler):
     def reducer_override(self, part: Any) -> Any:
         if type(part) in self.ordinary:
             return NotImplemented
-        reduce = None if self.reducers is None else self.reducers[type(part)]
+        reduce = _default_reducer(type(part)) if self.reducers is None else self.reducers[type(part)]
         if reduce is not None and (reduced := reduce(part)) is not NotImplemented:
             return reduced
         if type(part) in METHOD_TYPES:
@@ -95,7 +103,7 @@ class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
     def reducer_override(self, part: Any) -> Any:
         if type(part) in self.ordinary:
             return NotImplemented
-        reduce = None if self.reducers is None else self.reducers[type(part)]
+        reduce = _default_reducer(type(part)) if self.reducers is None else self.reducers[type(part)]
         if reduce is not None and (reduced := reduce(part)) is not NotImplemented:
             return reduced
         if type(part) in METHOD_TYPES:

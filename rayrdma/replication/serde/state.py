@@ -18,6 +18,7 @@ from types import FunctionType, MethodType, SimpleNamespace
 from typing import Any
 
 from rayrdma.model.regions import Piece
+from rayrdma.replication.serde.arrow import is_arrow_array, reduce_arrow_array
 from rayrdma.replication.serde.awaitables import WithTasks
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.context_variables import reduce_variable
@@ -39,6 +40,7 @@ from rayrdma.replication.serde.paths import path_to
 from rayrdma.replication.serde.pickling import CloudPickler, Pickler, is_ordinary
 from rayrdma.replication.serde.plain_data import is_of_library
 from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, warn_safely
+from rayrdma.replication.serde.registered import has_serializer
 from rayrdma.replication.serde.sentinels import (
     Name,
     is_compared_by_identity,
@@ -51,6 +53,7 @@ from rayrdma.replication.serde.state_parts import (
     Reducer,
     drops_attributes,
     rebound_variables,
+    reduce_if_needed,
     reduce_renamed_method,
     reduce_with_attributes,
     reducer_for,
@@ -122,6 +125,8 @@ class _Pass(dict[type, Reducer | None]):
             reducer = self._reduce_storage
         elif issubclass(kind, getattr(numpy, "ndarray", ())):
             reducer = self._reduce_array
+        elif is_arrow_array(kind):
+            reducer = reduce_arrow_array
         elif any(map(is_pandas, kind.__mro__)) and not issubclass(kind, type | BaseException):
             reducer = self._reduce_pandas
         elif self._flattened is not None and kind in self._flattened.deferred_types:
@@ -146,6 +151,9 @@ class _Pass(dict[type, Reducer | None]):
         elif hasattr(kind, "__del__") and not (is_of_library(kind) or deletes_files_when_collected(kind)):
             self.ordinary.discard(kind)
             reducer = partial(self._note_finalizer, reducer)
+        if has_serializer(kind):
+            self.ordinary.discard(kind)
+            reducer = partial(_reduce_registered, reducer)
         self[kind] = reducer
         return reducer
 
@@ -226,6 +234,11 @@ class _Pass(dict[type, Reducer | None]):
             return NotImplemented
         added = {name: value for name, value in vars(part).items() if name[:1] != "_"}
         return with_attributes(part.__reduce_ex__(pickle.HIGHEST_PROTOCOL), added)
+
+
+def _reduce_registered(otherwise: Reducer | None, part: Any) -> Any:
+    reduced = reduce_if_needed(part)
+    return otherwise(part) if reduced is NotImplemented and otherwise is not None else reduced
 
 
 def _note_class(cls: type) -> Any:

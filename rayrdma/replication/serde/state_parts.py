@@ -19,6 +19,7 @@ from rayrdma.replication.serde.frames import is_pandas, pandas_content
 from rayrdma.replication.serde.python_versions import as_in_oldest_python
 from rayrdma.replication.serde.references import ray_reducer
 from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail
+from rayrdma.replication.serde.registered import reduce_unpicklable
 from rayrdma.replication.serde.tensors import new_tensor, storage_content, tensor_content, torch_reducer
 
 LOCK_TYPES: dict[type, bool] = {type(allocate_lock()): False, RLock: True}
@@ -46,6 +47,11 @@ def reducer_for(kind: type) -> Reducer | None:
     if issubclass(kind, thread) and all(getattr(kind, name) is getattr(thread, name) for name in _PICKLE_METHODS):
         return _refuse_thread
     return awaitable_reducer(kind) or torch_reducer(kind) or ray_reducer(kind)
+
+
+def reduce_if_needed(part: Any) -> Any:
+    """Reduce a part with the user's serializer, or return NotImplemented if a state can hold it without."""
+    return reduce_unpicklable(part, lambda kind: reducer_for(kind) not in (None, _refuse_text_file, _refuse_thread))
 
 
 def new_lock(is_reentrant: bool) -> Any:

@@ -1,0 +1,63 @@
+"""``ray.util.register_serializer`` applies to arguments, results and the state."""
+
+import pytest
+import ray
+
+import rayrdma
+from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.serde.instance import pack_state
+from rayrdma.replication.serde.values import load
+from tests.actors.replicated.outside.callees import Plain, apply, create
+from tests.actors.replicated.outside.test_real_ray import kill_leader
+
+
+class Client:
+    def __init__(self, name):
+        self.name = name
+        self.connection = (each for each in ())
+
+
+def register():
+    ray.util.register_serializer(Client, serializer=lambda client: client.name, deserializer=Client)
+
+
+class Registering(Plain):
+    def __init__(self):
+        register()
+
+
+@pytest.fixture(autouse=True)
+def deregister():
+    yield
+    ray.util.deregister_serializer(Client)
+
+
+def test_the_state_does_not_lose_what_a_serializer_drops():
+    register()
+    client = Client("a")
+    client.connection = "picklable"
+    assert load(pack_state(client)).connection == "picklable"
+    assert load(pack([client]))[0][0].connection != "picklable"
+
+
+@pytest.mark.live
+@pytest.mark.slow
+@pytest.mark.versions
+@pytest.mark.parametrize("registrar", ["caller", "constructor"])
+def test_a_registered_serializer_is_honoured(on_ray, tmp_path, registrar):
+    actor = create(Plain if registrar == "caller" else Registering, name="clients", storage_path=str(tmp_path))
+    try:
+        if registrar == "caller":
+            register()
+            actor.keep(lambda self, client: client, Client("a"))
+        else:
+            actor.keep(lambda self: Client("a"))
+        kill_leader(actor)
+        assert ray.get(actor.get.remote()).name == "a"
+        assert not actor.status().nondeterministic
+        assert actor.run(lambda self: ray.get(apply.remote(getattr, self.kept, "name"))) == "a"
+        ray.kill(actor)
+        actor = rayrdma.get_actor("clients", storage_path=str(tmp_path))
+        assert actor.get().name == "a"
+    finally:
+        actor.stop()
