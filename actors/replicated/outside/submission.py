@@ -15,7 +15,7 @@ from rayrdma.actors.replicated.outside.handles import real_handle
 from rayrdma.actors.replicated.outside.options import Variables, environment_option
 from rayrdma.actors.replicated.outside.placement_groups import check_group_exists
 from rayrdma.process_state import per_process
-from rayrdma.replication.serde.references import INPUTS
+from rayrdma.replication.serde.inputs import load_for_ray
 from rayrdma.replication.serde.values import dump, load, load_received
 from rayrdma.replication.state_machine.outbox_records import OutsideCall
 
@@ -53,11 +53,7 @@ def submit(
         check_group_exists(target._default_options | options, TaskUnschedulableError)
         if "runtime_env" in options:  # it replaces the function's
             options |= environment_option(options, variables())
-    token = INPUTS.set(inputs)
-    try:
-        args, kwargs = load_received(call.arguments)
-    finally:
-        INPUTS.reset(token)
+    args, kwargs = load_for_ray(call.arguments, inputs)
     refs = (target.options(**options) if options else target).remote(*args, **kwargs, **extra)
     if refs is None:
         return []

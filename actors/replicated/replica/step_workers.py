@@ -31,7 +31,6 @@ from rayrdma.actors.replicated.replica.call_settler import CallKey, CallSettler,
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.actors.replicated.steps.worker import MAX_RUNNING_STEPS, StepCall, StepWorkerActor
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.serde.inputs import with_inputs
 from rayrdma.replication.state_machine.outbox_records import STEP_PREFIX, OutsideCall
 from rayrdma.steady_clock import monotonic
 
@@ -263,7 +262,7 @@ class StepWorkers:
 
 
 def _step_call(call: OutsideCall) -> StepCall:
-    return call.receiver.name.removeprefix(STEP_PREFIX), call.callee, with_inputs(call.arguments, call.inputs)
+    return call.receiver.name.removeprefix(STEP_PREFIX), call.callee, call.arguments, call.inputs
 
 
 def _too_many_losses(call: OutsideCall) -> EnvironmentProblem:

@@ -18,16 +18,18 @@ from typing import Any, TypeAlias
 import cloudpickle
 import ray
 
+from rayrdma.actors.replicated.outside.shared_puts import SharedPuts
 from rayrdma.actors.replicated.steps.answers import pack_error, pack_result
 from rayrdma.actors.replicated.steps.functions import StepFunctions
+from rayrdma.replication.serde.inputs import load_for_ray
 from rayrdma.replication.serde.values import load_received
 
 MAX_RUNNING_STEPS = 10_000
 MAX_THREADS = 1024
 """How many steps run at once, and how many of those may be ``def`` steps. Further ones wait."""
 
-StepCall: TypeAlias = tuple[str, bytes, bytes]
-"""A step's name, its pickle and its packed arguments."""
+StepCall: TypeAlias = tuple[str, bytes, bytes, dict[str, bytes]]
+"""A step's name, its pickle, its packed arguments and their inputs."""
 
 
 class Group:
@@ -49,6 +51,7 @@ class StepWorker:
         self._threads = ThreadPoolExecutor(sys.maxsize, "rayrdma-step")
         self._thread_permits = asyncio.Semaphore(MAX_THREADS)
         self._running: dict[str, asyncio.Task[bytes]] = {}
+        self._puts = SharedPuts()
         self._groups: dict[int, Group] = {}
 
     async def start(self, number: int, steps: dict[str, StepCall]) -> dict[str, bytes]:
@@ -72,6 +75,7 @@ class StepWorker:
 
     def _finish(self, group: Group, call: str, name: str, task: asyncio.Task[bytes]) -> None:
         self._running.pop(call, None)
+        self._puts.release_unused()
         try:
             group.answers[call] = task.result()
         except BaseException as error:  # every step needs an answer, even if it was cancelled before its first line
@@ -79,10 +83,11 @@ class StepWorker:
         group.unfinished -= 1
         group.has_answers.set()
 
-    async def _run(self, name: str, callee: bytes, arguments: bytes) -> bytes:
+    async def _run(self, name: str, callee: bytes, arguments: bytes, inputs: dict[str, bytes]) -> bytes:
         try:
             function = self._function_of(callee)
-            args, kwargs = load_received(arguments)
+            with self._puts.sharing() as _held_until_return:
+                args, kwargs = load_for_ray(arguments, inputs)
             args = [await _value_of(each) for each in args]
             kwargs = {key: await _value_of(each) for key, each in kwargs.items()}
             if inspect.iscoroutinefunction(function):

@@ -34,6 +34,15 @@ def load_durable_inputs(data: bytes, inputs: Mapping[str, Any]) -> Any:
         INPUTS.reset(token)
 
 
+def load_for_ray(arguments: bytes, inputs: Mapping[str, Any]) -> Any:
+    """Load the arguments of a task, a plain actor or a step. An input may also be the ObjectRefs of its call."""
+    token = INPUTS.set(inputs)
+    try:
+        return load_received(arguments)
+    finally:
+        INPUTS.reset(token)
+
+
 def pack_with_inputs(args: Sequence[Any], kwargs: dict[str, Any], min_bytes: int) -> tuple[bytes, dict[str, bytes]]:
     """Return packed arguments and their inputs: an empty one for each pending call, and the answers of ``min_bytes``.
 

@@ -12,6 +12,7 @@ from rayrdma.replication.serde.inputs import with_inputs
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import Collect, OutsideCall, Receiver, Settlement
 from tests.actors.replicated.outside.callees import Async, Office, Plain, apply, create, double
+from tests.actors.replicated.steps.samples import do_async
 
 SIZE = 300_000
 CALLS = 12
@@ -107,3 +108,13 @@ def test_a_message_keeps_its_inputs_if_the_reply_overtakes_the_receipt():
     outbox.change_call(Settlement("call", b"result"), 2)
     (message,) = outbox.collect(Collect(receiver, (), 1), 3)
     assert message.arguments == with_inputs(pack(), {"input": b"value"})
+
+
+def test_awaited_steps_share_a_value(puts, outbox_sizes):
+    async def fans_out(self):
+        value = ray.put(bytes(SIZE))
+        return await asyncio.gather(*[do_async(len, value) for _ in range(CALLS)])
+
+    assert create(Async).wait(fans_out) == [SIZE] * CALLS
+    assert len(puts) == 1
+    assert max(outbox_sizes) < 1.5 * SIZE
