@@ -15,6 +15,7 @@ from typing import Any
 
 from rayrdma.replication.event_loop.origins import name_of
 from rayrdma.replication.serde.awaitables import awaitable_reducer, new_future
+from rayrdma.replication.serde.early_pickles import imitates_release
 from rayrdma.replication.serde.frames import is_pandas, pandas_content
 from rayrdma.replication.serde.python_versions import as_in_oldest_python
 from rayrdma.replication.serde.references import ray_reducer
@@ -117,11 +118,13 @@ def rebound_variables(function: FunctionType) -> set[str]:
 
 
 def kept_content(part: Any) -> list[Any] | None:
-    """Return what a digest covers of a lock or a part from asyncio, PyTorch or pandas, or None for other parts."""
+    """Return what a digest covers of a lock or a part from asyncio, PyTorch, pandas or Ray; None for other parts."""
     kind: type = type(part)
     if (reduce := reducer_for(kind)) is None:
         if is_pandas(kind):
             return pandas_content(part)
+        if kind.__module__ == "ray.data.dataset":
+            return _dataset_content(part)
         return storage_content(part) if kind.__module__ == "torch.storage" else None
     try:
         reduced = reduce(part)
@@ -137,3 +140,10 @@ def kept_content(part: Any) -> list[Any] | None:
         return tensor_content(part, reduced)
     reduced = as_in_oldest_python(part, reduced)
     return [*reduced[1], *reduced[2:3]]
+
+
+def _dataset_content(part: Any) -> list[Any] | None:
+    """Return what a digest covers of a Ray ``Dataset``. Each copy draws a new id, which is in its statistics too."""
+    if not isinstance(part, sys.modules["ray.data.dataset"].Dataset) or imitates_release():
+        return None
+    return [value for name, value in part.__getstate__().items() if name not in ("uuid", "in_stats")]

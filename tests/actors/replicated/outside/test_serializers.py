@@ -1,4 +1,4 @@
-"""``ray.util.register_serializer`` applies to arguments, results and the state."""
+"""Values that Ray can copy: those with ``ray.util.register_serializer``, and datasets."""
 
 import pytest
 import ray
@@ -9,6 +9,7 @@ from rayrdma.replication.serde.instance import pack_state
 from rayrdma.replication.serde.values import load
 from tests.actors.replicated.outside.callees import Plain, apply, create
 from tests.actors.replicated.outside.test_real_ray import kill_leader
+from tests.actors.replicated.steps.samples import do
 
 
 class Client:
@@ -59,5 +60,18 @@ def test_a_registered_serializer_is_honoured(on_ray, tmp_path, registrar):
         ray.kill(actor)
         actor = rayrdma.get_actor("clients", storage_path=str(tmp_path))
         assert actor.get().name == "a"
+    finally:
+        actor.stop()
+
+
+@pytest.mark.live
+@pytest.mark.slow
+def test_the_state_can_hold_a_dataset(on_ray):
+    actor = create(Plain, ray.data.from_items([1, 2]))
+    try:
+        actor.keep(lambda self: self.kept.limit(1))
+        kill_leader(actor)
+        assert actor.run(lambda self: do(lambda dataset: dataset.take_all(), self.kept)) == [{"item": 1}]
+        assert not actor.status().nondeterministic
     finally:
         actor.stop()
