@@ -16,6 +16,7 @@ CUTS = {"partition", "rpartition", "split", "rsplit"}
 ALLOWED = [
     *[("actors/replicated/replica/missing_environment.py", "Ray keeps only the text of an error in an import")] * 4,
     ("actors/replicated/replica/message_calls.py", "Ray reports a failed import as a RuntimeError"),
+    ("actors/replicated/replica/message_calls.py", "Ray keeps only the text of a task's traceback"),
     ("actors/ray_support/cluster.py", "older versions of Ray have no class for an authentication error"),
     ("actors/ray_support/cluster.py", "Ray reports a node that did not start in time as a plain Exception"),
     ("clusters/files.py", "a hint about networkx's own API is cut from its message"),

@@ -10,6 +10,7 @@ to an instance that cannot be pickled otherwise.
 
 from __future__ import annotations
 
+import copyreg
 import inspect
 import pickle
 import sys
@@ -116,7 +117,7 @@ def load_serialized(content: Any, deserializer: Callable[[Any], Any], serializer
     instance = deserializer(content)
     if serializer is None:
         return instance
-    _kept_types.add(type(instance))
+    _keep_type(type(instance))
     try:
         if id(instance) not in _kept_pairs:  # a deserializer may always return the same object
             weakref.finalize(instance, _kept_pairs.pop, id(instance), None).atexit = False
@@ -124,6 +125,21 @@ def load_serialized(content: Any, deserializer: Callable[[Any], Any], serializer
     except TypeError:
         _kept_pairs[type(instance)] = serializer, deserializer
     return instance
+
+
+def _keep_type(kind: type) -> None:
+    _kept_types.add(kind)
+    # A leader passes the arguments of its tasks to Ray's own pickler.
+    if table := _find_ray_table():
+        table.setdefault(kind, _reduce_for_ray)
+
+
+def _reduce_for_ray(part: Any) -> Any:
+    reduced = reduce_unpicklable(part, ray_reducer)
+    if reduced is not NotImplemented:
+        return reduced
+    reducer = copyreg.dispatch_table.get(type(part))
+    return part.__reduce_ex__(pickle.HIGHEST_PROTOCOL) if reducer is None else reducer(part)
 
 
 class KeptSerializers:
@@ -135,7 +151,8 @@ class KeptSerializers:
     def __setstate__(self, state: dict[str, Any]) -> None:
         self.pairs = state["pairs"]
         _kept_pairs.update(self.pairs.items())
-        _kept_types.update(self.pairs)
+        for kind in self.pairs:
+            _keep_type(kind)
 
 
 @contextmanager

@@ -152,3 +152,18 @@ def check_system_errors(actor, path, sleep):
     wait_for(lambda messages: "cannot load the call" in str(messages))
     path.touch()
     wait_for(lambda messages: (messages.due, messages.failed) == (0, 2))
+
+
+class Client:
+    def __init__(self, name):
+        self.name = name
+        self.connection = (each for each in ())
+
+
+def register():
+    ray.util.register_serializer(Client, serializer=lambda client: client.name, deserializer=Client)
+
+
+class Registering(Plain):
+    def __init__(self):
+        register()

@@ -7,24 +7,9 @@ import rayrdma
 from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.serde.instance import pack_state
 from rayrdma.replication.serde.values import load
-from tests.actors.replicated.outside.callees import Plain, apply, create
+from tests.actors.replicated.outside.callees import Client, Plain, Registering, apply, create, register
 from tests.actors.replicated.outside.test_real_ray import kill_leader
 from tests.actors.replicated.steps.samples import do
-
-
-class Client:
-    def __init__(self, name):
-        self.name = name
-        self.connection = (each for each in ())
-
-
-def register():
-    ray.util.register_serializer(Client, serializer=lambda client: client.name, deserializer=Client)
-
-
-class Registering(Plain):
-    def __init__(self):
-        register()
 
 
 @pytest.fixture(autouse=True)
@@ -66,6 +51,7 @@ def test_a_registered_serializer_is_honoured(on_ray, tmp_path, registrar):
 
 @pytest.mark.live
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::DeprecationWarning:ray.data")
 def test_the_state_can_hold_a_dataset(on_ray):
     actor = create(Plain, ray.data.from_items([1, 2]))
     try:
