@@ -15,14 +15,13 @@ import ray
 from ray.actor import ActorHandle
 from ray.exceptions import ActorUnschedulableError
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
-from ray.runtime_env import RuntimeEnv
 
 from rayrdma.actors.ray_support.nodes import NAMESPACE, actors_of
 from rayrdma.actors.replicated.outside import blocking
 from rayrdma.actors.replicated.outside.calls import add_call
 from rayrdma.actors.replicated.outside.context import begin_effect, outside_method, running_machine, writing_machine
 from rayrdma.actors.replicated.outside.handles import DurableHandle, call_to, durable_handle
-from rayrdma.actors.replicated.outside.options import environment_option
+from rayrdma.actors.replicated.outside.options import environment_option, with_typed_environment
 from rayrdma.actors.replicated.outside.placement_groups import check_group_exists
 from rayrdma.actors.replicated.outside.references import DurableRef
 from rayrdma.model.errors import UsageError
@@ -79,9 +78,7 @@ def _create(cls: Any, arguments: bytes, options: dict[str, Any], launcher: Launc
         args, kwargs = load_received(arguments)
     creator = launcher.actor_name
     is_owned = options.get("lifetime") != "detached"
-    options = options | {"lifetime": "detached"}
-    if options.get("runtime_env"):  # unlike ``options()``, ``_remote`` takes no plain dict
-        options["runtime_env"] = RuntimeEnv(**options["runtime_env"])
+    options = with_typed_environment(options) | {"lifetime": "detached"}
     name = options.get("name")
     if name is None:
         options |= {"name": derived + "-detached" * (not is_owned), "namespace": NAMESPACE, "get_if_exists": True}

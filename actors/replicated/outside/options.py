@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from importlib import import_module
 from typing import Any, TypeAlias
 
 Variables: TypeAlias = tuple[tuple[str, str], ...]
@@ -15,6 +16,14 @@ def environment_option(options: Mapping[str, Any], variables: Variables) -> dict
         return {}
     own = dict(options.get("runtime_env") or {})
     return {"runtime_env": own | {"env_vars": {**(own.get("env_vars") or {}), **dict(variables)}}}
+
+
+def with_typed_environment(options: dict[str, Any]) -> dict[str, Any]:
+    """Return options for ``ActorClass._remote``, which unlike ``options()`` takes no plain dict as ``runtime_env``."""
+    if not options.get("runtime_env"):
+        return options
+    # A restore imports this module, and should not wait for Ray.
+    return options | {"runtime_env": import_module("ray.runtime_env").RuntimeEnv(**options["runtime_env"])}
 
 
 def changed_options(function: Any, options: Mapping[str, Any]) -> dict[str, Any]:

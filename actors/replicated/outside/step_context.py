@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from typing import Any, NamedTuple
 
 from rayrdma.actors.replicated.outside.context import outside_method
-from rayrdma.actors.replicated.outside.options import changed_options, environment_option
+from rayrdma.actors.replicated.outside.options import changed_options, environment_option, with_typed_environment
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.state_machine.execution import CallContext
 
@@ -51,7 +51,7 @@ def _submit_task(real: Any, function: Any, args: Any = None, kwargs: Any = None,
 def _create_actor(real: Any, cls: Any, args: Any = None, kwargs: Any = None, **options: Any) -> Any:
     options |= environment_option(options, blocked_actor().code.variables(""))
     options["namespace"] = options.get("namespace") or namespace_of_step()
-    return real(cls, args, kwargs, **options)
+    return real(cls, args, kwargs, **with_typed_environment(options))
 
 
 def _get_actor(real: Any, name: str, namespace: str | None = None) -> Any:
