@@ -15,11 +15,13 @@ from typing import Any
 from rayrdma.actors.replicated.determinism.patches import Patch, PatchGroup, replace_attribute
 from rayrdma.actors.replicated.outside.context import begin_effect, outside_method
 from rayrdma.actors.replicated.outside.step_context import IN_STEPS, blocked_actor
+from rayrdma.model.errors import UsageError
 from rayrdma.replication.state_machine.context import (
     current_context,
     forbid_in_method,
     in_replicated_method,
     may_call_outside,
+    predates_steps,
 )
 
 IN_METHODS = {
@@ -98,7 +100,23 @@ def _ray_patches(ray: ModuleType) -> Iterator[Patch]:
             yield replace_attribute(sys.modules[function.__module__], name, function)
 
 
-_PATCHES = PatchGroup({"ray": _ray_patches})
+def _dataset_patches(module: ModuleType) -> Iterator[Patch]:
+    """Refuse to execute a Dataset in a method. If Ray lacks this private module, that fails later and less clearly."""
+    real = module.StreamingExecutor.execute
+
+    @wraps(real)
+    def execute(*args: Any, **kwargs: Any) -> Any:
+        if in_replicated_method() and not predates_steps(current_context()):
+            raise UsageError(
+                "a replicated method cannot execute a Ray Dataset, which calls Ray from threads of its own; pass it to "
+                "a @rayrdma.step or a task"
+            )
+        return real(*args, **kwargs)
+
+    yield replace_attribute(module.StreamingExecutor, "execute", execute)
+
+
+_PATCHES = PatchGroup({"ray": _ray_patches, "ray.data._internal.execution.streaming_executor": _dataset_patches})
 
 
 @cache

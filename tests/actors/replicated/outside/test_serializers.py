@@ -59,5 +59,7 @@ def test_the_state_can_hold_a_dataset(on_ray):
         kill_leader(actor)
         assert actor.run(lambda self: do(lambda dataset: dataset.take_all(), self.kept)) == [{"item": 1}]
         assert not actor.status().nondeterministic
+        with pytest.raises(rayrdma.UsageError, match="cannot execute a Ray Dataset"):
+            actor.run(lambda self: self.kept.take_all())
     finally:
         actor.stop()
