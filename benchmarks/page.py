@@ -23,7 +23,7 @@ from tests.machines.hosts import missing
 ROOT = Path(__file__).parents[1]
 SCRIPTS = (
     *("patterns", "carriers", "failovers", "speed", "scale", "idle"),
-    *("many", "many_messages", "moves", "pauses", "sizes", "keys", "io_calls"),
+    *("many", "many_messages", "moves", "pauses", "sizes", "keys", "io_calls", "bucket"),
 )
 """The modules of this package whose tables fill the page's sections of the same names."""
 ARGUMENTS = {"many": ("--objects", "5000"), "many_messages": ("--senders", "500")}
