@@ -62,7 +62,8 @@ def construct(
         value = disarm(cls(*args, **kwargs))
         configured.append(value)
         seeded.append(value)
-    if end_stray_threads(threads, [value]) is StrayThreads.ENDED:
+    # A thread of the creator's, such as a log shipper, may well hold a value that the constructor has passed to it.
+    if end_stray_threads(threads, [value], depth=1) is StrayThreads.ENDED:
         raise UsageError(
             f"{cls.__name__}.__init__ started a thread, which would work on a copy in the calling process and not "
             f"on the actor; {THREAD_REMEDY}"

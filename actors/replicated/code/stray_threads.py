@@ -23,15 +23,17 @@ from typing import Any
 
 from rayrdma.actors.replicated.outside.context import IN_METHODS_THREAD
 from rayrdma.replication.serde.values import MSGPACK_TYPES
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import current_context
-from rayrdma.replication.state_machine.execution import StrayThreads
+from rayrdma.replication.state_machine.execution import Execution, StrayThreads
 
 MAX_DEPTH = 8
 """How many references are followed from a thread, and from the instance, in search of a common object."""
 MAX_SEARCHED_PARTS = 10_000
 GRACE_POLLS, GRACE_POLL_S = 20, 0.005
 """How long a thread has to let go of the state. A pool's worker does so just after it has delivered its result."""
-_NOT_STATE = (*MSGPACK_TYPES, type, ModuleType, FrameType, Logger, Enum, Context)
+_NOT_STATE = (*MSGPACK_TYPES, type, ModuleType, FrameType, Logger, Enum, Context, ActorMachine, Execution)
+"""The search ends at these. The last three lead from every method's thread to its actor."""
 _THREAD_TYPES = (Thread,)  # a simulation substitutes the module's attribute, but not the items of a tuple
 _OF_CONSTRUCTOR: ContextVar[list[Thread]] = ContextVar("the threads that the running constructor has started")
 
@@ -54,7 +56,7 @@ def install_thread_guard() -> None:
         _OF_CONSTRUCTOR.get([]).append(thread)
         start(thread)
 
-    cls.start = recorded  # type: ignore[method-assign]
+    cls.start = recorded  # type: ignore[assignment, method-assign]
 
 
 @contextmanager
@@ -69,16 +71,17 @@ def recording_threads() -> Iterator[list[Thread]]:
         _OF_CONSTRUCTOR.reset(token)
 
 
-def end_stray_threads(threads: Iterable[Thread], instances: Iterable[Any]) -> StrayThreads:
-    """End those of the threads that keep referring to an instance or to a part of one."""
+def end_stray_threads(threads: list[Thread], instances: Iterable[Any], depth: int = MAX_DEPTH) -> StrayThreads:
+    """End and remove those of the threads that keep referring to an instance, or to its parts down to some depth."""
     strays = _running(threads)
-    targets = {part for each in instances for part in _mutable_parts(each)} if strays else set()
+    targets = {part for each in instances if strays and each is not None for part in _mutable_parts(each, depth)}
     for polls in range(GRACE_POLLS):
         strays = [each for each in _running(strays) if _refers_to(each, targets)]
         if not strays:
             return StrayThreads.FINISHED_LATE if polls else StrayThreads.NONE
         strays[0].join(GRACE_POLL_S)
     for thread in _running(strays):
+        threads.remove(thread)
         thread._invoke_excepthook = id  # type: ignore[attr-defined]  # the refusal reports it
         # A thread that is blocked gets the exception when it wakes up, before it does anything else.
         ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), ctypes.py_object(SystemExit))
@@ -89,15 +92,16 @@ def _running(threads: Iterable[Thread]) -> list[Thread]:
     return [each for each in threads if each.is_alive()]
 
 
-def _mutable_parts(value: Any) -> set[int]:
+def _mutable_parts(value: Any, depth: int) -> set[int]:
     """Return the ids of an instance, of its attributes, and of what those hold in built-in containers."""
     found = {id(value)}
     level = []
     with suppress(Exception):  # the check of the state reports that
-        level = [value.__getstate__()]
+        state = value.__getstate__()
+        level = [*state] if isinstance(state, tuple) else [state]
     # A value that is hashed by its content, such as a Path, does not change.
     by_identity: tuple[Any, ...] = None, object.__hash__
-    for _ in range(MAX_DEPTH):
+    for _ in range(depth):
         parts = [part for part in _next_level(level) if not isinstance(part, (*_NOT_STATE, FunctionType))]
         found.update(id(part) for part in parts if type(part).__hash__ in by_identity)
         level = [part for part in parts if isinstance(part, dict | list | tuple | set | deque)]

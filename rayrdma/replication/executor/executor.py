@@ -57,6 +57,7 @@ from rayrdma.replication.executor.commands import (
     refusal_after_io,
 )
 from rayrdma.replication.executor.trial import TRIAL_DIFFERS, sets_in
+from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 from rayrdma.replication.state_machine.execution import THREAD_REMEDY, StrayThreads
 from rayrdma.replication.state_machine.outcomes import StateDigester, outcome_of, state_digest, with_all_results
@@ -66,6 +67,7 @@ MAX_SHARED_SLOT_STATE_BYTES = 1 << 12
 """A method that has logged a larger state than this gets a slot to itself, so that a batch never holds many states."""
 REPEATED_TRIAL_BYTES = 8 << 20
 """How much large state a method's trials cover after its first, which may not have used the set."""
+LEFT_THREAD = f"it left a thread running that can change the state outside the log; {THREAD_REMEDY}"
 MIN_COST_AGE_NS, COST_AGE_NS_PER_BYTE = 250_000_000, 4000
 
 
@@ -349,15 +351,21 @@ class Executor(Auditor):
         if strays is StrayThreads.NONE:
             return
         if strays is StrayThreads.ENDED:
-            cause = f"it left a thread running that can change the state outside the log; {THREAD_REMEDY}"
             if savepoint is not None and savepoint.roll_back is not None:
                 info.calls = 0  # so that the next call is checked too
                 savepoint.roll_back()
-                raise refusal(UsageError(f"{self.call_label(info, actors)} was rolled back, because {cause}"))
+                raise refusal(UsageError(f"{self.call_label(info, actors)} was rolled back, because {LEFT_THREAD}"))
             self._host.restart_to_check(info.method)
             # That has returned, so this kind of command never has a savepoint.
-            self._host.warn(f"a thread of {self.call_label(info, actors)} was ended, because {cause}")
+            self._host.warn(f"a thread of {self.call_label(info, actors)} was ended, because {LEFT_THREAD}")
         self._needs_state = True  # a replay would not wait for the thread
+
+    def _unless_thread_is_left(self, actor: str, result: bytes) -> bytes:
+        """Return the result of a read that has started a thread, or an error if that thread had to be ended."""
+        self._execution.has_started_thread = False
+        if self._host.end_threads(self._execution.threads, [self.instance_of(actor)]) is StrayThreads.ENDED:
+            return pack_exception(UsageError(f"a read-only method has failed, because {LEFT_THREAD}"))
+        return result
 
     def inspecting(self, actor: str) -> AbstractContextManager[None]:
         """Return a context in which a hang or a crash is blamed on an actor, although its method has returned."""

@@ -460,7 +460,7 @@ class PoolExecutor(Executor):
         # After a refusal, reset the call count so that the next call is checked too.
         if pool.refused_reads > refused_before:
             self._read_counts[record.key + called] = 0
-        return result
+        return self._unless_thread_is_left(actor_id, result) if self._execution.has_started_thread else result
 
     def _read_error(self, method: str, arguments: bytes) -> Exception | None:
         actor_id = load(arguments)[0][0] if method == EXPORT_MEMBER else method.rpartition("@")[2]

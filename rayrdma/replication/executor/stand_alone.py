@@ -447,8 +447,10 @@ class StandAloneExecutor(Executor):
             return pack_exception(error)
         calls = self._read_counts[method] = self._read_counts.get(method, 0) + 1
         if check_policy.needs_dry_run(calls, self.size):
-            return self._read_after_dry_run(method, arguments)
-        return self.machine.call(method, arguments, READ_MOMENT)
+            result = self._read_after_dry_run(method, arguments)
+        else:
+            result = self.machine.call(method, arguments, READ_MOMENT)
+        return self._unless_thread_is_left("", result) if self._execution.has_started_thread else result
 
     def _read_after_dry_run(self, method: str, arguments: bytes) -> bytes:
         self._execution.read_answers = {}

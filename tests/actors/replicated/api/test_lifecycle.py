@@ -220,11 +220,17 @@ class Mailer:
             thread = threading.Thread(target=self.queues["out"].append, args=("letter",))
             thread.start()
             thread.join()
+        elif how == "harmless":
+            threading.Thread(target=lambda: time.sleep(5), daemon=True).start()
         elif how == "awaited":
             shared_executor().submit(self.queues["out"].append, "letter").result()
         elif how == "submitted":
             shared_executor().submit(poll, self)
         return self.calls, self.queues["out"]
+
+    @rayrdma.read
+    def peek(self):
+        threading.Timer(2, self.start).start()
 
 
 def check_mailers_end():
@@ -251,7 +257,10 @@ def test_a_thread_that_outlives_its_call_is_refused_and_ended(pool):
         with pytest.raises(rayrdma.UsageError, match="left a thread running"):
             ray.get(calls[-1])
         mailer.__ray_call__(lambda self: check_mailers_end())
+        with pytest.raises(rayrdma.UsageError, match="read-only method has failed, because it left a thread"):
+            mailer.peek()
+        mailer.start("harmless")
         mailer.start("joined")
-        assert mailer.start("awaited") == (13, ["letter", "letter"])
+        assert mailer.start("awaited") == (14, ["letter", "letter"])
     finally:
         mailer.stop()
