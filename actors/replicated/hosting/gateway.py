@@ -205,10 +205,10 @@ class Gateway:
         return None if replica is None else replica.snapshot()
 
     @ray_method(concurrency_group=CALLS_GROUP, max_task_retries=0)  # type: ignore[untyped-decorator]
-    def checkpoint(self) -> None:
-        """Write a snapshot to storage now if the local replica is the leader; otherwise do nothing."""
-        if (replica := self._replica) is not None:
-            replica.checkpoint()
+    def checkpoint(self) -> bool:
+        """Write a snapshot to storage now if the local replica is the leader. Return whether that has succeeded."""
+        replica = self._replica
+        return replica is not None and replica.checkpoint()
 
     @ray_method(concurrency_group=CALLS_GROUP, max_task_retries=0)  # type: ignore[untyped-decorator]
     def hand_over(self) -> None:

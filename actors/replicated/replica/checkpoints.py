@@ -165,10 +165,11 @@ class Checkpoints:
         for job in SNAPSHOT_JOB, COLLECTION_JOB:
             background_failures.resolve(self._actor_id, job)
 
-    def store_if_outdated(self) -> None:
-        """Store a snapshot on the calling thread, unless the last snapshot already covers every applied slot."""
-        if self._applied_slot > self._snapshot_slot:
+    def store_if_outdated(self, slot: int) -> bool:
+        """Store a snapshot on the calling thread, unless the last one covers a slot. Return whether one does now."""
+        if slot > self._snapshot_slot:
             self._store()
+        return slot <= self._snapshot_slot
 
     def _store(self) -> None:
         started_at = monotonic()

@@ -113,10 +113,10 @@ class LocalReplica:
         snapshot = self._supervisor.copy_committed(lambda state: state.sessions.machine.snapshot())
         return snapshot and bytes(snapshot)  # Ray would take a `Bundle` for plain bytes, and so drop its blobs
 
-    def checkpoint(self) -> None:
-        """Store a snapshot now, if the actor has a storage path and this replica is the leader."""
-        if (wal_writer := self._supervisor.incarnation.wal_writer) is not None:
-            wal_writer.checkpoint()
+    def checkpoint(self) -> bool:
+        """Store a snapshot now, if this replica leads a stored actor. Return whether that has succeeded."""
+        wal_writer = self._supervisor.incarnation.wal_writer
+        return wal_writer is not None and wal_writer.checkpoint()
 
     def leave(self) -> None:
         """Stop this replica permanently, and wait until its thread has exited. The actor's other replicas continue."""

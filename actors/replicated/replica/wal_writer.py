@@ -320,10 +320,12 @@ class WalWriter:
             finally:
                 self._slot_waiters -= 1
 
-    def checkpoint(self) -> None:
-        """Store a snapshot now, if this replica is the leader and has applied a batch since its last snapshot."""
-        if self._replica.leader is not None:
-            self._checkpoints.store_if_outdated()
+    def checkpoint(self) -> bool:
+        """As the leader, store a snapshot unless one has all acknowledged calls. Return whether one has them now."""
+        term = self._replica.leader
+        if term is None or not term.prepared.done:
+            return False
+        return self._checkpoints.store_if_outdated(max(term.tail, self._replica.state.applied))
 
     def close(self) -> None:
         """Stop storing batches, and let the storage thread exit. Responses that are held back are never sent."""

@@ -177,3 +177,10 @@ def test_a_refusal_says_whether_io_has_happened(simulated_cluster, tmp_path, wri
     has_written = (tmp_path / "lines").exists()
     assert has_written == (write is not bool) == ("except for its I/O" in str(refusal.value))
     assert not (has_written and "not executed" in str(refusal.value))
+
+
+def test_a_kill_stores_the_calls_of_a_state_with_a_bad_value(simulated_cluster):
+    feed = create(Feed, name="feed", flush_seconds=30)
+    spoil(feed)
+    ray.kill(feed)
+    assert rayrdma.get_actor("feed").total() == 11
