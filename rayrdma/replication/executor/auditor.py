@@ -300,7 +300,8 @@ class Auditor(Follower):
             findings = self._record_findings(_findings_of(difference, is_small))
         state = self._publish_state(actors)
         if not state:
-            raise refusal(UsageError("the state cannot be accepted, because it cannot be pickled; stop the actor"))
+            remedy = 'remove that value, as in accept_state(actor, repair=lambda self: setattr(self, "name", None))'
+            raise refusal(UsageError(f"the state cannot be accepted, because it cannot be pickled; {remedy}"))
         lost = self._lost_results() if difference is not None or has_changed else None
         return result, Outcome(result, new_state=state, findings=findings, lost_results=lost)
 

@@ -57,7 +57,7 @@ from rayrdma.replication.executor.commands import (
     refusal_after_io,
 )
 from rayrdma.replication.executor.trial import TRIAL_DIFFERS, sets_in
-from rayrdma.replication.serde.calls import pack_exception
+from rayrdma.replication.serde.calls import NO_ARGUMENTS, error_in, pack, pack_exception
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 from rayrdma.replication.state_machine.execution import THREAD_REMEDY, StrayThreads
 from rayrdma.replication.state_machine.outcomes import StateDigester, outcome_of, state_digest, with_all_results
@@ -248,6 +248,7 @@ class Executor(Auditor):
         execution = self._execution
         if call is not None:
             if call[0].method == ACCEPT_STATE:
+                self._run_users_repair(call[1], command)
                 return self._accept_state(call[1])
             if self.verifier.differences and (error := self.divergence_error(call[1])):
                 raise refusal(error)
@@ -327,6 +328,14 @@ class Executor(Auditor):
             with self.inspecting(addressed[0]):
                 outcome = with_all_results(outcome, info.method, result, other_results)
         return result, outcome
+
+    def _run_users_repair(self, actors: Actors, command: Call) -> None:
+        """Apply the ``repair`` of `accept_state`. It needs no savepoint, because a diverged state serves nobody."""
+        method, arguments, moment = command
+        if arguments != NO_ARGUMENTS and actors[0] in self.verifier.differences:
+            result = self.run((method.replace(ACCEPT_STATE, "__ray_call__"), arguments, moment))
+            if error_in(result):
+                raise Replaced(REFUSE, pack((result,)))
 
     def _has_done_io(self) -> bool:
         return bool(self._execution.effect) or self._execution.cursor is not None

@@ -69,7 +69,7 @@ from rayrdma.replication.state_machine.dry_run import pack_refusal
 from rayrdma.replication.state_machine.methods import by_state_methods, is_marked_read_only
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, REPLY, read_command
-from rayrdma.replication.state_machine.outcomes import StateDigester, call_name, method_names
+from rayrdma.replication.state_machine.outcomes import LOOP_COMMANDS, StateDigester, call_name, method_names
 from rayrdma.version import DIGEST_FORMAT
 
 ITSELF: Actors = ("",)
@@ -392,12 +392,20 @@ class StandAloneExecutor(Executor):
         if not before:
             raise refusal(not_executed(cls, info.method, error))
 
+        # These are sent again until the repair, and each attempt would repeat their I/O.
+        if info.method in LOOP_COMMANDS or info.method.startswith(OUTBOX_PREFIX):
+            raise refusal(still_uncopyable(cls, info.method, error))
+        size_before = max(self.size, len(before))
+
         def check(result: bytes) -> None:
             try:
-                self._save(is_for_log=True)
-            except UsageError as remaining:
+                check_policy.require_capacity(result, size_before, self._save(is_for_log=True).size, self._limit)
+            except (UsageError, Replaced) as failure:
                 self._return_to(before)
-                raise refusal(still_uncopyable(cls, info.method, remaining)) from None
+                self.size = size_before
+                if isinstance(failure, Replaced):
+                    raise
+                raise refusal(still_uncopyable(cls, info.method, failure)) from None
             self.machine.is_uncopyable = False
             self._needs_state = True  # no later replay has to recreate the value
 

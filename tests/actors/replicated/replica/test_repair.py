@@ -1,6 +1,7 @@
 """A state that cannot be pickled can always be repaired (rule G4), and a refusal says if I/O has happened."""
 
 import asyncio
+import time
 
 import pytest
 import ray
@@ -184,3 +185,34 @@ def test_a_kill_stores_the_calls_of_a_state_with_a_bad_value(simulated_cluster):
     spoil(feed)
     ray.kill(feed)
     assert rayrdma.get_actor("feed").total() == 11
+
+
+def test_a_repair_keeps_to_the_size_limit(simulated_cluster):
+    feed = create(Feed, state_bytes=50_000)
+    spoil(feed)
+    for _ in range(2):
+        with pytest.raises(rayrdma.UsageError, match="the limit is 50000"):
+            feed.export(None, bool, 100_000)
+    feed.select()
+    assert feed.total() == 12
+
+
+@pytest.mark.slow
+def test_a_bad_value_that_no_replica_reproduces_can_be_removed(simulated_cluster):
+    class Erratic(Feed):
+        def select(self, kind="list", path=None):
+            super().select(kind)
+            self.stamp = kind == "generator" and time.thread_time_ns()
+            return self.stamp
+
+    feed = create(Erratic)
+    spoil(feed)
+    simulated_cluster.advance(1)
+    with pytest.raises(rayrdma.StateDiverged):
+        feed.bump()
+    with pytest.raises(rayrdma.UsageError, match="repair="):
+        rayrdma.accept_state(feed)
+    rayrdma.accept_state(feed, repair=lambda self: setattr(self, "rows", None))
+    feed.bump()
+    simulated_cluster.kill_leader(feed)
+    assert feed.total() == 12
