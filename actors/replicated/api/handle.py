@@ -236,7 +236,7 @@ class Handle(Generic[T_co]):
                 is_moving = bool(router.ref.method_suffix)
         if keep_history:
             protect_history(router.ref)
-        router.ref.stop(is_graceful=True)
+        router.ref.stop(is_graceful=not keep_history)  # an actor that is rolled back does not end
         if is_moving:
             stop_stand_alone_copy(router.ref)
         withdraw_proxy(router.ref)

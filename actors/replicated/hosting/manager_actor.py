@@ -38,9 +38,10 @@ from rayrdma.actors.ray_support.ray_private import actor_class_by_name, has_job_
 from rayrdma.actors.ray_support.spread_record import forget_spread, record_spread, spread_nodes
 from rayrdma.actors.replicated.caller.refs.ray_actors import stop_helper_actors
 from rayrdma.actors.replicated.common import background_failures
+from rayrdma.actors.replicated.common.ray_tasks import ray_method
 from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.actors.replicated.hosting.activity import ActivityMonitor
-from rayrdma.actors.replicated.hosting.gateway import GATEWAY_RAY_OPTIONS, Gateway
+from rayrdma.actors.replicated.hosting.gateway import CALLS_GROUP, GATEWAY_RAY_OPTIONS, Gateway
 from rayrdma.actors.replicated.hosting.health import (
     HEALTH_CHECK_INTERVAL_S,
     SIZE_CHECK_INTERVAL_S,
@@ -473,8 +474,9 @@ class ActorManager(Gateway):
         if self._spec.storage is not None:
             end_epoch(self._spec.storage, self._spec.origin)
 
+    @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def may_have_finalizers(self) -> bool:
-        """Return whether a graceful stop needs `finalize`."""
+        """Return whether a graceful stop needs `finalize`. It responds even while that runs for another caller."""
         return bool(self._spec.replicas) and (self._replica is None or self._replica.has_finalizers)
 
     def finalize(self) -> str:

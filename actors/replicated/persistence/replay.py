@@ -43,6 +43,7 @@ from rayrdma.replication.lifecycle.replay import Replay, read_stored_batch
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.serde.decimal_settings import ActorDecimals
 from rayrdma.replication.serde.early_pickles import EARLY_PICKLES, imitate
+from rayrdma.replication.serde.finalizers import disarm
 from rayrdma.replication.serde.outside_resources import tolerating_resources
 from rayrdma.replication.serde.state import state_pieces
 from rayrdma.replication.serde.values import check_copyable, check_loads, find_copy_problem, load_snapshot
@@ -212,6 +213,7 @@ def _initial_machine(modules: BundleImporter, snapshot: Snapshot, name: str, dro
         machine.restore(snapshot.first)
     else:  # do not pass the value to the constructor, which checks that it can be copied; that is slow if it is large
         machine.value = load_snapshot(first) if first else object.__new__(cloudpickle.loads(snapshot.code.kind))
+        disarm(machine.value)
         machine.outbox, machine.decimals = Outbox(outbox), ActorDecimals(machine.value)
     # A snapshot without an actor id comes from an old release, which logged calls without checking that their arguments
     # can be loaded. A load error is then the call's result, not a sign that this host lacks a module.

@@ -26,6 +26,7 @@ from rayrdma.replication.serde.awaitables import AWAITABLE_TYPES, WithTasks, loa
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.conversion import MethodWriter, load_with_classes
 from rayrdma.replication.serde.definitions import is_importable
+from rayrdma.replication.serde.finalizers import create_disarmed
 from rayrdma.replication.serde.pickling import Reduced
 from rayrdma.replication.serde.state import state_pieces
 
@@ -186,7 +187,7 @@ class _Writer(FramePickler, MethodWriter):
         elif issubclass(kind, type) and self._is_named_class(part):
             return frozen.resolved(partial(definition_named, part.__module__, part.__qualname__))
         elif part is frozen.withheld:
-            return object.__new__, (kind,), part.__getstate__() or {}, None, None, _withhold
+            return create_disarmed, (object.__new__, (kind,)), part.__getstate__() or {}, None, None, _withhold
         elif kind is _EarlierParts:
             frozen.parts = self._earlier_parts()
             return list, (frozen.parts,)

@@ -148,6 +148,7 @@ class Pool(MemberCalls):
     ) -> None:
         super().__init__(load, signalled, notes or ExecutionMarkers(), clock)
         self.caller = 0
+        self._keys_without_finalizers: set[str] = set()
         self._no_expiry_before_ns = 0.0  # no member expires before this log time, in nanoseconds
         self.commands: dict[str, Callable[..., Any]] = {
             CREATE_MEMBER: self._create,
@@ -231,16 +232,21 @@ class Pool(MemberCalls):
         self.remove(actor_id)
         self.tickets.pop(actor_id, None)
 
+    def _may_have_finalizers(self, record: MemberRecord) -> bool:
+        is_known = self.classes[record.key].ready_made or record.key in self._keys_without_finalizers
+        return not is_known and record.origin not in self.markers.suspects
+
     def _finalize(self, record: MemberRecord) -> None:
         """As the leader, run the finalizers of a member that this command removes. A replay needs nothing of that."""
         launcher = self.execution.launcher
-        is_user_actor = not self.classes[record.key].ready_made
-        if not (launcher and self.execution.is_first and is_user_actor) or record.origin in self.markers.suspects:
+        if launcher is None or not (self.execution.is_first and self._may_have_finalizers(record)):
             return
         timeout_s = self.deadline(record)
         with suppress(Exception):  # a member that cannot be loaded must still be removable
             member = self.load_member(record.origin)
-            if member is not None and finalizers_of(member.use_modules()):
+            if member is not None and not finalizers_of(member.use_modules()):
+                self._keys_without_finalizers.add(record.key)
+            elif member is not None:
                 with self.pickling(member, 2 * timeout_s):  # later leaders skip one that keeps killing them
                     launcher.run_finalizers(member.value, timeout_s)
 
@@ -362,9 +368,10 @@ class Pool(MemberCalls):
         if time >= self._no_expiry_before_ns:
             self._no_expiry_before_ns = self._next_expiry_ns(moment)
             due = (record for record in self.records.values() if 0 < record.ttl * 1e9 <= time - record.used)
-            expired = [
-                *islice((record.origin for record in due if self.is_expired(record, moment)), MAX_EXPIRED_PER_COMMAND)
-            ]
+            for record in islice((each for each in due if self.is_expired(each, moment)), MAX_EXPIRED_PER_COMMAND):
+                expired.append(record.origin)
+                if self._may_have_finalizers(record):  # the other members' calls run between two of those
+                    break
         self.recently_used &= self.records.keys()
         needs_command = [
             actor_id for actor_id in (*self.markers.suspects, *self.recently_used) if actor_id in self.records

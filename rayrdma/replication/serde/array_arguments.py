@@ -6,11 +6,12 @@ import pickle
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 
 from rayrdma.replication.blobs.pickles import Unpickler
 from rayrdma.replication.serde.arrow import is_arrow_array, reduce_arrow_array
+from rayrdma.replication.serde.finalizers import DISARMED_CLASSES, reduce_disarmed
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES
 from rayrdma.replication.serde.references import RAY_REDUCERS, ray_reducer
 from rayrdma.replication.serde.refusals import LosesDetail
@@ -38,6 +39,8 @@ class _Reducers(dict[type, Callable[[Any], Any] | None]):
     def __missing__(self, kind: type) -> Callable[[Any], Any] | None:
         if has_serializer(kind):
             return reduce_sent
+        if kind in DISARMED_CLASSES:  # a method may return its own instance, or pass one of its bound methods on
+            return partial(reduce_disarmed, None)
         return _reducer_of(kind, self._copies_arrays, len(RAY_REDUCERS))
 
 

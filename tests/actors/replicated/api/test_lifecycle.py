@@ -41,6 +41,7 @@ class Buffer:
             raise OSError("disk full")
         if "hang" in self.rows:
             time.sleep(1000)
+        time.sleep(self.rows.count("slow"))
 
     def __del__(self):
         self.note("del")
@@ -87,9 +88,11 @@ def test_the_finalizers_run_once_with_the_last_state(simulated_cluster, path, op
     buffer.add(1)
     simulated_cluster.kill_leader(buffer)
     assert buffer.count() == 1
+    simulated_cluster.advance(3)  # an idle actor stores a snapshot
     simulated_cluster.restart()
     buffer = rayrdma.get_actor("buffer")
     buffer.add(2)
+    assert buffer.__ray_call__(lambda self: self).rows == [1, 2]
     assert events(path) == ["init"]
     simulated_cluster.run(buffer.stop, buffer.__ray_terminate__.remote)
     simulated_cluster.restart()
@@ -130,6 +133,25 @@ def test_a_finalizer_that_raises_or_hangs_gets_one_line(simulated_cluster, path,
         buffer.count()
     neighbour.stop()
     assert events(path)[2:] == [f"shutdown {row}", *["del raise"] * (row == "raise"), "shutdown", "del"]
+
+
+@pytest.mark.slow
+def test_a_second_stop_waits_for_the_finalizers(simulated_cluster, path):
+    buffer = create(Buffer, path)
+    for _ in range(20):
+        buffer.add("slow")
+    simulated_cluster.run(buffer.stop, lambda: (time.sleep(1), buffer.stop()))
+    assert [line.split()[0] for line in events(path)] == ["init", "shutdown", "del"]
+
+
+@pytest.mark.slow
+def test_a_pool_serves_calls_between_the_finalizers_of_expired_actors(simulated_cluster, path):
+    neighbour = create(Plain, pool="pool")
+    for _ in range(10):
+        create(Buffer, path, pool="pool", ttl=3).add("slow")
+    while path.read_text().count("del") < 10:
+        simulated_cluster.advance(0.5)
+        neighbour.keep.options(timeout=3)(bool)
 
 
 def test_a_finalizer_can_call_the_actors_in_its_state(simulated_cluster):
