@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context
 from typing import Any
 from unittest.mock import Mock
 
@@ -100,7 +101,7 @@ def test_a_creator_that_loses_the_lock_while_its_pool_opens_creates_no_second_ac
 
     def open_slowly(*args: Any) -> Any:
         pool = open_pool(*args)
-        rivals.append(create(None))
+        rivals.append(Context().run(create, None))
         return pool
 
     monkeypatch.setattr(name_lock, "LEASE_S", 0.2)
