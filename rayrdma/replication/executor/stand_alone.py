@@ -376,7 +376,7 @@ class StandAloneExecutor(Executor):
             before = self._saved or self._save(is_for_log=by_state)
             before = before._replace(image=before.image or self._savepoint_image())
         except UsageError as error:
-            return self._savepoint_for_repair(info, error)
+            return self._savepoint_for_repair(info, error) if is_checked else None
         self.machine.is_uncopyable = False
         self.machine.forget_calls()
         if not is_checked:
