@@ -138,13 +138,21 @@ class StepWorkers:
     def _is_wanted(self, run: StepRun) -> bool:
         return self._settler.flights.get(run.key) is run.flight and not run.flight.answer
 
+    def _knows_pending_steps(self) -> bool:
+        """Return whether this replica leads and has caught up. Another one might start a step that has an answer."""
+        replica = self._supervisor.incarnation.replica
+        term = replica.leader if self._supervisor.is_leader else None
+        return term is not None and term.prepared.done and replica.state.applied >= term.tail
+
     def _send_queued(self) -> None:
-        for worker in self._workers:
+        for worker in self._workers if self._knows_pending_steps() else ():
             queue = self._queues.get(worker.kind)
             runs = {}
             while queue and worker.capacity:
                 run = queue.popleft()
-                if self._is_wanted(run):
+                if self._settler.find(run.key) is None:  # an earlier leader has delivered its answer meanwhile
+                    self._settler.flights.pop(run.key, None)
+                elif self._is_wanted(run):
                     runs[run.call.name] = run
                     worker.runs[run] = None
             if runs:
