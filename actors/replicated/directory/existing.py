@@ -43,5 +43,6 @@ def find_existing(
     if is_stand_alone:
         if (running := accept_running(name, kind, storage, get_if_exists)) is not None:
             return running
-        found = find_global_actor(short_name, actor_names()) if get_if_exists else None
+        # If the full name is still listed, its actor is shutting down.
+        found = find_global_actor(short_name, actor_names() - {name}) if get_if_exists else None
     return None if found is None else accept_existing(found, kind, storage, get_if_exists)
