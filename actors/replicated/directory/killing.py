@@ -25,7 +25,7 @@ def end_actor(ref: ActorRef) -> None:
     if (running := _running_instance(ref)) is None:
         return None
     if running.spec.storage is not None and running.spec.storage.flush_seconds:  # acknowledged calls may be unstored
-        store_snapshot(running.name)
+        store_snapshot(running.name, running.spec.storage.flush_seconds, running.status)
     return running.stop(keeps_storage=True)
 
 

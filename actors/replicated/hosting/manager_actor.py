@@ -432,7 +432,7 @@ class ActorManager(Gateway):
         if not has_job_ended():
             return
         if self._spec.storage is not None and self._spec.storage.flush_seconds:  # acknowledged calls may be unstored
-            store_snapshot(self._name)
+            store_snapshot(self._name, self._spec.storage.flush_seconds, self.status)
         self._lookup_error = ActorStopped()
         self._clean_up_and_exit(self._release_resources)
 

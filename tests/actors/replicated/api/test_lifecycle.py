@@ -286,3 +286,12 @@ def test_a_thread_that_outlives_its_call_is_refused_and_ended(pool):
         assert mailer.start("awaited") == (14, ["letter", "letter"])
     finally:
         mailer.stop()
+
+
+def test_a_kill_keeps_the_calls_of_a_joined_leader(simulated_cluster):
+    actor = create(Plain, name="plain", flush_seconds=1)
+    with actor.join(leads=True):
+        simulated_cluster.advance(1)
+        actor.keep(lambda self: 7)
+        ray.kill(actor)
+    assert rayrdma.get_actor("plain").get() == 7
