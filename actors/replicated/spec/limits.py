@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from rayrdma.actors.ray_support.memory_monitor import free_ram_bytes
 from rayrdma.clusters.capacity import private_bytes
 from rayrdma.model.regions import UNLIMITED_BYTES
-from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.entries import LogShape
 from rayrdma.transports import SHARED_MEMORY
 from rayrdma.transports.shared_space import space_in
@@ -36,6 +35,7 @@ replicas pickle it, and one for followers that lag and for the growth until the 
 """
 MAX_LOADED_BYTES_PER_STATE_BYTE = 64
 """Beyond this multiple of the pickled state, a process's memory is attributed to its libraries."""
+MAX_OVERHEAD_BYTES_PER_OBJECT = 100
 
 
 def shape_for(state_bytes: int) -> LogShape:
@@ -58,26 +58,14 @@ def _free_bytes(reserved_ram_bytes: int) -> int:
     return int(min(max(0, free_ram_bytes() - reserved_ram_bytes), space_in(SHARED_MEMORY).free))
 
 
-class _Heap:
-    """The memory of a process that only hosts a replica."""
-
-    def __init__(self) -> None:
-        self._peak_blocks = 1
-
-    def reserve_bytes(self, size: int) -> int:
-        """Return the memory that must stay free because the loaded state is larger than its pickled ``size``."""
-        # A replica holds the state, and at times a pickle of it.
-        overhead = max(0, min(private_bytes() - 2 * size, MAX_LOADED_BYTES_PER_STATE_BYTE * size))
-        reserve = SPARE_LOADED_COPIES * overhead
-        if 2 * reserve <= free_ram_bytes():  # far from the limit, it is not worth walking the heap to count its blocks
-            return reserve
-        # Python keeps the memory of deleted objects. Discount it, or removing data would not let the state grow again.
-        blocks = max(1, getallocatedblocks())
-        self._peak_blocks = max(self._peak_blocks, blocks)
-        return reserve * blocks // self._peak_blocks
-
-
-_heap = per_process(_Heap)
+def _reserve_bytes(size: int) -> int:
+    """Return the memory that must stay free because this process's loaded state is larger than its pickled ``size``."""
+    # A replica holds the state, and at times a pickle of it.
+    overhead = max(0, min(private_bytes() - 2 * size, MAX_LOADED_BYTES_PER_STATE_BYTE * size))
+    if 2 * SPARE_LOADED_COPIES * overhead > free_ram_bytes():  # only near the limit is it worth walking the heap
+        # This leaves out a library's buffers, and the memory that Python keeps after objects have been deleted.
+        overhead = min(overhead, MAX_OVERHEAD_BYTES_PER_OBJECT * getallocatedblocks())
+    return SPARE_LOADED_COPIES * overhead
 
 
 def state_capacity_bytes(
@@ -95,7 +83,7 @@ def state_capacity_bytes(
         snapshot_bytes: measures the snapshots on this node. Without it, one snapshot of ``size`` bytes is assumed.
         owns_process: whether this process only hosts the replica, so that its memory is a measure of the state.
     """
-    reserve = _heap.reserve_bytes(size) if owns_process else 0
+    reserve = _reserve_bytes(size) if owns_process else 0
     free = _free_bytes(reserve)
     snapshots = size
     if snapshot_bytes is not None and size > free * NEGLIGIBLE_STATE_SHARE:

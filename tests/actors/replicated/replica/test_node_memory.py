@@ -36,7 +36,7 @@ def test_a_bulk_load_of_small_objects_is_refused_while_a_rollback_still_fits(wor
     loaded_bytes = MB // 2  # what each record of 50 KB is said to take in each of three replicas
     world.linker.patch(limits, "private_bytes", lambda: count * loaded_bytes)
     world.linker.patch(limits, "free_ram_bytes", lambda: node_bytes - 3 * count * loaded_bytes)
-    world.linker.patch(limits, "getallocatedblocks", lambda: count)
+    world.linker.patch(limits, "getallocatedblocks", lambda: count * loaded_bytes // 80)
     world.linker.patch(state, "MIN_LIMIT_REFRESH_BYTES", 100_000)
     actor = rayrdma.replicated(pool=pool)(Records).remote()
 
@@ -63,12 +63,18 @@ def test_a_state_that_is_as_large_as_its_pickle_needs_no_reserve(monkeypatch):
 
 
 def test_deleted_objects_make_room_although_the_process_keeps_their_memory(monkeypatch):
-    monkeypatch.setattr(limits, "_heap", limits._Heap())
     monkeypatch.setattr(limits, "private_bytes", lambda: 50 * MB)
     monkeypatch.setattr(limits, "free_ram_bytes", lambda: 100 * MB)
-    monkeypatch.setattr(limits, "getallocatedblocks", iter([1000, 500]).__next__)
+    monkeypatch.setattr(limits, "getallocatedblocks", iter([500_000, 250_000]).__next__)
     assert limits.state_capacity_bytes(4 * MB, owns_process=True) < 4 * MB
     assert limits.state_capacity_bytes(2 * MB, owns_process=True) > 2 * MB
+
+
+def test_a_model_outside_the_state_does_not_lower_the_limit(monkeypatch):
+    monkeypatch.setattr(limits, "private_bytes", lambda: 200 * MB)
+    monkeypatch.setattr(limits, "free_ram_bytes", lambda: 400 * MB)
+    monkeypatch.setattr(limits, "getallocatedblocks", lambda: 100_000)
+    assert limits.state_capacity_bytes(5 * MB, owns_process=True) > 90 * MB
 
 
 def test_the_arguments_of_refused_calls_are_deleted(world):
