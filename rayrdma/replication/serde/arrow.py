@@ -34,6 +34,16 @@ def compacted(array: Any) -> Any:
     return array
 
 
+def content_of(array: Any) -> bytes:
+    """Return the bytes to hash for an array. Its pickle would not do, because that changes once nulls are counted."""
+    arrow = sys.modules["pyarrow"]
+    batch = arrow.record_batch([compacted(array)], names=[""])
+    sink = arrow.BufferOutputStream()
+    with arrow.ipc.new_stream(sink, batch.schema) as writer:
+        writer.write_batch(batch)
+    return bytes(sink.getvalue())
+
+
 def reduce_arrow_array(array: Any) -> Any:
     """Reduce a slice as its compacted copy. Return NotImplemented for an array that fills its buffers."""
     with suppress(sys.modules["pyarrow"].ArrowException):  # Arrow cannot measure every type

@@ -31,9 +31,10 @@ from types import FunctionType, ModuleType
 from typing import Any, TypeAlias
 
 from rayrdma.replication.serde.added_fields import ADDED_FIELDS, without_added_fields
-from rayrdma.replication.serde.arrow import compacted, is_arrow_array
+from rayrdma.replication.serde.arrow import content_of, is_arrow_array
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.decimal_settings import DECIMAL_ATTRIBUTE
+from rayrdma.replication.serde.early_pickles import imitates_release
 from rayrdma.replication.serde.frames import is_pandas
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
 from rayrdma.replication.serde.python_versions import as_in_oldest_python, differs_between_pythons
@@ -203,8 +204,8 @@ def decompose_part(part: Any, kept_cached: frozenset[str] = frozenset()) -> tupl
         return "array", [part.dtype, part.shape, _elements(part)]
     if (kept := kept_content(part)) is not None:
         return "kept", kept
-    if is_arrow_array(kind):
-        part = compacted(part)
+    if is_arrow_array(kind) and not imitates_release():
+        return "arrow", [content_of(part)]
     reduced = dispatch_table[kind](part) if kind in dispatch_table else part.__reduce_ex__(4)
     if isinstance(reduced, str):
         return "name", [reduced]

@@ -62,3 +62,11 @@ def test_a_slice_and_its_copy_keep_equal_digests(kind):
         assert digest(copy) == digest(original) == digest(pickle.loads(pickle.dumps(original)))
         assert digest(copy[5:11]) == digest(original[5:11])
     assert kind == "null" or digest(whole[:9]) != digest(whole[1:10])
+
+
+@pytest.mark.parametrize("values", [[1, None, 3, 4], [{"a": 1}, None, {"a": None}, {"a": 2}]])
+def test_counting_the_nulls_of_a_slice_leaves_its_digest(values):
+    array = pa.array(values * 5).slice(1, 3)
+    before = digest(array)
+    assert array.null_count == 1
+    assert digest(array) == before != digest(pa.array(values * 5).slice(2, 3))
