@@ -126,10 +126,11 @@ def not_executed(cls: type, method: str, error: UsageError) -> UsageError:
 
 def still_uncopyable(cls: type, method: str, error: UsageError) -> StateNotCopyable:
     """Return the error for a call that has not repaired a state which could not be pickled before it either."""
-    return StateNotCopyable(
-        f"{not_executed(cls, method, error)}; an earlier call has stored that value, so first remove it "
-        'with a method, or as in actor.__ray_call__(setattr, "name", None)'
+    cause = UsageError(
+        "an earlier call has stored a value that must first be removed, by a method or by "
+        f"actor.__ray_call__(setattr, <attribute>, None): {error}"
     )
+    return StateNotCopyable(str(not_executed(cls, method, cause)))
 
 
 def watch_class(cls: type, info: MethodInfo) -> Callable[[], None]:

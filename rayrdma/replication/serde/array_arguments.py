@@ -39,7 +39,7 @@ class _Reducers(dict[type, Callable[[Any], Any] | None]):
     def __missing__(self, kind: type) -> Callable[[Any], Any] | None:
         if has_serializer(kind):
             return reduce_sent
-        if kind in DISARMED_CLASSES:  # a method may return its own instance, or pass one of its bound methods on
+        if kind in DISARMED_CLASSES:  # a method may return its own instance
             return partial(reduce_disarmed, None)
         return _reducer_of(kind, self._copies_arrays, len(RAY_REDUCERS))
 

@@ -78,7 +78,7 @@ def spoil(feed, kind="generator", path=None):
 
 
 def check_refuses(feed):
-    with pytest.raises(rayrdma.UsageError, match=r"Feed.bump was not executed.*Feed.rows.*an earlier call"):
+    with pytest.raises(rayrdma.UsageError, match=r"Feed.bump was not executed.*an earlier call.*Feed.rows"):
         feed.bump()
 
 
