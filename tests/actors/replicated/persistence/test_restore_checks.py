@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shlex
 import subprocess
 import sys
 import time
@@ -343,16 +342,18 @@ def test_a_call_that_leaves_a_state_that_cannot_be_copied_is_refused(cluster, ho
 @pytest.mark.parametrize("cluster", ["stand-alone"], indirect=True)
 def test_a_state_that_was_spoiled_unnoticed_has_a_way_back(cluster, monkeypatch, tmp_path):
     """Calls are only sampled for this, so one may get through."""
+    savepoint = stand_alone.StandAloneExecutor.savepoint
     with cluster.run():
         cluster.call("scale", 3)
         monkeypatch.setattr(stand_alone.StandAloneExecutor, "savepoint", lambda *_: None)
         cluster.call("spoil", "unloadable")
-        cluster.replica.checkpoint()
-        assert "Volatile.rows[1]" in background_failures.failures(cluster.spec.origin)[checkpoints.SNAPSHOT_JOB]
-    trouble = cluster.troubles()["ledger"]
-    assert "since Volatile.spoil, Volatile.rows[1]" in trouble
-    _, *backup = shlex.split(trouble.split("`")[1].replace("FILE", file := str(tmp_path / "backup")))
-    assert cluster.command(*backup) == cluster.command("restore", file, "ledger", "--replace") == 0
+    monkeypatch.setattr(stand_alone.StandAloneExecutor, "savepoint", savepoint)
+    assert cluster.command("backup", "ledger", file := str(tmp_path / "backup")) == 0
+    assert cluster.command("restore", file, "ledger", "--replace") == 0
+    with cluster.run():
+        with pytest.raises(UsageError, match=r"an earlier call .*Volatile\.rows\[1\]"):
+            cluster.call("scale", 4)
+        cluster.call("__ray_call__", lambda self: self.rows.__delitem__(1))
     assert cluster.rows() == [3]
 
 
