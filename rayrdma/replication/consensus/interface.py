@@ -95,7 +95,7 @@ class StateTooLarge(UsageError):
     def __init__(self, size: int, max_bytes: int) -> None:
         super().__init__(
             f"the state would take {size} bytes, but the limit is {max_bytes}: remove data from it, or raise the "
-            "limit, which depends on state_bytes, free memory, /dev/shm and, over RDMA, ulimit -l"
+            "limit, set by state_bytes, free memory, /dev/shm and, over RDMA, ulimit -l"
         )
 
 
