@@ -368,10 +368,12 @@ class Pool(MemberCalls):
         if time >= self._no_expiry_before_ns:
             self._no_expiry_before_ns = self._next_expiry_ns(moment)
             due = (record for record in self.records.values() if 0 < record.ttl * 1e9 <= time - record.used)
+            finalized = 0
             for record in islice((each for each in due if self.is_expired(each, moment)), MAX_EXPIRED_PER_COMMAND):
-                expired.append(record.origin)
-                if self._may_have_finalizers(record):  # the other members' calls run between two of those
+                finalized += self._may_have_finalizers(record)
+                if finalized > 1:  # the other members' calls run between two finalizers
                     break
+                expired.append(record.origin)
         self.recently_used &= self.records.keys()
         needs_command = [
             actor_id for actor_id in (*self.markers.suspects, *self.recently_used) if actor_id in self.records
