@@ -99,6 +99,7 @@ FRAMEWORK_TESTS_AMONG_THEM = (
     "tests/clusters/test_room.py",
     "tests/results/test_slots.py",
     "tests/transports/test_message_stream.py",
+    "tests/transports/test_shared_space.py",
 )
 ABOUT_THE_LOG = re.compile(r"replicated-log|moving-log")
 """The laboratory also checks the framework's replicated log. Those cases have one of these names in their IDs."""
