@@ -212,13 +212,17 @@ def _initial_machine(modules: BundleImporter, snapshot: Snapshot, name: str, dro
         machine.version = NO_STATE
         machine.restore(snapshot.first)
     else:  # do not pass the value to the constructor, which checks that it can be copied; that is slow if it is large
-        machine.value = load_snapshot(first) if first else object.__new__(cloudpickle.loads(snapshot.code.kind))
-        disarm(machine.value)
+        machine.value = disarm(load_snapshot(first)) if first else _placeholder(cloudpickle.loads(snapshot.code.kind))
         machine.outbox, machine.decimals = Outbox(outbox), ActorDecimals(machine.value)
     # A snapshot without an actor id comes from an old release, which logged calls without checking that their arguments
     # can be loaded. A load error is then the call's result, not a sign that this host lacks a module.
     machine.arguments_checked = bool(snapshot.origin)
     return machine
+
+
+def _placeholder(cls: type) -> object:
+    """Return what stands for an instance until a snapshot replaces it. That compares only the names of the classes."""
+    return type(cls.__name__, (), {})()
 
 
 def start_replay(machine: ActorMachine | Pool, shape: LogShape, snapshot: Snapshot) -> Replay:
