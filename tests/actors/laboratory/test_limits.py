@@ -144,5 +144,7 @@ def test_two_snapshots_do_not_lower_the_limit_that_has_set_memory_aside_for_them
 @pytest.mark.slow
 def test_a_state_that_outgrows_its_machine_is_refused_and_can_be_emptied(private: tuple[str, Path]) -> None:
     refused, after = on_small_machine(OUTGROWS)
-    assert re.match(r"the state would take 1\d{7} bytes, but the limit is 1\d{7}: remove data from it, or ", refused)
+    match = re.match(r"the state would take \d+ bytes, but the limit is (\d+): remove data from it, or ", refused)
+    assert match is not None
+    assert 10**7 <= int(match[1]) <= (64 << 20) // 3  # the state itself is not in /dev/shm
     assert after == "1 ['', '']"
