@@ -18,7 +18,7 @@ from tests.simulation.configuration import CALLER_FEATURES, INDEPENDENT_FEATURES
 from tests.simulation.runner import run_seed
 
 SEEDS = 53, 97, 222, 235
-REPLAYED_SEED = 17
+REPLAYED_SEED, REPLAYED_DENSE_SEED = 17, 3
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -118,10 +118,11 @@ def test_a_seed_replays_in_this_process_and_under_any_hash_seed(monkeypatch, den
     # Another test module imports CPython's package `test`. Its name occurs in the pickle of a class from `tests`, so it
     # would be shipped and stored with the class, and a power loss would tear different writes.
     monkeypatch.delitem(sys.modules, "test", raising=False)
-    digests = [f"{run_seed(REPLAYED_SEED, dense=dense).digest:08x}" for _ in range(2)]
+    seed = REPLAYED_DENSE_SEED if dense else REPLAYED_SEED
+    digests = [f"{run_seed(seed, dense=dense).digest:08x}" for _ in range(2)]
     for hash_seed in "1", "2":
         result = subprocess.run(
-            [sys.executable, "-m", "tests.simulation", "--seed", str(REPLAYED_SEED), *["--dense"] * dense],
+            [sys.executable, "-m", "tests.simulation", "--seed", str(seed), *["--dense"] * dense],
             cwd=Path(__file__).parents[2],
             env=os.environ | {"PYTHONHASHSEED": hash_seed},
             capture_output=True,
