@@ -72,7 +72,7 @@ def recording_threads() -> Iterator[list[Thread]]:
 
 
 def end_stray_threads(threads: list[Thread], instances: Iterable[Any], depth: int = MAX_DEPTH) -> StrayThreads:
-    """End and remove those of the threads that keep referring to an instance, or to its parts down to some depth."""
+    """End those of the threads that keep referring to an instance, or to its parts down to some depth."""
     strays = _running(threads)
     targets = {part for each in instances if strays and each is not None for part in _mutable_parts(each, depth)}
     for polls in range(GRACE_POLLS):
@@ -81,7 +81,6 @@ def end_stray_threads(threads: list[Thread], instances: Iterable[Any], depth: in
             return StrayThreads.FINISHED_LATE if polls else StrayThreads.NONE
         strays[0].join(GRACE_POLL_S)
     for thread in _running(strays):
-        threads.remove(thread)
         thread._invoke_excepthook = id  # type: ignore[attr-defined]  # the refusal reports it
         # A thread that is blocked gets the exception when it wakes up, before it does anything else.
         ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), ctypes.py_object(SystemExit))

@@ -373,6 +373,7 @@ class Executor(Auditor):
         """Return the result of a read that has started a thread, or an error if that thread had to be ended."""
         self._execution.has_started_thread = False
         if self._host.end_threads(self._execution.threads, [self.instance_of(actor)]) is StrayThreads.ENDED:
+            self._execution.threads = []  # without a rollback, it refers to the state until it wakes up
             return pack_exception(UsageError(f"a read-only method has failed, because {LEFT_THREAD}"))
         return result
 
