@@ -63,3 +63,6 @@ def test_the_state_can_hold_a_dataset(on_ray):
             actor.run(lambda self: self.kept.take_all())
     finally:
         actor.stop()
+        for named in ray.util.list_named_actors(all_namespaces=True):  # Ray Data's own actors are detached
+            if any(word in named["name"].lower() for word in ("stats", "autoscal", "locationtracker")):
+                ray.kill(ray.get_actor(**named))
