@@ -15,7 +15,7 @@ ATTEMPTS, RETRY_DELAY_S = 10, 0.5
 
 
 def store_snapshot(name: str, flush_seconds: float, fetch_status: Callable[[], Status]) -> None:
-    """Have an actor's leader store a snapshot. Raise EnvironmentProblem unless one confirms that."""
+    """Have a hosted leader store a snapshot, or wait for a joined one. Raise EnvironmentProblem if that fails."""
     for _ in range(ATTEMPTS):
         calls = [gateway.checkpoint.remote() for gateway in gateways_of(name).values()]
         if any(map(get_result, calls)):
