@@ -45,6 +45,7 @@ _FOR_METHODS = PatchGroup({
     "gc": finalizers.gc_patches,
     "builtins": output.print_patches,
     "contextlib": output.redirection_patches,
+    "importlib.machinery": output.bytecode_patches,
     "logging": output.logging_patches,
     "warnings": output.warning_patches,
     "ray.util.metrics": output.metric_patches,

@@ -79,6 +79,18 @@ def redirection_patches(contextlib: ModuleType) -> Iterator[Patch]:
     yield replace_attribute(contextlib._RedirectStream, "__enter__", enter_and_record)
 
 
+def bytecode_patches(machinery: ModuleType) -> Iterator[Patch]:
+    """Yield the patch that keeps the cached bytecode of an import from counting as a method's write."""
+    set_data = machinery.SourceFileLoader.set_data
+
+    @wraps(set_data)
+    def set_data_as_output(*args: Any, **kwargs: Any) -> None:
+        with as_output():
+            set_data(*args, **kwargs)
+
+    yield replace_attribute(machinery.SourceFileLoader, "set_data", set_data_as_output)
+
+
 def _stays_in_process(handler: Handler) -> bool:
     if isinstance(handler, StreamHandler):
         return not isinstance(handler, FileHandler) and not _is_process_stream(handler.stream)

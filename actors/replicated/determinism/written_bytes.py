@@ -6,15 +6,12 @@ The count shows an effect that raises no audit event: a write by compiled code, 
 from __future__ import annotations
 
 import os
-import sys
-import time
 from _thread import _local
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 
 OUTPUT_DESCRIPTORS = 1, 2
 COUNTERS_PATH = "/proc/thread-self/io"
-FILE_TIME_RESOLUTION_S = 2.0
 
 
 class _Meter(_local):
@@ -43,25 +40,14 @@ def _written() -> int:
 
 def start_measuring() -> Callable[[], bool]:
     """Start a measurement. Return a function that ends it, and returns whether the thread has written meanwhile."""
-    before, modules = _written(), len(sys.modules)
-    began = time.time() - FILE_TIME_RESOLUTION_S
+    before = _written()
     _meter.excused = 0
 
     def has_written() -> bool:
         excused, _meter.excused = _meter.excused or 0, None
-        return _written() - excused - _bytecode_size(modules, began) > before
+        return _written() - excused > before
 
     return has_written
-
-
-def _bytecode_size(module_count: int, since: float) -> int:
-    """Return the size of the bytecode that the imports after the first ``module_count`` have written since a time."""
-    size, modules = 0, [*sys.modules.values()][module_count:] if len(sys.modules) > module_count else []
-    for module in modules:
-        with suppress(OSError, AttributeError, TypeError):  # the module has no such file
-            status = os.stat(vars(module).get("__cached__"))  # type: ignore[arg-type]
-            size += status.st_size if status.st_mtime >= since else 0
-    return size
 
 
 @contextmanager
