@@ -390,7 +390,7 @@ def without_each_sync(module: ModuleType) -> Iterator[Any]:
 
 SYNC_MUTANTS = [mutant for module in (storage_folder, *JOURNAL_MODULES) for mutant in without_each_sync(module)]
 OTHER_MUTANTS = [
-    pytest.param(epochs, "(epoch) if stored is None", "(epoch) if True", id="K10: a reset deletes a published epoch"),
+    pytest.param(epochs, "now) if stored is None", "now) if True", id="K10: a reset deletes a published epoch"),
     pytest.param(journal_writer, "min(last, max(slot, durable))", "last", id="K7: inherited batches are not rewritten"),
     pytest.param(storage_folder, " or directory not in self._durable", "", id="K7: an inherited directory is trusted"),
 ]

@@ -445,10 +445,14 @@ def test_calls_wait_while_the_disk_is_full(on_ray: str, small_disk: Path) -> Non
     with others.open("wb", buffering=0) as file, contextlib.suppress(OSError):
         while True:
             file.write(bytes(1 << 12))
-    with contextlib.suppress(GetTimeoutError):
-        while True:  # the last page of the stream has some room
-            shop.sell.options(timeout=0.5)(1)
-    wait_for(lambda: "No space left on device" in str(shop.status()), "the status to say why nobody is answered")
+
+    def is_reported_full() -> bool:
+        with contextlib.suppress(GetTimeoutError):  # a busy node causes one too, so the caller repeats this
+            while True:  # the last page of the stream has some room
+                shop.sell.options(timeout=0.5)(1)
+        return "No space left on device" in str(shop.status())
+
+    wait_for(is_reported_full, "the status to say why nobody is answered")
     others.unlink()
     sold = shop.sell(1)
     lose("shop", find_running_actor("shop").status().leader.pid)
