@@ -10,7 +10,7 @@ STAMP := $(VENV)/installed-$(firstword $(shell pwd | cksum))
 ISOLATION := $(if $(shell command -v cc),--no-build-isolation)
 # The sources of the C extensions. A change to one of them triggers a reinstall.
 KERNELS := $(wildcard setup.py clusters/*.c rayrdma/simulator/batch/*.c rayrdma/transports/shm/*.[ch] \
-	rayrdma/transports/*.[ch] rayrdma/transports/shm/words.py)
+	rayrdma/transports/*.[ch] rayrdma/transports/shm/words.py rayrdma/replication/serde/*.[ch])
 
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 # The tests start hundreds of processes; without cached bytecode, each would recompile every module.

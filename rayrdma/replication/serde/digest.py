@@ -11,7 +11,8 @@ that it adds to any exception.
 
 Values may contain cycles, so the algorithm is colour refinement. Each *part* (a container or instance inside the value)
 starts with a colour that hashes its own scalar content. Every round then mixes in the colours of the parts that it
-contains, until the number of distinct colours stops growing, or for `MAX_ROUNDS`.
+contains, until the number of distinct colours stops growing, or for `MAX_ROUNDS`. ``digest_kernel.c`` runs those loops,
+and this module decides what each part contains.
 """
 
 from __future__ import annotations
@@ -24,7 +25,6 @@ from contextlib import suppress
 from contextvars import ContextVar
 from copyreg import dispatch_table
 from functools import cache, cached_property
-from hashlib import blake2b
 from itertools import chain
 from marshal import dumps
 from types import FunctionType, ModuleType
@@ -34,6 +34,7 @@ from rayrdma.replication.serde.added_fields import ADDED_FIELDS, without_added_f
 from rayrdma.replication.serde.arrow import content_of, is_arrow_array
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.decimal_settings import DECIMAL_ATTRIBUTE
+from rayrdma.replication.serde.digest_kernel import digest_parts
 from rayrdma.replication.serde.early_pickles import imitates_release
 from rayrdma.replication.serde.frames import is_pandas
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
@@ -45,8 +46,6 @@ from rayrdma.replication.serde.views import VIEW_TYPES, reduce_view
 MARSHAL_TYPES = frozenset({int, float, complex, str, bytes, bool, type(None)})
 """The scalar types, which marshal serializes to the same bytes in every process."""
 HASHED_BY_NAME_TYPES = (type, FunctionType)
-ITEMS_PER_CHUNK = 100
-"""The number of items that are serialized at a time. Serializing a whole container would double its memory use."""
 MAX_ROUNDS = 100
 """The limit on rounds of refinement, without which a chain of equal parts would take quadratic time.
 
@@ -65,10 +64,12 @@ PICKLE_HOOKS = frozenset(
 )
 """The attributes with which a class changes what pickle sees of its instances."""
 _SPECIAL_ATTRIBUTES = PICKLE_HOOKS | {DECIMAL_ATTRIBUTE}
+_REDUCTION_HOOKS = PICKLE_HOOKS - {"__slots__", "__getstate__"}
+"""The hooks whose effect the result of ``__getstate__`` does not show."""
+_KEPT_MODULES = "ray.data.dataset", "torch.storage"
+"""The modules with classes that have no reducer, but that `kept_content` opens."""
 
 Opener: TypeAlias = Callable[[Any], tuple[str, Any]]
-_Links: TypeAlias = tuple[int, list[int], bool]
-"""The index of a part, those of the parts in it, and whether their order is ignored."""
 
 
 class WorkMeter:
@@ -77,62 +78,35 @@ class WorkMeter:
     total_ns = 0
 
 
-def digest(value: Any, opener: Opener | None = None, meter: WorkMeter | None = None) -> int:
+def digest(
+    value: Any,
+    opener: Opener | None = None,
+    meter: WorkMeter | None = None,
+    *,
+    opens_plain_parts: bool = True,
+    replace_bytes: Callable[[bytes], int] | None = None,
+) -> int:
     """Return a 64-bit hash that is equal for equal values, regardless of PYTHONHASHSEED.
 
     Args:
         opener: a replacement for `decompose_part`, which returns a part's type tag and contents.
+        opens_plain_parts: whether ``opener`` must also see built-in containers and the instances of plain classes
+            (see `_names_if_plain`). The kernel opens those several times as fast.
+        replace_bytes: returns what is hashed in place of a byte string.
     Raises:
         TypeError: a part of the value cannot be pickled.
     """
-    return without_collections(lambda: _refine(*_first_colours(value, opener or decompose_part, meter)))
-
-
-def _first_colours(value: Any, opener: Opener, meter: WorkMeter | None) -> tuple[list[int], list[_Links]]:
-    """Return the colour of each part's scalar content, and the links of the parts that contain other parts."""
-    # All non-scalar parts. The list also keeps the temporaries from ``__reduce_ex__`` alive, so their ids stay unique.
-    found: list[Any] = [[value]]
-    indexes = {id(found[0]): 0}
-    hashes: list[bytes] = []
-    links: list[_Links] = []
-    are_scalars, new_hash = MARSHAL_TYPES.issuperset, blake2b(digest_size=8).copy
-    item_count = byte_count = 0
-    for part in found:  # breadth-first: the loop appends to the list
-        tag, content = opener(part)
-        if not are_scalars(map(type, content)):
-            inner, content = [], [*content]
-            for position, each in enumerate(content):
-                if type(each) not in MARSHAL_TYPES:
-                    content[position] = ...
-                    inner.append(index := indexes.setdefault(id(each), len(found)))
-                    if index == len(found):
-                        found.append(each)
-            links.append((len(hashes), inner, tag == "set"))
-        own = new_hash()
-        for start in range(0, len(content) or 1, ITEMS_PER_CHUNK):
-            chunk = dumps((tag, content[start : start + ITEMS_PER_CHUNK]), MARSHAL_VERSION)
-            own.update(chunk)
-            byte_count += len(chunk)
-        item_count += len(content)
-        hashes.append(own.digest())
+    names = None if opener and opens_plain_parts else _names_if_plain
+    result, part_count, item_count, byte_count = without_collections(
+        digest_parts, [value], opener or decompose_part, names, _SPECIAL_ATTRIBUTES, replace_bytes, _pause, MAX_ROUNDS
+    )
     if meter is not None:
-        meter.total_ns += len(found) * NS_PER_PART + item_count * NS_PER_ITEM + byte_count * NS_PER_BYTE
-    return [*map(int.from_bytes, hashes)], links
+        meter.total_ns += part_count * NS_PER_PART + item_count * NS_PER_ITEM + byte_count * NS_PER_BYTE
+    return result
 
 
-def _refine(first: list[int], links: list[_Links]) -> int:
-    """Mix the colours of the parts along their links, and return the digest."""
-    colours, distinct = first, len(set(first))
-    for _ in range(MAX_ROUNDS):
-        previous, colours = colours.__getitem__, first.copy()
-        for index, inner, is_unordered in links:
-            mixed = map(previous, inner)
-            # hash() of integers, unlike that of strings, is the same in every process.
-            colours[index] = hash((first[index], *(sorted(mixed) if is_unordered else mixed)))
-        distinct, distinct_before = len(set(colours)), distinct
-        if distinct <= distinct_before:
-            break
-    return hash((colours[0], sum(set(colours)))) & 0xFFFF_FFFF_FFFF_FFFF
+def _pause() -> None:
+    """Do nothing. On entering any Python function, the interpreter switches threads and raises pending exceptions."""
 
 
 def is_quick_to_digest(value: Any) -> bool:
@@ -185,7 +159,7 @@ def decompose_part(part: Any, kept_cached: frozenset[str] = frozenset()) -> tupl
         return "set", [*plain, *(each for each in part if type(each) not in MARSHAL_TYPES)]
     if has_serializer(kind) and (serialized := reduce_if_needed(part)) is not NotImplemented:
         return "serialized", [_stable_name(kind), serialized[1][0]]
-    if (names := _names_if_plain(kind)) and kind not in dispatch_table:  # a shortcut to the result at the end
+    if names := _names_if_plain(kind):  # a shortcut to the result at the end
         attributes = part.__getstate__()
         if type(attributes) is dict and _SPECIAL_ATTRIBUTES.isdisjoint(attributes):
             return "object", [*names, *attributes, *attributes.values()]
@@ -233,15 +207,21 @@ def decompose_part(part: Any, kept_cached: frozenset[str] = frozenset()) -> tupl
     ]
 
 
-@cache
 def _names_if_plain(kind: type) -> tuple[Any, ...]:
-    """Return the start of `decompose_part`'s content if a class has only a ``__dict__`` to pickle, and else nothing."""
+    """Return the start of `decompose_part`'s content if the rest is what ``__getstate__`` returns, and else nothing."""
+    names = _names_if_defined_plain(kind)
+    # A reducer can be registered at any time, so this is not cached.
+    return () if not names or kind in dispatch_table or has_serializer(kind) else names
+
+
+@cache
+def _names_if_defined_plain(kind: type) -> tuple[Any, ...]:
     is_plain = all(
-        each.__flags__ & HEAP_TYPE_FLAG and PICKLE_HOOKS.isdisjoint(vars(each)) for each in kind.__mro__[:-1]
+        each.__flags__ & HEAP_TYPE_FLAG and _REDUCTION_HOOKS.isdisjoint(vars(each)) for each in kind.__mro__[:-1]
     )
     if not is_plain or cached_property_names(kind) or reducer_for(kind) or is_pandas(kind):
         return ()
-    if differs_between_pythons(kind) or kind in ADDED_FIELDS:
+    if differs_between_pythons(kind) or kind in ADDED_FIELDS or kind.__module__ in _KEPT_MODULES:
         return ()
     return _stable_name(kind), "__newobj__"
 

@@ -24,7 +24,8 @@ def result_digest(value: Any) -> int:
     """Return a hash that is equal for equal results. Callers wait for it, so it avoids `digest` where it can."""
     if _is_built_in_tree(value):
         return crc32(dumps(value, MARSHAL_VERSION))  # marshal sorts the elements of sets
-    return digest(value, _decompose_with_checksums)
+    # The bytes of a large result take much longer to digest than their checksum.
+    return digest(value, _decompose_without_copies, opens_plain_parts=False, replace_bytes=crc32)
 
 
 def _is_built_in_tree(value: Any) -> bool:
@@ -45,12 +46,9 @@ def _is_built_in_tree(value: Any) -> bool:
     return False
 
 
-def _decompose_with_checksums(part: Any) -> tuple[str, Any]:
-    """Decompose a part of a result. The bytes of a large one take much longer to digest than their checksum."""
+def _decompose_without_copies(part: Any) -> tuple[str, Any]:
+    """Decompose a part of a result. An array yields the checksum that would replace a copy of its bytes."""
     is_array = type(part) is getattr(sys.modules.get("numpy"), "ndarray", None)
     if is_array and part.flags.c_contiguous and has_plain_elements(part):
-        return "array", [part.dtype, part.shape, crc32(part)]  # the same result as below, without a copy
-    tag, content = decompose_part(part)
-    if bytes in map(type, content):
-        content = [crc32(each) if type(each) is bytes else each for each in content]
-    return tag, content
+        return "array", [part.dtype, part.shape, crc32(part)]
+    return decompose_part(part)

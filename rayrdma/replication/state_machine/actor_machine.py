@@ -604,7 +604,8 @@ def _digest_with_cached(value: Any, names: Iterable[str], meter: WorkMeter | Non
     def open_with_cached(part: Any) -> tuple[str, Any]:
         return decompose_part(part, kept) if part is value else decompose_part(part)
 
-    return digest(value, hashing_arrays(open_with_cached if kept else decompose_part, meter), meter)
+    opener = hashing_arrays(open_with_cached if kept else decompose_part, meter)
+    return digest(value, opener, meter, opens_plain_parts=False)
 
 
 def lease_seconds_held(value: Any, moment: Moment) -> float:
