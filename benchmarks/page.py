@@ -1,6 +1,7 @@
 """Measures and writes every figure of docs/benchmarks.md, its chart, and the README's ratios: make compare PAGE=1
 
 Results stay in ``build/benchmarks`` until the page is written, so a run that has failed continues where it stopped.
+``python -m benchmarks.page SCRIPT FILE`` writes only one script's sections, from its output in a file.
 """
 
 from __future__ import annotations
@@ -16,19 +17,19 @@ from pathlib import Path
 
 import msgspec
 
-from benchmarks import comparison
+from benchmarks import comparison, states
 from rayrdma.benchmarks.figures import Bench
 from tests.machines.hosts import missing
 
 ROOT = Path(__file__).parents[1]
 SCRIPTS = (
-    *("patterns", "carriers", "failovers", "speed", "scale", "idle"),
+    *("states", "patterns", "carriers", "failovers", "speed", "scale", "idle"),
     *("many", "many_messages", "moves", "pauses", "sizes", "keys", "io_calls", "bucket"),
 )
 """The modules of this package whose tables fill the page's sections of the same names."""
 ARGUMENTS = {"many": ("--objects", "5000"), "many_messages": ("--senders", "500")}
 MEASURED_CODE = "actors", "rayrdma"
-SECTION = re.compile(r"(<!-- generated: (\w+) -->).*?\1", re.DOTALL)
+SECTION = re.compile(r"(<!-- generated: (\w+) -->)(.*?)\1", re.DOTALL)
 
 
 def measured_commit() -> str:
@@ -47,14 +48,20 @@ def run_comparison() -> str:
     return msgspec.json.encode(compare(lambda part, *_: print(f"  {part}", file=sys.stderr))).decode()
 
 
+def tables_in(output: str) -> str:
+    """Return the tables in a script's output, without the lines that Ray adds, even between two rows."""
+    rows = "\n".join(line for line in output.splitlines() if line.startswith("|"))
+    return re.sub(r"\n(?=.*\n\| --- )", "\n\n", rows)  # a blank line precedes each later header
+
+
 def run_script(name: str) -> str:
-    """Return the tables that a script prints, without the lines that Ray adds."""
+    """Return the tables that a script prints."""
     command = [sys.executable, "-m", f"benchmarks.{name}", *ARGUMENTS.get(name, ())]
     done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True)
-    tables = re.findall(r"(?:^\|.*\n)+", done.stdout, re.MULTILINE)
+    tables = tables_in(done.stdout)
     if done.returncode or not tables:
         sys.exit(f"python -m benchmarks.{name} has failed; fix that, and run this command again to continue")
-    return "\n".join(tables).strip()
+    return tables
 
 
 def measure_once(path: Path, measure: Callable[[], str]) -> str:
@@ -77,11 +84,27 @@ def write_pages(root: Path, commit: str, bench: Bench, tables: Mapping[str, str]
     versions = ", ".join(f"{name} {bench.versions[name]}" for name in names if name in bench.versions)
     run = f"This run measured commit {commit} on {len(os.sched_getaffinity(0))} cores, with {versions}."
     replace_sections(root / "docs" / "benchmarks.md", {"run": run, **comparison.sections(bench.figures), **tables})
-    replace_sections(root / "README.md", {"headlines": comparison.headlines(bench.figures)})
+    headlines = {"headlines": comparison.headlines(bench.figures), "states": states.headlines(tables["states"])}
+    replace_sections(root / "README.md", headlines)
     comparison.draw_chart(bench.figures, root / "docs" / "_static" / "benchmarks.svg")
 
 
+def write_script(root: Path, name: str, output: str) -> None:
+    """Write one script's tables into the checkout at ``root``, and keep all other sections."""
+    tables = tables_in(output)
+    if name not in SCRIPTS or not tables:
+        sys.exit(f"give one of {', '.join(SCRIPTS)}, and a file with the tables that it has printed")
+    texts = {root / "docs" / "benchmarks.md": tables}
+    if name == "states":
+        texts[root / "README.md"] = states.headlines(tables)
+    for path, text in texts.items():
+        kept = {found[2]: found[3].strip() for found in SECTION.finditer(path.read_text("utf-8"))}
+        replace_sections(path, kept | {name: text})
+
+
 def main() -> None:
+    if len(sys.argv) == 3:
+        return write_script(ROOT, sys.argv[1], Path(sys.argv[2]).read_text("utf-8"))
     if lack := missing():
         sys.exit(f"the rows between nodes need {lack}; run make compare without PAGE=1 for the other rows")
     commit = measured_commit()

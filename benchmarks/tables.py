@@ -33,10 +33,12 @@ def label(name: str) -> str:
     return text if text.startswith("etcd") else text[0].upper() + text[1:]
 
 
+def line(row: Sequence[str | float]) -> str:
+    """Return one row of a table. Numbers are formatted by `amount`."""
+    cells = (cell if isinstance(cell, str) else amount(cell) for cell in row)
+    return f"| {' | '.join(cells)} |"
+
+
 def table(header: Sequence[str], rows: Iterable[Sequence[str | float]]) -> str:
-    """Return a table. Numbers are formatted by `amount`."""
-    lines = []
-    for row in header, ["---"] * len(header), *rows:
-        cells = (cell if isinstance(cell, str) else amount(cell) for cell in row)
-        lines.append(f"| {' | '.join(cells)} |")
-    return "\n".join(lines)
+    """Return a table with a `line` for each row."""
+    return "\n".join(map(line, (header, ["---"] * len(header), *rows)))

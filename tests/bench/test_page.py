@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from benchmarks import comparison, page, tables
+from benchmarks import comparison, page, states, tables
 from rayrdma.benchmarks.figures import Bench, against, figure
 
 PAGES = "README.md", "docs/benchmarks.md"
@@ -33,6 +33,26 @@ def test_a_run_replaces_all_generated_sections_and_nothing_else(tmp_path):
     assert "| A direct write | 0.50 |" in readme
     assert [prose(tmp_path / name) for name in PAGES] == [prose(page.ROOT / name) for name in PAGES]
     assert "Replicated actor" in (tmp_path / "docs" / "_static" / "benchmarks.svg").read_text("utf-8")
+
+
+def test_one_script_replaces_only_its_own_sections(tmp_path):
+    (tmp_path / "docs").mkdir()
+    for name in PAGES:
+        shutil.copy(page.ROOT / name, tmp_path / name)
+    header = tables.table(states.HEADER, ())
+    row = tables.line((states.ROWS["50k"].label, 0.5, "1 / 2", "3 / 4", "5 / 6"))
+    page.write_script(tmp_path, "states", f"{header}\n(raylet) a warning\n{row}\n")
+    for name, expected in zip(PAGES, ("50,000 records | 0.50 | 5 / 6 |", f"{header}\n{row}"), strict=True):
+        old, new = (
+            (root / name).read_text("utf-8").split("<!-- generated: states -->") for root in (page.ROOT, tmp_path)
+        )
+        assert expected in new[1]
+        assert new[::2] == old[::2]
+
+
+def test_consecutive_tables_stay_apart():
+    two = "\n\n".join([tables.table(("a", "b"), [(1, 2)])] * 2)
+    assert page.tables_in(f"a warning\n{two}\n") == two
 
 
 def test_the_page_has_no_table_that_a_run_does_not_write():
