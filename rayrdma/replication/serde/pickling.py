@@ -12,6 +12,7 @@ import pickle
 from collections.abc import Callable, Container, Mapping
 from contextvars import ContextVar
 from enum import Enum
+from functools import lru_cache
 from io import BytesIO
 from types import FunctionType
 from typing import Any, TypeAlias
@@ -115,10 +116,31 @@ class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
         return _reduce_exception(part) if isinstance(part, BaseException) else super().reducer_override(part)
 
 
+@lru_cache(maxsize=1024)
 def is_ordinary(kind: type) -> bool:
     """Return whether these picklers leave a type's instances to pickle, unless it has one of their ``reducers``."""
     is_proxy = any("__class__" in vars(base) for base in kind.__mro__[:-1])
     return not (is_proxy or kind in METHOD_TYPES or issubclass(kind, type | FunctionType | BaseException | Enum))
+
+
+class _ReducersOfPickle(dict[type, Callable[[Any], Any] | None]):
+    """Looks up each type's reducer once for a pickle. By the next one, the user may have registered a serializer.
+
+    Attributes:
+        ordinary: as in `Pickler`.
+    """
+
+    __slots__ = "_reducers", "ordinary"
+
+    def __init__(self, reducers: Reducers | None) -> None:
+        self._reducers = reducers
+        self.ordinary: set[type] = set()
+
+    def __missing__(self, kind: type) -> Callable[[Any], Any] | None:
+        self[kind] = reducer = _default_reducer(kind) if self._reducers is None else self._reducers[kind]
+        if reducer is None and is_ordinary(kind):
+            self.ordinary.add(kind)
+        return reducer
 
 
 def dumps(
@@ -127,8 +149,8 @@ def dumps(
     """Pickle a value. Use this instead of ``cloudpickle.dumps`` for anything that may hold a user's exception."""
     file = BytesIO() if new_blob is None else PickleFile(new_blob)
     pickler = new_pickler(file, pickle.HIGHEST_PROTOCOL)
-    if reducers is not None:
-        pickler.reducers = reducers
+    pickler.reducers = _ReducersOfPickle(reducers)
+    pickler.ordinary = pickler.reducers.ordinary
     pickler.dump(value)
     return file.getvalue()
 
