@@ -12,7 +12,7 @@ import pickle
 from collections.abc import Callable, Container, Mapping
 from contextvars import ContextVar
 from enum import Enum
-from functools import lru_cache
+from functools import lru_cache, partial
 from io import BytesIO
 from types import FunctionType
 from typing import Any, TypeAlias
@@ -165,4 +165,13 @@ class KeepingUnpickler(Unpickler):
 
     def find_class(self, module: str, name: str) -> Any:
         found = super().find_class(module, name)
+        if name in ("_make_skeleton_class", "_make_skeleton_enum") and module == cloudpickle.cloudpickle.__name__:
+            return partial(_find_or_make_class, found)
         return (lambda kind, _: kind) if found is cloudpickle.cloudpickle._class_setstate else found
+
+
+def _find_or_make_class(make: Callable[..., type], *args: Any) -> type:
+    """Return the class that ``make`` returns. Even if that one exists, ``make`` would build another and discard it."""
+    *_, class_id, _extra = args
+    known: type | None = cloudpickle.cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID.get(class_id)
+    return make(*args) if known is None else known

@@ -25,7 +25,7 @@ from cloudpickle import cloudpickle
 
 from rayrdma.replication.blobs.pickles import Unpickler
 from rayrdma.replication.serde.definitions import decompose_definition, defined_attributes, is_by_value, shipped_parts
-from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.digest import HEAP_TYPE_FLAG, digest
 
 CLASS_BY_VALUE = b"_make_skeleton_"
 """Occurs in every pickle that contains a class."""
@@ -209,6 +209,8 @@ def _defined_in(owner: Any, prefix: str) -> Iterator[type]:
 
 def _decorated_class(value: Any) -> type | None:
     """Return the class that a value stands for, if the value is what ``@rayrdma.replicated`` has made of it."""
+    if not type(value).__flags__ & HEAP_TYPE_FLAG:  # each result searches all globals, and the lookup below is slow
+        return None
     kind = getattr_static(value, "_kind", None)
     return kind if issubclass(type(kind), type) else None
 
