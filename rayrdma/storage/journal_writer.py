@@ -13,6 +13,7 @@ from contextlib import suppress
 
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.blobs.bundle import Bundle, by_name
+from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.storage.epochs import files_of_later_epochs
 from rayrdma.storage.file_names import (
     BLOB_FILE,
@@ -137,6 +138,8 @@ class JournalWriter:
 
     def store_snapshot_instead(self, slot: int, state: bytes) -> Steps[None]:
         """Store a snapshot in place of the missing batches up to ``slot``, which this leader no longer has (K2)."""
+        if slot <= self.stored:
+            raise InvariantBroken(f"K2: a snapshot of slot {slot} fills no gap after slot {self.stored}")
         yield from write_snapshot(self.epoch, slot, state)
         yield from self.check_ownership()
         self.stored = slot

@@ -38,6 +38,7 @@ from rayrdma.model.errors import EnvironmentProblem, ProtocolError, RayrdmaError
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS
 from rayrdma.model.signatures import Identity, Signer, Verifier
 from rayrdma.replication.consensus.entries import LOG, Command, snapshot_region
+from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.executor.executor import Executor
@@ -160,6 +161,7 @@ class Incarnation:
         on_close(socket.close)
         self.wal_writer = None if create_wal_writer is None else create_wal_writer(socket)
         if self.wal_writer is not None:
+            self.wal_writer.fail_replica = self.fail
             on_close(self.wal_writer.close)
         outbox: Any = socket if self.wal_writer is None else self.wal_writer
         self.memories = memories = MemoryConnections(log_dir, replica_id, regions, socket.watch)
@@ -216,7 +218,10 @@ class Incarnation:
         self.process.memory_connections = memories
         self.process.carrier = BlobCarrier(self.process, log_dir, replica_id.life, spec.origin)
         on_close(self.process.carrier.close)
-        self.process.begin(None)
+        try:
+            self.process.begin(None)
+        except InvariantBroken as broken:  # the first step may already apply slots
+            raise _as_failure(broken) from broken
         self._protocol = cast(ReplicaProtocol, self.process.protocol)
         if self.wal_writer is not None:
             self.wal_writer.thread.start()
@@ -234,6 +239,8 @@ class Incarnation:
             BaseException: ``error`` is an interruption, such as Ctrl-C, or wraps one. The interruption is re-raised
                 because it is meant for the caller's own code.
         """
+        if isinstance(error, InvariantBroken):  # it is no interruption, although it is not an `Exception`
+            error = _as_failure(error)
         # A protocol task wraps SystemExit in ProtocolError. On the main thread, a signal handler may have raised it, so
         # unwrap it.
         if isinstance(error, ProtocolError) and isinstance(error.__cause__, SystemExit) and on_main_thread():
@@ -355,6 +362,13 @@ class Incarnation:
         self.running = False
         self._closed = True
         self._resources.close()
+
+
+def _as_failure(broken: InvariantBroken) -> Exception:
+    """Return the ordinary exception that the supervisor reports, with its traceback, before it restarts the replica."""
+    failure = AssertionError(f"the replica restarted, because it broke rule {broken}; report this as a bug")
+    failure.__cause__ = broken
+    return failure
 
 
 def _snapshot_bytes(log_dir: LogDirectory, regions: Sequence[str]) -> int:

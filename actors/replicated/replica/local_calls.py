@@ -17,6 +17,7 @@ from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.tasks import Task
 from rayrdma.replication.consensus.entries import Command, Open
+from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.steady_clock import monotonic
@@ -75,7 +76,7 @@ class LocalCalls:
                 supervisor.on_progress(incarnation)
             except BaseException as error:
                 incarnation.fail(error)
-                if isinstance(error, Diverged) or supervisor.check_share_lost():
+                if isinstance(error, Diverged | InvariantBroken) or supervisor.check_share_lost():
                     return AskAgain()
                 raise
         if incarnation.process.ready:  # run the tasks that this request has woken, such as another caller's wait
@@ -115,7 +116,7 @@ class LocalCalls:
                 task.step()
             except BaseException as error:
                 incarnation.fail(error)
-                if supervisor.check_share_lost():
+                if isinstance(error, InvariantBroken) or supervisor.check_share_lost():
                     return None
                 raise
         if supervisor.log_dir.segments.single_node:

@@ -49,6 +49,7 @@ from rayrdma.actors.replicated.replica.wal_writer import WalWriter
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import BackgroundCall, CodeUnavailable
+from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.consensus.state import ExecutionLost, ReplicaState
 from rayrdma.replication.executor.follower import Report
 from rayrdma.replication.pools.pool_machine import Pool
@@ -310,7 +311,7 @@ class ReplicaSupervisor:
                 incarnation = self.incarnation
                 try:
                     self._drive(incarnation)
-                except Exception as error:
+                except (Exception, InvariantBroken) as error:
                     incarnation.fail(error)
                 with self.lock, background_failures.attempt(self.spec.origin, "replica shutdown"):
                     incarnation.close()
@@ -416,7 +417,7 @@ class ReplicaSupervisor:
                 try:
                     if not (incarnation.running and incarnation.serve()):
                         return
-                except Exception as error:
+                except (Exception, InvariantBroken) as error:
                     incarnation.fail(error)
                     return
             if monotonic() > deadline:

@@ -26,6 +26,7 @@ import uuid
 from collections import deque
 from collections.abc import Callable
 from contextlib import nullcontext
+from functools import partial
 from typing import NamedTuple
 
 from rayrdma.actors.replicated.common import background_failures
@@ -37,6 +38,7 @@ from rayrdma.model.regions import Record
 from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES
 from rayrdma.replication.blobs.records import encode_record
 from rayrdma.replication.consensus.entries import Batch, Command, Request
+from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.consensus.leader import Leader
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.serving import Redirect, Response
@@ -111,7 +113,10 @@ class WalWriter:
     Attributes:
         thread: the storage thread, which the owner starts after `attach`.
         last_error: the storage error that calls are waiting on; empty if the storage works.
+        fail_replica: restarts the replica after a failed assertion. The owner sets it.
     """
+
+    fail_replica: Callable[[InvariantBroken], None]
 
     def __init__(
         self,
@@ -247,6 +252,9 @@ class WalWriter:
                 return False
             if missing:
                 self._append_batches(missing)
+        except InvariantBroken as error:
+            self._stop_responding(partial(self.fail_replica, error))
+            return False
         except Exception as error:  # the storage thread retries with a new journal
             self._last_write_was_fast = False
             if not isinstance(error, Moved):
@@ -390,6 +398,8 @@ class WalWriter:
                 self._send_held(held, leader)
         except Moved:
             self._stop_responding(self._on_taken_over)
+        except InvariantBroken as error:
+            self._stop_responding(partial(self.fail_replica, error))
         except Exception as error:  # after any error, acknowledge nothing until a retry has succeeded
             self._report_storage_error(error)
             with self._lock:
@@ -452,6 +462,11 @@ class WalWriter:
     def _append_batches(self, missing: list[UnstoredBatch]) -> None:
         """Append batches to the journal in one write. They must directly follow its last slot."""
         if missing:
+            stored = self._journal.stored
+            if self._term is None:
+                raise InvariantBroken("K7: a journal is written without a recovery")
+            if missing[0].slot != stored + 1 or missing[-1].slot != stored + len(missing):
+                raise InvariantBroken(f"K1: slots {missing[0].slot} to {missing[-1].slot} do not follow slot {stored}")
             started_at, batches = time.perf_counter(), [batch.data for batch in missing]
             run_storage_steps(self._files, self._journal.store(batches))
             self._last_write_was_fast = time.perf_counter() < started_at + MAX_INLINE_WRITE_S

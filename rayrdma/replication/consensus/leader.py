@@ -140,6 +140,7 @@ class Leader:
         self._recovered_entries: dict[int, Sequence[Entry | None]] = {}
         self._current_memories: dict[int, MemoryProgress] = {}  # the memories that are `CURRENT`, by memory id
         self._space_check_slot = 0  # before this slot, the ring has ample free space and need not be checked
+        self._last_free_slot = 0  # the last slot that may be written, as of the latest such check
         self._acked: set[int] = set()  # the memories that have acknowledged slot commit + 1
         self._empty_slots_due = 0  # see `begin_slot`
         self.commits_inline = False  # whether every memory acknowledged the last write within the call that sent it
@@ -393,6 +394,8 @@ class Leader:
     def advance(self, commit: int, depth: int = 0) -> None:
         """Apply all slots up to ``commit`` and deliver their results. The caller must know that they are decided."""
         state = self.state
+        if commit > self.last:
+            state.sessions.fail_assertion(f"L4: slot {commit} is committed, but the log ends at slot {self.last}")
         while state.applied < commit:
             slot = state.applied + 1
             if slot == self.last and self._proposed is not None:
@@ -485,6 +488,17 @@ class Leader:
     def begin_slot(self, batch: Batch, data: bytes) -> None:
         """Start writing ``batch`` to the next slot. ``data`` is the encoded batch."""
         slot = self.last = self.last + 1
+        sessions = self.state.sessions
+        if self.ended:
+            sessions.fail_assertion(f"L1: term {self.number} writes after its end")
+        if slot in self._log:
+            sessions.fail_assertion(f"L2: term {self.number} has a second batch for slot {slot}")
+        if slot != self.commit + 1:
+            sessions.fail_assertion(f"L4: slot {slot} is opened while slot {self.commit + 1} is undecided")
+        if slot > self._last_free_slot:
+            sessions.fail_assertion(f"L7: slot {slot} overwrites one that no snapshot covers")
+        if self.base < sessions.memories.base < slot:
+            sessions.fail_assertion(f"L8: slot {slot} is written to memories that the log has left")
         self._proposed = batch
         self._log[slot] = data
         self._start_depth = self.process.current.depth
@@ -518,11 +532,12 @@ class Leader:
         """Return whether the next slot may be written: a snapshot must cover the slot that it overwrites (L7)."""
         # These memories hold no slot up to `base`, so those slots need no snapshot.
         covered = max(self.base, self.state.snapshots.covered(self.memories.memories))
+        self._last_free_slot = covered + self.ring
         self._space_check_slot = covered + self.ring - self.ring // 4
         self.needs_snapshot = self.last >= self._space_check_slot
         if self.needs_snapshot:
             self._ring_nearly_full.happens()
-        if self.last < covered + self.ring:
+        if self.last < self._last_free_slot:
             return True
         if self.state.snapshot_error:  # no snapshot can be taken, so the ring stays full
             self.requests.reject_all(RequestRefused(self.state.snapshot_error))

@@ -185,6 +185,8 @@ class Replica:
                 and self.highest_term_seen == self.state.applied == self.announced_memories.base == 0
             )
             number = FIRST_TERM_NUMBER if first else self.next_term_number()
+            if number <= self.highest_term_seen:
+                self.state.sessions.fail_assertion(f"L1: term {number} begins after term {self.highest_term_seen}")
             self.leader = leader = Leader(self.state, self.requests, number, self._resume_polling, self._leave_memories)
             self.state.begin_term()
             with self.process.nursery() as term:
@@ -277,9 +279,11 @@ class Replica:
         A follower may wait for a slot that is never decided. The caller must therefore time out and retry at the
         leader.
         """
-        if self.leader is not None:
+        if (leader := self.leader) is not None:
             asked_at = self.state.clock.elapsed()
-            if leads := await self.leader.read():
+            if leads := await leader.read():
+                if leader.commit < leader.tail:
+                    self.state.sessions.fail_assertion(f"L11: a read precedes the adopted slot {leader.tail}")
                 self.state.clock.confirmed(asked_at)
             return leads
         while True:
@@ -323,6 +327,8 @@ class Replica:
                     # The entries must be read from the same memory as the commit index, and after it (L6).
                     count = min(commit - slot + 1, self.shape.ring - slot % self.shape.ring, MAX_ENTRIES_PER_READ)
                     entry = next(entries := iter(await process.read_range(memory, LOG, place(slot, process.n), count)))
+                if entry.index < slot:
+                    self.state.sessions.fail_assertion(f"L5: memory {memory} lacks slot {slot}, which it has committed")
                 batch = None if entry.index > slot else entry.batch
                 if batch is not None and slot == self.state.applied + 1 and is_bundle(batch):
                     batch = await self.snapshots.carrier.fetch(memory, batch)  # V3

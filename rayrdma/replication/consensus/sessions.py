@@ -45,6 +45,7 @@ from rayrdma.replication.consensus.interface import (
     Moment,
     StateMachine,
 )
+from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.consensus.outages import Outages, with_outage
 
 POSITIONS_PER_SLOT = 1 << 20
@@ -269,6 +270,8 @@ class Sessions:
             if self.expired:  # the client retries until it finds that the actor has been deleted
                 return AskAgain()
             result = self.execute(request.method, request.arguments, moment)
+            if session.last != number - 1:
+                self.fail_assertion(f"L10: command {number} of a session was executed after command {session.last}")
             session.last = number
             if session.parts:  # drop them even if a refusal or another command took their sequence number
                 session.parts = []
@@ -302,6 +305,10 @@ class Sessions:
         return self._apply_command(Command(part.session, part.number, part.done_below, method, arguments), slot, moment)
 
     # Hooks for subclasses
+
+    def fail_assertion(self, violation: str) -> None:
+        """Stop this replica, because an invariant of its log or its sessions does not hold."""
+        raise InvariantBroken(violation)
 
     def execute(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Execute a command that is the next one in its session, and return its packed result."""
@@ -422,6 +429,8 @@ class Sessions:
         for name, session in self._open.items():
             if session.nonce == nonce:
                 return name
+        if place in self._open:
+            self.fail_assertion(f"L10: the session id {place} is issued twice")
         self._open[place] = Session(nonce, 0, slot, {})
         if len(self._open) > self._max_sessions:
             del self._open[min(self._open, key=lambda name: (self._open[name].used, name))]

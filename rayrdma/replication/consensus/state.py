@@ -121,6 +121,8 @@ class ReplicaState:
     def stamp(self, slot: int, requests: tuple[Request, ...]) -> tuple[Batch, bytes]:
         """Return the batch for a leader's next slot, and its encoding. The sessions may execute it at once."""
         sessions = self.sessions
+        if self.uncommitted is not None:
+            sessions.fail_assertion(f"L9: a batch for slot {slot} is executed on an uncommitted state")
         time, outage_ns = self.clock.stamp(sessions.time)
         if time >= self._next_limit_refresh_ns or sessions.size >= self._next_limit_refresh_bytes:
             self.limit = min(self.shape.limit, self._memory_limit(sessions.size))
@@ -197,6 +199,8 @@ class ReplicaState:
         Raises:
             ExecutionLost: this replica has already executed a different batch for the slot.
         """
+        if slot != self.applied + 1:
+            self.sessions.fail_assertion(f"L9: slot {slot} is applied after slot {self.applied}")
         executed = self.uncommitted
         if executed is not None and executed.data != data:
             raise ExecutionLost("the replica restarted to undo calls that it had executed, but not committed")
@@ -312,6 +316,8 @@ class ReplicaState:
 
     def install(self, snapshot: Snapshot) -> None:
         """Replace the state with a snapshot's, and replay the snapshot's batches."""
+        if snapshot.slot <= self.applied:
+            self.sessions.fail_assertion(f"L9: a snapshot of slot {snapshot.slot} replaces slot {self.applied}")
         self.sessions.restore(snapshot.state)
         self.snapshots.drop_draft()
         self.uncommitted = None

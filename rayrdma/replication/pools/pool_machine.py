@@ -35,6 +35,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.blobs.records import encode_record, record_decoder
 from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE, TRANSACTION, CodeUnavailable, Moment
+from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.consensus.outages import downtime_ns
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_calls import MemberCalls
@@ -192,7 +193,7 @@ class Pool(MemberCalls):
     def _dispatch(self, methods: dict[str, Callable[..., Any]], method: str, arguments: bytes, *first: Any) -> bytes:
         try:
             return dump(methods[method](*first, *load(arguments)[0]), "the result")
-        except CodeUnavailable:
+        except (CodeUnavailable, InvariantBroken):
             raise
         except BaseException as error:
             if isinstance(error, SystemExit | KeyboardInterrupt) and self.is_interruptible():

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.state_machine.outbox_records import (
     Forget,
     Message,
@@ -54,9 +55,13 @@ class Inbox:
             self.pinned[sender] = None  # a duplicate may arrive at any time, so never forget this sender (M7)
             self.idle.pop(sender, None)
         if new := execute([message for message in command.messages if message.number > last]):
+            if new[0].number <= last:
+                raise InvariantBroken(f"E1: message {new[0].number} was executed after message {last}")
             first = command.messages[0].number  # the sender has durably processed all earlier receipts (M4)
             kept = self.receipts[sender] = [receipt for receipt in kept if receipt.number >= first] + new
             self.idle.pop(sender, None)
+        if sender in self.pinned and sender in self.idle:
+            raise InvariantBroken("M7: a sender with a message in doubt may be forgotten")
         known = {receipt.number: receipt for receipt in kept}
         return [known.get(message.number) or _substitute_receipt(message) for message in command.messages]
 

@@ -43,6 +43,7 @@ import msgspec
 from msgspec.structs import replace
 
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.state_machine.earlier_code import JOB_CODE, EarlierCode, NamesByCode
 from rayrdma.replication.state_machine.inbox import Inbox
 from rayrdma.replication.state_machine.outbox_records import (
@@ -379,9 +380,19 @@ class Outbox:
         self._drop_if_empty(receiver)
         batch = [] if command.last or not due else _next_batch(due, command, self.calls)
         checkout.held = batch[-1].number if batch else 0
+        self._assert_invariants(receiver, batch)
         if not batch and _has_lasting_doubt(receiver, checkout):
             return None
         return [replace(each, in_doubt=True) if each.number <= checkout.in_doubt else each for each in batch]
+
+    def _assert_invariants(self, receiver: Receiver, batch: Sequence[Message]) -> None:
+        """Check the outbox before messages leave it. No method runs now, so none can catch the failure."""
+        if self.pending_count < len(self.timers) + len(self.calls.pending):
+            raise InvariantBroken("E2: the outbox has lost count of its pending messages")
+        if batch and not batch[0].number <= batch[-1].number <= self._last_number:
+            raise InvariantBroken("M1: due messages are not numbered in ascending order")
+        if batch and receiver != ITSELF and self._is_removable(receiver, batch[-1].number):
+            raise InvariantBroken("M5: a message that a dispatcher holds can still be cancelled")
 
     def _settle(self, receiver: Receiver, message: Message, receipt: Receipt, time: int) -> None:
         if message.call:

@@ -17,6 +17,7 @@ from rayrdma.actors.replicated.determinism.install import install, installed
 from rayrdma.actors.replicated.determinism.torch_generator import dedicate_process, shares_generator
 from rayrdma.actors.replicated.determinism.written_bytes import start_measuring
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.testing.world import clock, signals, threads
 from rayrdma.testing.world.disk import Disk
 from rayrdma.testing.world.host import Host
@@ -41,6 +42,17 @@ def _suspend_real_jobs() -> Iterator[None]:
                 yield
                 return
         time.sleep(0.001)
+
+
+def _record_broken_invariants(kernel: Kernel, linker: Linker) -> None:
+    """Count each failed assertion as a crash, because the restart of its replica would hide it."""
+    initialize = InvariantBroken.__init__
+
+    def record(error: InvariantBroken, violation: str) -> None:
+        initialize(error, violation)
+        kernel.crashes.append((repr(kernel.current), error))
+
+    linker.patch(InvariantBroken, "__init__", record)
 
 
 class World:
@@ -92,6 +104,7 @@ class World:
             threads.install(kernel, linker)
             clock.install(kernel, linker)
             signals.install(kernel, linker)
+            _record_broken_invariants(kernel, linker)
             for lasting in install, dedicate_process:  # these would change the test's own process for good
                 linker.substitute(lasting, lambda: None)
             linker.substitute(shares_generator, lambda: False)

@@ -255,6 +255,7 @@ def attack(world=World, **options):
 @pytest.mark.parametrize("mistake", read_patches(Path(__file__).with_name("outbox.diff")), ids=lambda each: each.name)
 def test_a_mistake_is_caught(mistake):
     module = merged_mutant(MODULES, mistake.name, mistake.edits)
+    module.Outbox._assert_invariants = lambda *_: None  # the world's own checks must find the broken claim
     with pytest.raises(AssertionError, match=mistake.told_by):
         attack(CalmWorld if mistake.told_by == "E5" else World, module=module)
 
