@@ -252,13 +252,14 @@ class WalWriter:
                 return False
             if missing:
                 self._append_batches(missing)
+        except Moved:  # the storage thread finds that too, and ends the replica
+            self._last_write_was_fast = False
+            return False
         except InvariantBroken as error:
             self._stop_responding(partial(self.fail_replica, error))
             return False
         except Exception as error:  # the storage thread retries with a new journal
-            self._last_write_was_fast = False
-            if not isinstance(error, Moved):
-                self._report_storage_error(error)
+            self._report_storage_error(error)
             return False
         finally:
             self._journal_lock.release()
@@ -428,6 +429,7 @@ class WalWriter:
 
     def _report_storage_error(self, error: Exception) -> None:
         """Report a storage error, and make the next attempt start a new journal."""
+        self._last_write_was_fast = False  # so that no other thread writes to the failed one
         background_failures.report(self._actor_id, WAL_JOB, error)
         if self._closed:  # the write was in flight during `close`, and nothing else would resolve its failure
             background_failures.resolve(self._actor_id, WAL_JOB)
@@ -450,9 +452,13 @@ class WalWriter:
             if self._store_snapshot_over_gap():
                 self._store_pending()
             return
+        # A predecessor may have stored a batch that this replica has applied only since the queue was trimmed.
+        missing = [batch for batch in missing if batch.slot > self._journal.stored]
         is_large = self._queued_bytes >= MIN_BLOB_BYTES
         with self._interim.continuing(self._heartbeat_at) if is_large else nullcontext():
             self._append_batches(missing)
+        if self._pending_batches()[0] > self._journal.stored + 1:  # a snapshot was installed after those batches
+            self._store_pending()
 
     def _pending_batches(self) -> tuple[int, list[UnstoredBatch]]:
         """Return the slot of the first queued batch, or the next slot if the queue is empty, and the queued batches."""
@@ -485,6 +491,8 @@ class WalWriter:
         with self._interim.continuing(self._heartbeat_at):
             if (snapshot := self._snapshot()) is not None and snapshot[0] > self._journal.stored:
                 run_storage_steps(self._files, self._journal.store_snapshot_instead(*snapshot))
+        if snapshot is None:  # the gap remains, so the responses that wait for it must not be sent (K1)
+            self._stop_responding()
         return snapshot is not None
 
     def _mark_stored(self, stored: int) -> None:

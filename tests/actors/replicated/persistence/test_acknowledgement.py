@@ -7,6 +7,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -14,11 +15,12 @@ import pytest
 from rayrdma.actors.replicated.caller.sessions.blocking import LogClient, result
 from rayrdma.actors.replicated.node.dialing import LocalDialer
 from rayrdma.actors.replicated.replica.runner import LocalReplica
-from rayrdma.replication.consensus.entries import Command, Open
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.entries import Batch, Command, Open
 from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.replication.serde.calls import pack
 from rayrdma.storage.epochs import claim_epoch
-from rayrdma.storage.files import open_storage_files, run_storage_steps
+from rayrdma.storage.files import StorageProblem, open_storage_files, run_storage_steps
 from rayrdma.storage.journal import Moved
 from tests.actors.leftovers import wait_for
 from tests.actors.replicated.persistence.test_storing import begin, leading, log_of, spec_of, stored_slots
@@ -64,6 +66,50 @@ def test_what_a_replica_has_from_a_snapshot_is_no_batch(tmp_path: Path) -> None:
     log._has_waiter = True
     log._store_and_release()
     assert stored_slots(first) == (6, [])
+
+
+def test_a_stored_batch_that_is_applied_just_before_a_write_is_not_stored_again(tmp_path: Path) -> None:
+    first, _ = begin(spec_of(tmp_path))
+    before = leading(first, [1, 2])
+    before._has_waiter = True
+    before._store_and_release()
+    log = leading(first, [1])
+
+    def apply_first() -> Any:
+        del log._pending_batches
+        log._enqueue_batch(2, batch := Batch(2, 0, ()), ENCODE(batch))
+        return log._pending_batches()
+
+    log._pending_batches, log._has_waiter = apply_first, True
+    log._store_and_release()
+    assert (log.last_error, stored_slots(first)) == ("", (0, [1, 2]))
+
+
+def test_a_snapshot_that_was_installed_after_the_queued_batches_is_stored(tmp_path: Path) -> None:
+    first, _ = begin(spec_of(tmp_path))
+    log = leading(first, [1, 2])
+    log._replica.leader.tail = log._applied_slot = 6
+    log._take_snapshot, log._has_waiter = lambda: (6, b""), True
+    log._store_and_release()
+    assert stored_slots(first) == (6, [])
+
+
+def test_a_replica_that_fails_before_it_has_filled_a_gap_sends_no_response(tmp_path: Path) -> None:
+    log, sent = leading(begin(spec_of(tmp_path))[0], [5, 6]), []
+    log._outbox = SimpleNamespace(send=lambda *message: sent.append(message))
+    log._take_snapshot, log._held = lambda: None, [(0, "the result of slot 6")]
+    log._store_and_release()
+    assert (log.last_error, sent) == ("", [])
+
+
+def test_a_deposed_leader_does_not_write_to_a_failed_journal(tmp_path: Path) -> None:
+    log = leading(begin(spec_of(tmp_path))[0], [1])
+    log._store_and_release()
+    log._last_write_was_fast, log._heartbeat_at = True, float("inf")
+    log._report_storage_error(StorageProblem("the disk has failed"))
+    log._replica.leader = None
+    assert not log.store(1, timeout=0)
+    log.close()
 
 
 def test_what_a_predecessor_has_stored_is_not_stored_as_what_follows(tmp_path: Path) -> None:
