@@ -108,7 +108,8 @@ def test_a_deposed_leader_does_not_write_to_a_failed_journal(tmp_path: Path) -> 
     log._last_write_was_fast, log._heartbeat_at = True, float("inf")
     log._report_storage_error(StorageProblem("the disk has failed"))
     log._replica.leader = None
-    assert not log.store(1, timeout=0)
+    log._enqueue_batch(2, batch := Batch(2, 0, ()), ENCODE(batch))
+    assert not log.store(2, timeout=0)
     log.close()
 
 
