@@ -1,11 +1,13 @@
 """Each assertion has a mutant that fails it. The failure restarts the replica, and fails the simulation."""
 
 import re
+import traceback
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 import pytest
+import ray
 
 import rayrdma
 from rayrdma.actors.replicated.replica import wal_writer
@@ -149,6 +151,37 @@ def test_a_failed_assertion_restarts_one_replica_and_no_caller_notices(site, poo
         assert "broke rule X1: injected" in restarted.last_error
         assert notes.get() == ["before", "call", "message"]
         cluster._world.kernel.crashes.pop()
+
+
+@ray.remote
+def echo(item):
+    return item
+
+
+class Fetcher(Notes):
+    def fetch(self, item):
+        with suppress(Exception):
+            self.add(ray.get(echo.remote(item)))
+
+
+class AsyncFetcher(Fetcher):
+    async def fetch(self, item):
+        super().fetch(item)
+
+
+@pytest.mark.parametrize("cls", [Fetcher, AsyncFetcher])
+def test_a_method_that_waits_for_a_broken_journal_runs_again(cls):
+    with SimulatedCluster() as cluster:
+        notes = rayrdma.replicated(flush_seconds=100)(cls).options(name="notes").remote()
+        notes.fetch("first")
+        cluster.advance(1)
+        notes.add("unstored")
+        started = cluster.now
+        fail_once(cluster._world.linker.patch, JournalWriter, "store")
+        notes.fetch("second")
+        assert notes.get() == ["first", "unstored", "second"]
+        assert cluster.now < started + 10
+        assert "in fetch" in "".join(traceback.format_exception(cluster._world.kernel.crashes.pop()[1]))
 
 
 def test_a_restart_that_fails_an_assertion_is_retried():

@@ -106,7 +106,7 @@ class CallLauncher:
         incarnation = self._supervisor.incarnation
         applied = incarnation.replica.state.applied
         self._take_news(applied + 1)
-        if self._queue and not self._is_stored(applied, STORAGE_WAIT_S):
+        if self._queue and not self._store_for_method(applied):
             raise EnvironmentProblem("the method cannot wait for its calls while the storage fails; see status()")
         overtaken: dict[CallKey, bytes] = {}
         postponed = []
@@ -134,7 +134,7 @@ class CallLauncher:
         storage = self._supervisor.spec.storage
         # Nobody waits for the commands of a background task, so a restore could otherwise repeat many of its steps.
         if execution.is_first and storage is not None and not storage.flush_seconds:
-            self._is_stored(incarnation.replica.state.applied, STORAGE_WAIT_S)
+            self._store_for_method(incarnation.replica.state.applied)
         return self._step_thread.run(step, arguments, execution.new_blob)
 
     def run_finalizers(self, instance: Any, timeout_s: float) -> str:
@@ -242,6 +242,14 @@ class CallLauncher:
     def _is_stored(self, slot: int, timeout: float) -> bool:
         wal_writer = self._supervisor.incarnation.wal_writer
         return wal_writer is None or wal_writer.store(slot, timeout)
+
+    def _store_for_method(self, slot: int) -> bool:
+        """Block the running method until a slot is stored. Return False if that takes too long."""
+        is_stored = self._is_stored(slot, STORAGE_WAIT_S)
+        wal_writer = self._supervisor.incarnation.wal_writer
+        if wal_writer is not None and wal_writer.broken is not None:  # the method must not get a result from that
+            raise wal_writer.broken
+        return is_stored
 
     def _act_on(self, due: Due) -> None:
         key = due.sender, due.name

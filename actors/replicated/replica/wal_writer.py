@@ -114,9 +114,11 @@ class WalWriter:
         thread: the storage thread, which the owner starts after `attach`.
         last_error: the storage error that calls are waiting on; empty if the storage works.
         fail_replica: restarts the replica after a failed assertion. The owner sets it.
+        broken: the failed assertion, after which nothing more is stored.
     """
 
     fail_replica: Callable[[InvariantBroken], None]
+    broken: InvariantBroken | None = None
 
     def __init__(
         self,
@@ -256,7 +258,7 @@ class WalWriter:
             self._last_write_was_fast = False
             return False
         except InvariantBroken as error:
-            self._stop_responding(partial(self.fail_replica, error))
+            self._fail(error)
             return False
         except Exception as error:  # the storage thread retries with a new journal
             self._report_storage_error(error)
@@ -325,7 +327,10 @@ class WalWriter:
             self._work_available.notify_all()
             self._slot_waiters += 1
             try:
-                return bool(timeout) and self._slot_stored.wait_for(lambda: self._stored_slot >= slot, timeout)
+                if not timeout:
+                    return False
+                self._slot_stored.wait_for(lambda: self._stored_slot >= slot or self.broken, timeout)
+                return self._stored_slot >= slot
             finally:
                 self._slot_waiters -= 1
 
@@ -400,7 +405,7 @@ class WalWriter:
         except Moved:
             self._stop_responding(self._on_taken_over)
         except InvariantBroken as error:
-            self._stop_responding(partial(self.fail_replica, error))
+            self._fail(error)
         except Exception as error:  # after any error, acknowledge nothing until a retry has succeeded
             self._report_storage_error(error)
             with self._lock:
@@ -426,6 +431,12 @@ class WalWriter:
         self._flush_s = 0.0  # every later response is now held back, and never sent
         notify()  # before the thread ends, which the supervisor would otherwise report as a failure
         self.close()
+
+    def _fail(self, error: InvariantBroken) -> None:
+        self.broken = error
+        self._stop_responding(partial(self.fail_replica, error))
+        with self._lock:
+            self._slot_stored.notify_all()
 
     def _report_storage_error(self, error: Exception) -> None:
         """Report a storage error, and make the next attempt start a new journal."""

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import CodeUnavailable, Moment
+from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.coroutines.call_table import (
     DIRECT,
     MAX_SUSPENDED_CALLS,
@@ -346,8 +347,8 @@ class Scheduler:
 
     def is_interruption(self, error: BaseException) -> bool:
         """Return whether an exception must end the command, by the rule of `ActorMachine.call`."""
-        if isinstance(error, StopIteration | CodeUnavailable):
-            return isinstance(error, CodeUnavailable)
+        if isinstance(error, StopIteration | CodeUnavailable | InvariantBroken):
+            return not isinstance(error, StopIteration)
         return self._machine.is_interruptible() and find_interruption(error) is not None
 
 

@@ -33,6 +33,7 @@ from rayrdma.replication.consensus.interface import (
     CodeUnavailable,
     Moment,
 )
+from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.serde.array_arguments import DataUnpickler
 from rayrdma.replication.serde.array_digests import hashing_arrays
 from rayrdma.replication.serde.calls import (
@@ -206,6 +207,8 @@ class ActorMachine:
         token = enter_context(self)
         try:
             return self.execute(method, arguments)
+        except InvariantBroken:
+            raise
         except BaseException as error:
             if isinstance(error, CodeUnavailable) or (self.is_interruptible() and find_interruption(error)):
                 raise
