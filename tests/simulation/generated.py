@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from functools import partial
 
 import rayrdma
-from rayrdma.replication.executor import check_policy
 from rayrdma.testing import SimulatedCluster
 from tests.simulation.checks import require
 from tests.simulation.history import reports_divergence
@@ -150,8 +149,6 @@ def check(program, directory, seed=0):
     methods = dict.fromkeys(step[0] for step in program.steps if isinstance(step, tuple))
     (directory / "generated_actor.py").write_text(MODULE.format(methods="".join(each.text() for each in methods)))
     with _imported(directory, "generated_actor") as module, SimulatedCluster(seed) as cluster:
-        # A routine check takes a checkpoint, which would hide what a rollback replays.
-        cluster._world.linker.patch(check_policy, "RECHECK_NS_PER_BYTE", 10**6)
         run = _Run(program, cluster, module.Generated, directory / "input")
         try:
             for step in *program.steps, "read":

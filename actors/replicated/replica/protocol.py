@@ -32,7 +32,7 @@ from rayrdma.actors.replicated.replica.watchdog import SharedMarkers
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.model.cached import cached_property
 from rayrdma.model.protocol import Protocol
-from rayrdma.model.regions import MALFORMED_DATA_ERRORS, Record, Region, Value
+from rayrdma.model.regions import MALFORMED_DATA_ERRORS, UNLIMITED_BYTES, Record, Region, Value
 from rayrdma.model.waits import Change, Watch
 from rayrdma.replication.consensus.interface import NO_STATE, CodeUnavailable, StateMachine
 from rayrdma.replication.consensus.log import Replica
@@ -188,6 +188,7 @@ class ReplicaProtocol(Protocol):
             restart_to_check=self._restart_to_check,
             checked_methods=self.checked_methods,
             end_threads=end_stray_threads,
+            is_unlimited=self.spec.shape.state_bytes >= UNLIMITED_BYTES,
         )
         self.replica = Replica(
             process,

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -29,6 +30,7 @@ from rayrdma.replication.executor.budget import WorkBudget
 from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
     Actors,
+    Attempt,
     MethodInfo,
     refusal,
 )
@@ -41,28 +43,12 @@ from rayrdma.replication.state_machine.verifier import Difference, MethodNames
 from rayrdma.version import DIGEST_FORMAT
 
 MAX_CALL_DIGEST_BYTES = 1 << 16
-"""The state size below which a command's outcome gets a digest whenever the budget allows it."""
-EARLY_DIGESTS = 4
-"""How many of a method's first calls get digests of a larger state too. They show whether its results only vary."""
-DIGEST_TIME_DIVISOR = 200
-"""The digests in outcomes, in audits and in the background each take at most one part in this many of the time."""
-CALL_DIGEST_INTERVAL_NS = 50_000_000
-"""The least average interval between digests in outcomes, however cheap. Every replica of every busy log repeats them.
-"""
-CALL_DIGESTS_PER_BURST = 400
-CALL_DIGEST_BURST_NS, AUDIT_BURST_NS = 20_000_000, 200_000_000
-"""How much unused time can accumulate for each. It lets every call of a short burst get a digest."""
+"""The state size below which a command's outcome gets a digest whenever the budget has time to spare."""
 FORK_NS = 25_000_000
 """The assumed cost of the fork for a background digest."""
 COMMANDS_PER_LARGE_AUDIT = 1024
 """How many commands change a large state or a primitive before it gets an audit."""
 MAX_AUDITS_AT_ONCE = 16
-REPAIR_TIME_DIVISOR, REPAIR_BURST_NS = 20, 1_000_000_000
-"""The cap on the time that a leader spends on digests and copies of a large state for a follower that differs."""
-REPAIR_NS_PER_BYTE = 2
-"""The assumed cost of logging a state, for that cap."""
-PROBATION_COMMANDS = 256
-"""How many commands each get a digest after a divergence with several suspects, so that the next one has only one."""
 FOLLOWER_WAIT_NS = 250_000_000
 """How long a result waits for a follower, beyond twice its execution time, before the leader logs its state instead."""
 BACKGROUND_TIMEOUT_S, BACKGROUND_BYTES_PER_S = 30.0, 1 << 20
@@ -96,6 +82,7 @@ class Host(NamedTuple):
             loses what it has not committed. It does nothing if the name is there already.
         checked_methods: the methods whose calls are all checked. If there are any, the state machine keeps its history.
         end_threads: takes threads and instances, and ends the threads that keep referring to one of those.
+        is_unlimited: whether a stand-alone actor has no ``state_bytes``, so that only its node limits its size.
     """
 
     key: bytes = b"\0"
@@ -112,6 +99,7 @@ class Host(NamedTuple):
     restart_to_check: Callable[[str], None] = lambda method: None
     checked_methods: Collection[str] = ()
     end_threads: Callable[[list[Any], Iterable[Any]], StrayThreads] = lambda threads, instances: StrayThreads.NONE
+    is_unlimited: bool = False
 
 
 class Auditor(Follower):
@@ -130,16 +118,13 @@ class Auditor(Follower):
         self.initial_state = host.initial_state
         self.copies_in_background = host.fork is not None
         self._outcomes: list[Outcome | None] | None = None  # those of the batch that is being executed first
-        meter = self._execution.digest_work
-        self._call_digests = WorkBudget(meter, DIGEST_TIME_DIVISOR, CALL_DIGEST_BURST_NS)
-        self._call_digest_rate = WorkBudget(meter, 1, CALL_DIGESTS_PER_BURST * CALL_DIGEST_INTERVAL_NS)
-        self._audit_digests = WorkBudget(meter, DIGEST_TIME_DIVISOR, AUDIT_BURST_NS)
-        self._background_digests = WorkBudget(meter, DIGEST_TIME_DIVISOR, AUDIT_BURST_NS)
-        self._repairs = WorkBudget(meter, REPAIR_TIME_DIVISOR, REPAIR_BURST_NS)
+        self._budget = WorkBudget(self._execution.digest_work)
+        # Nobody waits for a fork. Its debt is kept apart, or one large member would suspend the checks of its pool.
+        self._background_digests = WorkBudget(self._execution.digest_work)
+        self._methods: dict[Any, Any] = {}  # the cache of `describe`, which holds each method's schedule
         self._unaudited: dict[str, int] = {}  # how many commands have changed each actor since its last digest
         self._slow_to_digest: set[str] = set()  # the actors whose last audit needed a background digest
         self._may_vary: set[MethodNames] = set()  # the methods whose results differ, until a digest shows why
-        self._probation: dict[str, int] = {}  # how many more of an actor's commands get a digest
         self._repaired_at: dict[str, int] = {}  # the slot of each actor's last repair
         self._states_in_flight: list[str] = []  # the actors whose state the uncommitted batch carries
         self._has_verifier = False  # whether a follower has reported since a result last waited for one in vain
@@ -153,10 +138,10 @@ class Auditor(Follower):
         """Return the serialized state of some actors, or empty bytes if it cannot be pickled."""
 
     @abstractmethod
-    def is_below(self, actors: Actors, max_bytes: int, is_exact: bool = False) -> bool:
+    def is_below(self, actors: Actors, max_bytes: int) -> bool:
         """Return whether the states of some actors together are smaller than ``max_bytes``.
 
-        Without ``is_exact``, the result may come from an estimate, or from an earlier measurement.
+        The result may come from an estimate, or from an earlier measurement.
         """
 
     @abstractmethod
@@ -184,50 +169,41 @@ class Auditor(Follower):
             self.unverified = {}
         return Follower.apply(self, slot, batch)
 
-    def _digest_after(
-        self, info: MethodInfo, actors: Actors, is_transaction: bool, is_sampled: bool, time: int, known: int
-    ) -> int:
-        """Return the digest for the outcome of a command that has just run, or 0 to leave it to an audit.
-
-        Args:
-            known: the digest, if a trial has computed it; otherwise 0.
-        """
+    def _digest_after(self, attempt: Attempt, participants: Actors) -> int:
+        """Return the digest for the outcome of a command that has just run, or 0 to leave it to an audit."""
+        info = attempt.info
         if not info.names:
             return 0
-        digest = 0
+        actors = participants or attempt.actors
+        is_transaction = bool(participants)
+        time_ns = attempt.command[2].time_ns
+        is_due = info.calls.bit_count() == 1
         if must_verify := self.may_verify and self.must_verify(actors):
             self._await_follower(actors)
-        if self._probation and (left := self._probation.pop(actors[0], 0)):
-            self._probation |= {actors[0]: left - 1} if left > 1 else {}
-            is_sampled = True
-        if info.names in self.verifier.varying:
+        if is_varying := info.names in self.verifier.varying:
             self._warn_of_varying_result(info, actors)
-            digest = known or state_digest(lambda: self.state_digest(actors, is_transaction))
-        elif must_verify or (is_sampled and self.is_below(actors, COSTLY_CHECK_BYTES)):
-            digest = known or state_digest(lambda: self.state_digest(actors, is_transaction))
-        elif (
-            time >= self._call_digest_rate.available_ns
-            and time >= self._call_digests.available_ns
-            and info.is_user_code
-        ):
-            self._call_digest_rate.charge(time, CALL_DIGEST_INTERVAL_NS)
-            with self._call_digests.spending(time):
-                if self._may_digest_call(info, actors):
-                    digest = state_digest(lambda: self.state_digest(actors, is_transaction))
-        # A method's first call is audited at any size, even if the budget has left it without a digest of its own.
-        needs_audit = is_transaction or (info.is_user_code and not info.logged_calls)
-        # A rollback takes a different result for a divergence, unless the method is known to vary by then.
-        if info.is_user_code and not digest and (info.logged_calls < EARLY_DIGESTS or info.names in self._may_vary):
-            self.exempt_from_rollbacks(actors)
-        info.logged_calls += 1
-        for actor in actors:
-            if digest:
+        digest = 0
+        if attempt.digest is not None and not is_transaction:
+            digest = attempt.digest()
+        elif must_verify or is_varying:
+            digest = state_digest(partial(self.state_digest, actors, is_transaction))
+        elif time_ns >= (self._budget.available_ns if is_due else self._budget.spare_ns) and info.is_user_code:
+            with self._budget.spending(time_ns):
+                if self._may_digest_call(actors, is_due):
+                    digest = state_digest(partial(self.state_digest, actors, is_transaction))
+        if digest:
+            for actor in actors:
                 self._unaudited.pop(actor, None)
-            elif info.is_user_code or self.audits_primitives or is_transaction:
-                self._unaudited[actor] = self._unaudited.get(actor, 0) + (
-                    COMMANDS_PER_LARGE_AUDIT if needs_audit else 1
-                )
-        return digest
+            return digest
+        # A rollback takes a different result for a divergence, unless the method is known to vary by then.
+        if info.is_user_code and (is_due or info.names in self._may_vary):
+            self.exempt_from_rollbacks(actors)
+        if info.is_user_code or self.audits_primitives or is_transaction:
+            needs_audit = is_transaction or (info.calls == 1 and info.is_user_code)  # at any size
+            weight = COMMANDS_PER_LARGE_AUDIT if needs_audit else 1
+            for actor in actors:
+                self._unaudited[actor] = self._unaudited.get(actor, 0) + weight
+        return 0
 
     def _warn_of_varying_result(self, info: MethodInfo, actors: Actors) -> None:
         if info.names not in self._warned_of_varying and not self.is_below(actors, MAX_CALL_DIGEST_BYTES):
@@ -237,13 +213,11 @@ class Auditor(Follower):
                 "the state; mark the method @rayrdma.read if it changes nothing, or return a result that does not vary"
             )
 
-    def _may_digest_call(self, info: MethodInfo, actors: Actors) -> bool:
+    def _may_digest_call(self, actors: Actors, is_due: bool) -> bool:
         if self.is_below(actors, MAX_CALL_DIGEST_BYTES):
             return True
-        if info.logged_calls >= EARLY_DIGESTS:
-            return False
         # Count first, because measuring that many bytes of small objects can take a second.
-        return self.is_quick_to_digest(actors) and self.is_below(actors, HUGE_SNAPSHOT_BYTES)
+        return is_due and self.is_quick_to_digest(actors) and self.is_below(actors, HUGE_SNAPSHOT_BYTES)
 
     def _await_follower(self, actors: Actors) -> None:
         """Hold back the results of the current slot until a follower has reproduced it."""
@@ -296,7 +270,7 @@ class Auditor(Follower):
         findings = NO_FINDINGS
         if difference is not None:
             self._host.on_diverged(difference)
-            is_small = self.is_below(actors, COSTLY_CHECK_BYTES)
+            is_small = self.is_below(actors, MAX_CALL_DIGEST_BYTES)
             findings = self._record_findings(_findings_of(difference, is_small))
         state = self._publish_state(actors)
         if not state:
@@ -312,11 +286,11 @@ class Auditor(Follower):
         outcome = None
         if actor not in self.verifier.differences and self.is_user_actor(actor) is not None:
             if request.wants == DIGEST:
-                outcome = self._audit_digest(actor, self._audit_digests) if actor in self._unaudited else None
+                outcome = self._audit_digest(actor, is_routine=True) if actor in self._unaudited else None
             elif request.wants == DIGEST_RESULT:
                 outcome = self._deferred_outcome(actor) if self._is_digesting(actor) else None
             elif request.wants == PROOF:
-                outcome = self._audit_digest(actor, self._repairs)
+                outcome = self._audit_digest(actor, is_routine=False)
             else:
                 outcome = self._repair(request)
         self._outcomes.append(outcome)
@@ -338,17 +312,17 @@ class Auditor(Follower):
         self._background_digests.charge(self.time, max(FORK_NS, deferred.work_ns))
         return Outcome(state=digest, format=DIGEST_FORMAT)
 
-    def _audit_digest(self, actor: str, budget: WorkBudget) -> Outcome | None:
-        if self.time < budget.available_ns:
+    def _audit_digest(self, actor: str, is_routine: bool) -> Outcome | None:
+        if is_routine and self.time < self._budget.available_ns:
             return None
         is_slow = self.copies_in_background and self._is_slow_to_digest((actor,))
         (self._slow_to_digest.add if is_slow else self._slow_to_digest.discard)(actor)
-        if self._must_postpone_digest(actor, self.time, is_routine=budget is self._audit_digests):
+        if self._must_postpone_digest(actor, self.time, is_routine):
             return None
         self._unaudited.pop(actor, None)
         if is_slow and self._begin_background_digest(actor):
             return Outcome(format=DIGEST_FORMAT, digest_follows=True)
-        with budget.spending(self.time):
+        with self._budget.spending(self.time):
             return Outcome(state=state_digest(lambda: self.state_digest((actor,), True)), format=DIGEST_FORMAT)
 
     def _must_postpone_digest(self, actor: str, time_ns: int, is_routine: bool = True) -> bool:
@@ -359,16 +333,14 @@ class Auditor(Follower):
 
     def _repair(self, request: Audit) -> Outcome:
         actors = (request.actor_id,)
-        is_small = self.is_below(actors, COSTLY_CHECK_BYTES, is_exact=True)
         findings = self._record_findings(request.findings)
-        if not (is_small or self.unverified) and self.time < self._repairs.available_ns:  # followers report again
-            return Outcome(findings=findings)
         state = self._publish_state(actors)
         if state:
-            self._repairs.charge(self.time, len(state) * REPAIR_NS_PER_BYTE)
             self._repaired_at[request.actor_id] = self._slot
-            if is_small and any(SUSPECT_SEPARATOR in finding.method for finding in request.findings):
-                self._probation[request.actor_id] = PROBATION_COMMANDS
+            if len(state) < COSTLY_CHECK_BYTES and any(SUSPECT_SEPARATOR in each.method for each in request.findings):
+                # The schedule starts again, so that a trial or a digest shows which method is at fault.
+                self._methods.clear()
+                self._budget.refill()
         return Outcome(new_state=state, findings=findings)
 
     def due_audits(self) -> Sequence[Audit] | None:
@@ -387,7 +359,7 @@ class Auditor(Follower):
                 self._deferred_digest = None
             elif deferred.is_ready:
                 audits.append(Audit(deferred.actor, DIGEST_RESULT))
-        if now < self._audit_digests.available_ns:
+        if now < self._budget.available_ns:
             return audits if deferred or self._unaudited or self.unverified else None
         has_postponed = False
         for actor, count in [*islice(self._unaudited.items(), 16 * MAX_AUDITS_AT_ONCE)]:
@@ -411,11 +383,11 @@ class Auditor(Follower):
             self._confirm(report.slot)
         for actor, difference in report.differences.items():
             repaired_at = self._repaired_at.get(actor, 0)
-            is_small = self.is_below((actor,), COSTLY_CHECK_BYTES)
+            is_small = self.is_below((actor,), MAX_CALL_DIGEST_BYTES)
             if self.divergence_error((actor,)) or difference.slot <= repaired_at:
                 continue
             # A digest is cheaper than a repair, and may show that none is due.
-            if difference.varying and (not is_small or self._is_slow_to_digest((actor,))):
+            if difference.varying and self._is_slow_to_digest((actor,)):
                 audits.append(Audit(actor, PROOF))
             else:
                 audits.append(Audit(actor, STATE, _findings_of(difference, is_small)))
@@ -441,7 +413,7 @@ class Auditor(Follower):
 def _findings_of(difference: Difference, is_small: bool) -> tuple[Finding, ...]:
     """Return a finding for each method of the command at fault, or a single one that lists all suspects.
 
-    A large state gets no probation to identify the method, so those whose results have differed are blamed.
+    A larger state gets too few digests to identify the method, so those whose results have differed are blamed.
     """
     reason = "is not deterministic, because a replica could not reproduce it"
     suspects = difference.suspects if is_small else difference.culprits or difference.varying or difference.suspects

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import REFUSE
+from rayrdma.replication.consensus.interface import REFUSE, Call
 from rayrdma.replication.coroutines.protocol import StateNotCopyable
 from rayrdma.replication.serde.class_state import check_class_attributes_unchanged, copy_class_attributes
 from rayrdma.replication.serde.global_state import read_globals, warn_if_globals_changed
@@ -35,15 +35,13 @@ class MethodInfo:
         is_user_code: whether a user's class is involved, and not only primitives.
         is_read: whether the method is read-only, and is logged only to keep its order.
         is_declared: whether a stand-alone actor's method has ``@rayrdma.by_state``, or calls a method that has.
-        calls: how many calls the leader has counted towards its next routine check.
-        checks: how many calls the leader has checked against a savepoint.
+        calls: how many calls the leader has executed since the last one that it rolled back.
+        next_sample: the value of ``calls`` from which a sample is due; 0 before the first.
         changes_globals: whether the last checked call changed a global, which a trial would change again.
-        large_trials: how many calls have had a trial, on any leader, while the state was too large for routine ones.
-        logged_calls: how many calls the leader has logged for a replay.
-        number: the largest integer argument that needs no further check. A larger one might be a size to allocate.
+        had_large_trial: whether any leader has tried a call on a state of `COSTLY_CHECK_BYTES` or more.
+        number: the largest integer argument that is known not to exceed an explicit ``state_bytes``.
         bytes_per_call: how much the last checked call grew the state, beyond the size of its arguments.
         total_bytes: the estimated growth from all counted calls.
-        recheck_at_ns: the log time at which the next routine check is due.
     """
 
     method: str
@@ -52,22 +50,43 @@ class MethodInfo:
     is_read: bool = False
     is_declared: bool = False
     calls: int = 0
-    checks: int = 0
+    next_sample: int = 0
     changes_globals: bool = False
-    large_trials: int = 0
-    logged_calls: int = 0
+    had_large_trial: bool = False
     number: int = 0
     bytes_per_call: int = 0
     total_bytes: int = 0
-    recheck_at_ns: int = 0
 
     def __post_init__(self) -> None:
         self.is_user_code = self.is_user_code and bool(self.names)
 
-    def count_call(self) -> None:
-        """Count a call that the leader is about to execute."""
-        self.calls += 1
-        self.total_bytes += self.bytes_per_call
+
+class Attempt:
+    """The leader's execution of one call. Each stage of `Executor.execute_first` adds what it finds.
+
+    Attributes:
+        actors: the actors that the command addresses.
+        by_state: whether the call was known to be replicated by state before it ran.
+        is_sampled: whether the call is checked, tried and digested.
+        result: its packed result.
+        effect: why it is unfit for replay; empty if nothing has shown that.
+        digest: returns the digest of the state after it, if a trial has cached that.
+        clock_ns, other_results, has_dropped_inputs: as in `Execution`, where a check would overwrite them.
+    """
+
+    result: bytes
+    effect: str
+    clock_ns: int
+    other_results: list[bytes]
+    has_dropped_inputs: bool
+
+    def __init__(self, info: MethodInfo, actors: Actors, command: Call, by_state: bool, is_sampled: bool) -> None:
+        self.info = info
+        self.actors = actors
+        self.command = command
+        self.by_state = by_state
+        self.is_sampled = is_sampled
+        self.digest: Callable[[], int] | None = None
 
 
 class Replaced(Exception):
@@ -145,19 +164,5 @@ def watch_class(cls: type, info: MethodInfo) -> Callable[[], None]:
             info.changes_globals = True
             warn_safely(f"a method of {cls.__name__} changes {name}, which is not replicated; {setting.remedy}")
         check_class_attributes_unchanged(attributes)
-
-    return check
-
-
-def watch_for_trial(cls: type, info: MethodInfo) -> Callable[[bytes], None]:
-    """Return the check of a savepoint that only serves a trial. It refuses nothing, but may rule the trial out."""
-    check_class = watch_class(cls, info)
-
-    def check(result: bytes) -> None:
-        try:
-            check_class()
-        except UsageError as error:
-            info.changes_globals = True
-            warn_safely(str(error))
 
     return check

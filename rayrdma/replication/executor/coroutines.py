@@ -182,7 +182,7 @@ class CoroutineExecutor(StandAloneExecutor):
         if saved.size > self._limit:  # the limit applies to the instance, without its class and its coroutines
             return super()._save(is_for_log)._replace(image=base)
         self.record_size(saved.size)
-        self._instance_cost = copy_cost(base.state) - len(base.state)
+        self._cost = copy_cost(base.state) + len(base.outbox)
         return saved
 
     def _savepoint_image(self) -> Image | None:

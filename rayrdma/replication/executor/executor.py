@@ -19,6 +19,9 @@ What users can rely on as a result:
     G3  A method that is found to have an effect, or to be unfit for replay, is replicated by state at any size.
     G4  If an unchecked call leaves a state that cannot be pickled, a later call can repair it. Until then, snapshots
         hold an earlier state with the commands since, other writes are refused, and timers wait.
+
+The leader *samples* a method's calls 1, 2, 4 and so on: it checks them against a savepoint, tries them on a copy, and
+digests their state. After a method's first call, samples and audits share one budget.
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ from abc import abstractmethod
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import cache, partial
-from typing import Any, NamedTuple
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -50,23 +53,23 @@ from rayrdma.replication.executor.auditor import NO_FINDINGS, Auditor, Host, Sta
 from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
     Actors,
+    Attempt,
     MethodInfo,
     Replaced,
     describe_copying,
     refusal,
     refusal_after_io,
 )
+from rayrdma.replication.executor.savepoint import Savepoint
 from rayrdma.replication.executor.trial import TRIAL_DIFFERS, sets_in
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, error_in, pack, pack_exception
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 from rayrdma.replication.state_machine.execution import THREAD_REMEDY, StrayThreads
-from rayrdma.replication.state_machine.outcomes import StateDigester, outcome_of, state_digest, with_all_results
+from rayrdma.replication.state_machine.outcomes import outcome_of, state_digest, with_all_results
 from rayrdma.replication.state_machine.step_inputs import weight_of
 
 MAX_SHARED_SLOT_STATE_BYTES = 1 << 12
 """A method that has logged a larger state than this gets a slot to itself, so that a batch never holds many states."""
-REPEATED_TRIAL_BYTES = 8 << 20
-"""How much large state a method's trials cover after its first, which may not have used the set."""
 LEFT_THREAD = f"it left a thread running that can change the state outside the log; {THREAD_REMEDY}"
 MIN_COST_AGE_NS, COST_AGE_NS_PER_BYTE = 250_000_000, 4000
 
@@ -74,20 +77,6 @@ MIN_COST_AGE_NS, COST_AGE_NS_PER_BYTE = 250_000_000, 4000
 def estimate_lifetime_ns(measured_bytes: int) -> int:
     """Return for how much log time to trust an estimate that took the pickling of this many bytes."""
     return max(MIN_COST_AGE_NS, measured_bytes * COST_AGE_NS_PER_BYTE)
-
-
-class Savepoint(NamedTuple):
-    """The means to check a command against the state before it.
-
-    Attributes:
-        check: takes the command's result. If the command must not be logged, it rolls it back and raises `Replaced`.
-        reproduces: returns whether a trial on a copy of the earlier state leads to the given digest.
-        roll_back: returns to the earlier state. None if the savepoint only serves a trial.
-    """
-
-    check: Callable[[bytes], None]
-    reproduces: Callable[[StateDigester], bool]
-    roll_back: Callable[[], None] | None = None
 
 
 class Executor(Auditor):
@@ -118,9 +107,13 @@ class Executor(Auditor):
 
     @abstractmethod
     def savepoint(
-        self, info: MethodInfo, actors: Actors, command: Call, by_state: bool, needs_trial: bool
-    ) -> Savepoint | None:
-        """Return a savepoint if this call is to be checked, as one that is replicated by state is, or to be tried."""
+        self, info: MethodInfo, actors: Actors, command: Call, by_state: bool, is_sampled: bool
+    ) -> Savepoint[Any] | None:
+        """Return a savepoint if this call is sampled, is replicated by state, or may exceed a size limit."""
+
+    @abstractmethod
+    def is_cheap_to_copy(self, actor: str) -> bool:
+        """Return whether an actor's `copy_cost` was below `COSTLY_CHECK_BYTES` when it was last pickled."""
 
     @abstractmethod
     def instance_of(self, actor: str) -> Any:
@@ -245,89 +238,158 @@ class Executor(Auditor):
     def execute_first(self, command: Call) -> tuple[bytes, Outcome | None]:
         """Execute a command as the leader, and return its result and outcome. Raise `Replaced` to log another one."""
         call = self.describe(command[0], command[1])
-        execution = self._execution
-        if call is not None:
-            if call[0].method == ACCEPT_STATE:
-                self._run_users_repair(call[1], command)
-                return self._accept_state(call[1])
-            if self.verifier.differences and (error := self.divergence_error(call[1])):
-                raise refusal(error)
-        is_declared = self.admit(call, command)
         if call is None:
+            self.admit(None, command)
             return self.run(command), None
-        info, addressed = call
-        by_state = is_declared or ((bool(self.findings) or self.may_verify) and self._is_by_state(info, addressed))
-        by_state = by_state and self.may_log_state(info)
-        # Followers share the leader's order of sets, so only a trial shows what a restore would do with them.
-        is_due = info.is_user_code and not by_state and not info.calls & (info.calls + 1)  # call 1, 2, 4 and so on
-        needs_trial = is_due and self._needs_large_trial(info, addressed)
-        info.large_trials += needs_trial
-        must_check = by_state or info.method in self._host.checked_methods
-        savepoint = self.savepoint(info, addressed, command, must_check, needs_trial)
-        execution.effect = "is replicated by state" if by_state else ""
+        info, actors = call
+        if info.method == ACCEPT_STATE:
+            self._run_users_repair(actors, command)
+            return self._accept_state(actors)
+        attempt = self._begin(call, command)
+        must_check = attempt.by_state or info.method in self._host.checked_methods
+        savepoint = self.savepoint(info, actors, command, must_check, attempt.is_sampled)
+        self._run(attempt, is_checked=savepoint is not None)
+        if savepoint is not None or self._execution.has_started_thread:
+            self._check(attempt, savepoint)
+        if savepoint is not None and attempt.is_sampled:
+            self._try(attempt, savepoint)
+        return attempt.result, self._record(attempt)
+
+    def _begin(self, call: tuple[MethodInfo, Actors], command: Call) -> Attempt:
+        """Admit a call, and decide whether it is replicated by state, and whether it is sampled."""
+        info, actors = call
+        if self.verifier.differences and (error := self.divergence_error(actors)):
+            raise refusal(error)
+        is_declared = self.admit(call, command)
+        wants_state = is_declared or ((bool(self.findings) or self.may_verify) and self._is_by_state(info, actors))
+        by_state = wants_state and self.may_log_state(info)
+        info.calls += 1
+        info.total_bytes += info.bytes_per_call
+        is_sampled = info.calls >= info.next_sample and self._takes_sample(info, actors, command[2].time_ns, by_state)
+        return Attempt(info, actors, command, by_state, is_sampled)
+
+    def _takes_sample(self, info: MethodInfo, actors: Actors, time_ns: int, by_state: bool) -> bool:
+        """Return whether to sample a call for which that is due, and schedule the next sample."""
+        if info.method == TRANSACTION:  # it is checked when it commits
+            return False
+        is_first = not info.next_sample
+        is_affordable = time_ns >= self._budget.available_ns
+        is_cheap = self.is_cheap_to_copy(actors[0])
+        if is_cheap and not (is_first or is_affordable):  # the sample stays due
+            return False
+        info.next_sample = 2 * info.calls
+        if self.is_below(actors, COSTLY_CHECK_BYTES):
+            return is_first or is_cheap
+        if by_state or info.is_read or not info.is_user_code or (info.had_large_trial and not is_affordable):
+            return False
+        return self._holds_set(actors)
+
+    def _holds_set(self, actors: Actors) -> bool:
+        """Return whether a large state is worth a trial.
+
+        Followers share the leader's order of sets, so only a trial shows what a restore would do with them.
+        """
+        return bool(sets_in(self.instance_of(actors[0])))
+
+    def _run(self, attempt: Attempt, is_checked: bool) -> None:
+        """Execute a call, and record what it has done."""
+        execution = self._execution
+        execution.effect = "is replicated by state" if attempt.by_state else ""
         execution.clock_ns = 0
         execution.other_results = []
         self._needs_state = False
-        has_written = self._host.watch_writes() if is_due or (savepoint and info.is_user_code) else None
-        result = self.run(command)
+        # This costs the same at any size, so it keeps to the schedule even if the samples do not.
+        is_watched = (is_checked or attempt.info.calls.bit_count() == 1) and attempt.info.is_user_code
+        has_written = self._host.watch_writes() if is_watched else None
+        attempt.result = self.run(attempt.command)
         if has_written is not None and has_written() and not execution.effect:
             execution.effect = "writes to a file"
         if self._step_down_error is not None:
             raise self._step_down_error
         if execution.unreproduced and (error := self._abandon_rollback()):
             raise refusal_after_io(error) if self._has_done_io() else refusal(error)
-        # The checks below run user code too, which may overwrite these.
-        effect = execution.effect
-        clock_ns = execution.clock_ns
-        other_results = execution.other_results
-        is_sampled = False
-        digest = None
-        has_dropped_inputs = execution.has_dropped_inputs
-        if effect and clock_ns:
+        attempt.effect = execution.effect
+        attempt.clock_ns = clock_ns = execution.clock_ns
+        attempt.other_results = execution.other_results
+        attempt.has_dropped_inputs = execution.has_dropped_inputs
+        if clock_ns and attempt.effect:
             # A jump of no length, which tells every later replay of this command how far its clock has got.
-            command[2].clock_jumps.append((clock_ns, clock_ns))
-        if savepoint is not None or execution.has_started_thread:
-            self._check_call(info, addressed, savepoint, result)
-        if savepoint is not None:
-            info.checks += 1
-            if needs_trial and not (effect or has_dropped_inputs or info.changes_globals):
-                with suppress(Exception):  # a huge state may not load, which its next stored snapshot reports
-                    is_sampled, digest, effect = self._try(addressed, savepoint)
-            elif info.is_user_code and not (effect or has_dropped_inputs) and info.checks.bit_count() == 1:  # 1, 2, 4
-                is_sampled, digest, effect = self._sample(info, addressed, savepoint)
+            attempt.command[2].clock_jumps.append((clock_ns, clock_ns))
+
+    def _check(self, attempt: Attempt, savepoint: Savepoint[Any] | None) -> None:
+        """Raise `Replaced` if the call that has just run must not be logged."""
+        has_done_io = self._has_done_io()
+        try:
+            if self._execution.threads:
+                self._check_threads(attempt.info, attempt.actors, savepoint)
+            if savepoint is not None:
+                savepoint.check(attempt.result)
+        except Replaced as replacement:
+            if has_done_io and replacement.error is not None:  # the caller must know that a retry repeats it
+                raise refusal_after_io(replacement.error) from None
+            raise
+
+    def _try(self, attempt: Attempt, savepoint: Savepoint[Any]) -> None:
+        """Repeat a sampled call on a copy, unless that would repeat an effect."""
+        info = attempt.info
+        if attempt.effect or attempt.has_dropped_inputs or info.changes_globals or not info.is_user_code:
+            return
+        is_large = not self.is_below(attempt.actors, COSTLY_CHECK_BYTES)
+        if is_large and not self._holds_set(attempt.actors):
+            return  # the call itself has made the state large
+        info.had_large_trial |= is_large
+        attempt.digest = cache(partial(state_digest, partial(self.state_digest, attempt.actors, False)))
+        # A huge state is not loaded by its check. If it does not load, its next stored snapshot reports that.
+        with self._budget.spending(attempt.command[2].time_ns), suppress(Exception) if is_large else nullcontext():
+            if not savepoint.reproduces(attempt.digest):
+                attempt.effect = TRIAL_DIFFERS
+
+    def _record(self, attempt: Attempt) -> Outcome | None:
+        """Return the outcome of a call that has passed its checks, with the state if it cannot be replayed."""
+        info = attempt.info
         participants = self.take_participants()
-        actors = participants or addressed
         findings = NO_FINDINGS
-        if effect and not by_state and info.names:
-            by_state = True
-            findings = self._record_findings([Finding(name, effect) for name in info.names])
-        by_state = by_state or has_dropped_inputs  # S3. That is no finding, because the next call may get less.
+        is_unfit = bool(attempt.effect and not attempt.by_state and info.names)
+        if is_unfit:
+            findings = self._record_findings([Finding(name, attempt.effect) for name in info.names])
+        # S3. Dropped inputs are no finding, because the next call may get less.
+        by_state = attempt.by_state or is_unfit or attempt.has_dropped_inputs
         if by_state or self.findings:
-            by_state = self.logs_state(info, command[2], by_state)
+            by_state = self.logs_state(info, attempt.command[2], by_state)
+        clock_ns = attempt.clock_ns
         if clock_ns > self.clock_ns:
             self.clock_ns = clock_ns
-        state = self._log_state(actors) if by_state or self._needs_state else b""
-        if by_state and self.is_uncopyable(actors):  # every replay would repeat the call's effects
-            self._host.restart_to_check(info.method)
-        if state:
-            if len(state) > MAX_SHARED_SLOT_STATE_BYTES:
-                self._logs_large_states.add(info.method)
-            self._record_copy(info, len(state))
-            return result, Outcome(result, clock_ns=clock_ns, actors=participants, new_state=state, findings=findings)
-        if info.is_read and execution.cursor is None:
-            return result, Outcome(clock_ns=clock_ns, findings=findings) if clock_ns or findings else None
+        if by_state or self._needs_state:
+            actors = participants or attempt.actors
+            state = self._log_state(actors)
+            if by_state and self.is_uncopyable(actors):  # every replay would repeat the call's effects
+                self._host.restart_to_check(info.method)
+            if state:
+                self._record_copy(info, len(state))
+                return Outcome(
+                    attempt.result, clock_ns=clock_ns, actors=participants, new_state=state, findings=findings
+                )
+        return self._outcome_for_replay(attempt, participants, findings)
+
+    def _outcome_for_replay(
+        self, attempt: Attempt, participants: Actors, findings: tuple[Finding, ...]
+    ) -> Outcome | None:
+        info = attempt.info
+        clock_ns = attempt.clock_ns
+        if info.is_read and self._execution.cursor is None:
+            return Outcome(clock_ns=clock_ns, findings=findings) if clock_ns or findings else None
+        actors = participants or attempt.actors
         if len(actors) > 1 and not participants:  # a transaction that was rolled back
-            return result, outcome_of(info.method, result, clock_ns=clock_ns, findings=findings)
-        known = 0 if digest is None or participants else digest()
-        state_hash = self._digest_after(info, actors, bool(participants), is_sampled, command[2].time_ns, known)
+            return outcome_of(info.method, attempt.result, clock_ns=clock_ns, findings=findings)
+        digest = self._digest_after(attempt, participants)
         sent = self.sent_digest(actors)
-        outcome = outcome_of(info.method, result, state_hash, sent, clock_ns, participants, findings)
-        if needs_trial and known:
-            outcome = replace(outcome, state=known, had_large_trial=True)
-        if other_results or (outcome.checksum and not outcome.error):
-            with self.inspecting(addressed[0]):
-                outcome = with_all_results(outcome, info.method, result, other_results)
-        return result, outcome
+        outcome = outcome_of(info.method, attempt.result, digest, sent, clock_ns, participants, findings)
+        if digest and info.had_large_trial:
+            outcome = replace(outcome, had_large_trial=True)
+        if attempt.other_results or (outcome.checksum and not outcome.error):
+            with self.inspecting(attempt.actors[0]):
+                outcome = with_all_results(outcome, info.method, attempt.result, attempt.other_results)
+        return outcome
 
     def _run_users_repair(self, actors: Actors, command: Call) -> None:
         """Apply the ``repair`` of `accept_state`. It needs no savepoint, because a diverged state serves nobody."""
@@ -340,28 +402,14 @@ class Executor(Auditor):
     def _has_done_io(self) -> bool:
         return bool(self._execution.effect) or self._execution.cursor is not None
 
-    def _check_call(self, info: MethodInfo, actors: Actors, savepoint: Savepoint | None, result: bytes) -> None:
-        """Raise `Replaced` if the call that has just run must not be logged."""
-        has_done_io = self._has_done_io()
-        try:
-            if self._execution.threads:
-                self._check_threads(info, actors, savepoint)
-            if savepoint is not None:
-                savepoint.check(result)
-        except Replaced as replacement:
-            if has_done_io and replacement.error is not None:  # the caller must know that a retry repeats it
-                raise refusal_after_io(replacement.error) from None
-            raise
-
-    def _check_threads(self, info: MethodInfo, actors: Actors, savepoint: Savepoint | None) -> None:
+    def _check_threads(self, info: MethodInfo, actors: Actors, savepoint: Savepoint[Any] | None) -> None:
         execution = self._execution
         execution.has_started_thread = False
         strays = self._host.end_threads(execution.threads, map(self.instance_of, actors))
         if strays is StrayThreads.NONE:
             return
         if strays is StrayThreads.ENDED:
-            if savepoint is not None and savepoint.roll_back is not None:
-                info.calls = 0  # so that the next call is checked too
+            if savepoint is not None:
                 savepoint.roll_back()
                 raise refusal(UsageError(f"{self.call_label(info, actors)} was rolled back, because {LEFT_THREAD}"))
             self._host.restart_to_check(info.method)
@@ -381,34 +429,10 @@ class Executor(Auditor):
         """Return a context in which a hang or a crash is blamed on an actor, although its method has returned."""
         return nullcontext()
 
-    def _sample(self, info: MethodInfo, actors: Actors, savepoint: Savepoint) -> tuple[bool, StateDigester | None, str]:
-        """Give the checked call that has just run a trial, if that is affordable.
-
-        Returns:
-            Whether the call's outcome needs a digest, that digest if the trial has cached it, and the trial's finding.
-        """
-        is_slow = self._is_slow_to_digest(actors)
-        if is_slow and info.checks > 1:
-            return False, None, ""
-        if info.changes_globals or not self.is_below(actors, COSTLY_CHECK_BYTES):
-            return not is_slow, None, ""
-        return self._try(actors, savepoint)
-
-    def _try(self, actors: Actors, savepoint: Savepoint) -> tuple[bool, StateDigester | None, str]:
-        """Give the checked call that has just run a trial. The result is that of `_sample`."""
-        digest = cache(partial(state_digest, partial(self.state_digest, actors, False)))
-        return True, digest, "" if savepoint.reproduces(digest) else TRIAL_DIFFERS
-
-    def _needs_large_trial(self, info: MethodInfo, actors: Actors) -> bool:
-        """Return whether a method is to be tried on a state that has a set and is too large for routine trials."""
-        if info.is_read or info.method == TRANSACTION or self.is_below(actors, COSTLY_CHECK_BYTES):
-            return False
-        if info.large_trials and not self.is_below(actors, REPEATED_TRIAL_BYTES // info.large_trials):
-            return False
-        return bool(sets_in(self.instance_of(actors[0])))
-
     def _record_copy(self, info: MethodInfo, size: int) -> None:
         """Record the size of the state that a call has logged, and warn once if that makes its method slow."""
+        if size > MAX_SHARED_SLOT_STATE_BYTES:
+            self._logs_large_states.add(info.method)
         for name in info.names:
             if size >= COSTLY_CHECK_BYTES and name not in self.copied_bytes:
                 self._host.warn(describe_copying(name, size))

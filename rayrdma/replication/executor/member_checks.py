@@ -5,25 +5,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 
 from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
+from rayrdma.model.regions import UNLIMITED_BYTES
 from rayrdma.replication.consensus.interface import TRANSACTION, UPGRADE, Call, CodeUnavailable, StateTooLarge
 from rayrdma.replication.executor import check_policy
-from rayrdma.replication.executor.check_policy import CHECK, SKIP
+from rayrdma.replication.executor.budget import WorkBudget
 from rayrdma.replication.executor.commands import (
     MethodInfo,
     Replaced,
-    not_executed,
     refusal,
-    still_uncopyable,
-    watch_class,
-    watch_for_trial,
 )
-from rayrdma.replication.executor.executor import Savepoint
+from rayrdma.replication.executor.savepoint import Saved, Savepoint
 from rayrdma.replication.executor.trial import copy_for_trial, reproduces
 from rayrdma.replication.pools.member_record import MemberRecord, read_class, read_record
 from rayrdma.replication.pools.member_table import (
@@ -56,10 +52,10 @@ MAX_ARGUMENT_BYTES = 2 * MAX_MEMBER_BYTES
 class MemberChecks:
     """The checks of one pool's leader."""
 
-    def __init__(self, pool: Pool) -> None:
+    def __init__(self, pool: Pool, budget: WorkBudget) -> None:
+        self._budget = budget
         self._pool = pool
-        # The records of the members that the running command has reached, from before it; None if it is not checked.
-        self._saved: dict[str, MemberRecord] | None = None
+        self._checked: CheckedMember | None = None  # the subject of the running command's savepoint
 
     def must_stop_growing(self, actor_id: str, size: int, limit: int, arguments: bytes = b"") -> bool:
         """Request a member's move if it is too large. Return whether the call has to wait for that move."""
@@ -125,10 +121,10 @@ class MemberChecks:
         actor_id: str,
         command: Call,
         by_state: bool,
-        needs_trial: bool,
+        is_sampled: bool,
         full: StateTooLarge | None,
         limit: int,
-    ) -> Savepoint | None:
+    ) -> Savepoint[MemberRecord] | None:
         """Return a savepoint if a call is to be checked.
 
         Args:
@@ -136,7 +132,7 @@ class MemberChecks:
             limit: the pool's size limit in bytes.
         """
         pool = self._pool
-        self._saved = None
+        self._checked = None
         record = pool.records[actor_id]
         if not (record.watched or full or may_import(command[1])):
             return None
@@ -146,118 +142,104 @@ class MemberChecks:
             return None
         member = pool.loaded.get(actor_id) or pool.load_member(actor_id)
         assert member is not None
-        info.count_call()
-        decision = _decide(info, member, command)
+        other_bytes = len(record.mail) + member.unsaved_bytes
+        size = len(record.state) + other_bytes
+        cost = member.cost + other_bytes
+        is_suspect = is_sampled or check_policy.may_multiply(info, size, cost)
         # With calls in ``since``, the state cannot be pickled. Only a call that repairs it passes its check.
-        if decision is SKIP and not (by_state or full or record.since):
-            savepoint = self._begin_trial(info, member, command, limit) if needs_trial else None
-            member.unsaved_bytes += info.bytes_per_call
-            return savepoint
-        check_class = watch_class(member.use_modules(), info) if decision is CHECK else None
-        return self._begin_check(info, member, command, check_class, full, limit)
+        if is_suspect or by_state or full or record.since or self._may_exceed_limit(info, command, record, size, cost):
+            self._checked = CheckedMember(self, pool, member, full, limit)
+            return Savepoint(self._checked, info, (info.method, *command[1:]), by_state, watches_class=is_suspect)
+        member.unsaved_bytes += info.bytes_per_call
+        return None
 
-    def _begin_trial(self, info: MethodInfo, member: Member, command: Call, limit: int) -> Savepoint:
-        """Return a savepoint that allows a trial, and never rolls its call back."""
-        savepoint = self._begin_check(info, member, command, None, None, limit)
-        self._saved = None
-        return savepoint._replace(check=watch_for_trial(member.use_modules(), info), roll_back=None)
-
-    def _begin_check(
-        self,
-        info: MethodInfo,
-        member: Member,
-        command: Call,
-        check_class: Callable[[], None] | None,
-        full: StateTooLarge | None,
-        limit: int,
-    ) -> Savepoint:
-        pool = self._pool
-        record = member.record
-        actor_id = record.origin
-        _, arguments, moment = command
-        saved: dict[str, MemberRecord] = {}
-        self._saved = saved
-        self.save_participant(member)
-
-        def roll_back() -> None:
-            self._saved = None
-            for each in saved.values():
-                pool.replace_record(each)
-
-        def check(result: bytes) -> None:
-            nonlocal member
-            # The pool may have evicted this member as idle and reloaded it for the call, so use the current instance.
-            member = pool.loaded.get(actor_id, member)
-            self._saved = None
-            try:
-                self._check_copy(info, member, saved[actor_id], check_class)
-                self._check_size(member, saved[actor_id], result, full, limit)
-            except Replaced:
-                info.calls = 0  # so that the next call is checked too
-                roll_back()
-                raise
-            check_policy.record_check(info, command, result, record.size - saved[actor_id].size, member.cost)
-
-        def trial(expected: StateDigester) -> bool:
-            before = saved[actor_id]
-            if len(saved) > 1 or before.since or pool.participants or member.has_called_others:
-                return True  # a copy cannot call other members, so only followers can check this command
-            # Besides the call itself, a trial loads and digests a copy of the state.
-            pool.markers.start_call(actor_id, f"the trial of {info.method}", pool.deadline(record) + EXECUTE_TIMEOUT_S)
-            try:
-                value = load_state(before.state, member.use_modules())
-                copy = copy_for_trial(member, value, before.mail, record.atomic)
-                return reproduces(member, (info.method, arguments, moment), copy, expected)
-            finally:
-                pool.markers.end_call()
-
-        member.has_called_others = False
-        return Savepoint(check, trial, roll_back)
+    def _may_exceed_limit(self, info: MethodInfo, command: Call, record: MemberRecord, size: int, cost: int) -> bool:
+        # The estimate of a method's growth may come from other members, so leave a wide margin. The check that measures
+        # a member also corrects that estimate.
+        limit = size_to_measure_at(record)
+        if record.state_bytes < 2 * limit:
+            limit = record.state_bytes // 2
+        is_limited = record.state_bytes < UNLIMITED_BYTES
+        if is_limited and check_policy.may_jump_past(info, command, size, cost, limit, self._budget):
+            return True
+        return check_policy.may_reach(info, command[1], size, limit)
 
     def save_participant(self, member: Member) -> None:
         """Keep a member's state from before the running command, if that command is checked."""
-        if self._saved is not None and member.record.origin not in self._saved:
+        if self._checked is not None:
+            self._checked.save_participant(member)
+
+
+class CheckedMember:
+    """The `Subject` of a savepoint in a pool: a member, and the others that its call reaches.
+
+    Args:
+        full, limit: as in `MemberChecks.savepoint`.
+    """
+
+    def __init__(
+        self, checks: MemberChecks, pool: Pool, member: Member, full: StateTooLarge | None, limit: int
+    ) -> None:
+        self._checks = checks
+        self._pool = pool
+        self._member = member
+        self._full = full
+        self._limit = limit
+        self._records: dict[str, MemberRecord] = {}  # from before the call, by actor id
+
+    def actor_class(self) -> type:
+        return self._member.use_modules()
+
+    def save(self, is_for_log: bool) -> Saved[MemberRecord]:
+        member = self._member
+        member.has_called_others = False
+        error = None
+        if member.unsaved_bytes or member.history.commands:
+            try:
+                self._pool.pack(member, must_pickle=True)
+            except UsageError as failure:  # the record now has the calls since its last pickle
+                error = failure
+        record = self._records[member.actor_id] = replace(member.record)
+        return Saved(record, record.size, error)
+
+    def save_participant(self, member: Member) -> None:
+        """Keep the record of a member that the call is about to reach."""
+        if member.actor_id not in self._records:
             if member.unsaved_bytes or member.history.commands:
                 self._pool.pack(member)
-            self._saved[member.record.origin] = replace(member.record)
+            self._records[member.actor_id] = replace(member.record)
 
-    def _check_copy(
-        self, info: MethodInfo, member: Member, before: MemberRecord, check_class: Callable[[], None] | None
-    ) -> None:
-        """Raise `Replaced` if a call has changed a class attribute, or has left a state that cannot be pickled."""
-        try:
-            if check_class is not None:
-                check_class()
-            self._pool.pack(member, must_pickle=True)
-        except UsageError as error:
-            explain = still_uncopyable if before.since else not_executed
-            raise refusal(explain(type(member.value), info.method, error)) from None
-
-    def _check_size(
-        self, member: Member, before: MemberRecord, result: bytes, full: StateTooLarge | None, limit: int
-    ) -> None:
-        """Raise `Replaced` if a call has run out of memory, or has made its member too large."""
+    def check_state(self, command: Call, before: Saved[MemberRecord], is_for_log: bool) -> int:
         pool = self._pool
-        record = member.record
-        check_policy.require_capacity(result, before.size, record.size, record.state_bytes)
-        if full is not None and record.size > before.size:
-            raise refusal(full)
+        # The pool may have evicted this member as idle and reloaded it for the call, so use the current instance.
+        self._member = pool.loaded.get(self._member.actor_id, self._member)
+        pool.pack(self._member, must_pickle=True)
+        record = self._member.record
+        if record.size > max(before.size, record.state_bytes):
+            raise refusal(StateTooLarge(record.size, record.state_bytes))
+        if self._full is not None and record.size > before.size:
+            raise refusal(self._full)
         # A call with an outside effect is kept, rather than repeated after the move.
-        if self.must_stop_growing(record.origin, record.size, limit) and not pool.execution.effect:
+        if self._checks.must_stop_growing(record.origin, record.size, self._limit) and not pool.execution.effect:
             raise Replaced(START_MOVE, pack((record.origin, TOO_LARGE_REASON)))
+        return record.size
 
+    def return_to(self, before: Saved[MemberRecord]) -> None:
+        for record in self._records.values():
+            self._pool.replace_record(record)
 
-def _decide(info: MethodInfo, member: Member, command: Call) -> check_policy.Decision:
-    record = member.record
-    other_bytes = len(record.mail) + member.unsaved_bytes
-    # The estimate of a method's growth may come from other members, so leave a wide margin. The check that measures a
-    # member also corrects that estimate.
-    limit = size_to_measure_at(record)
-    if record.state_bytes < 2 * limit:
-        limit = record.state_bytes // 2
-    return check_policy.decide(
-        info, command, len(record.state) + other_bytes, member.cost + other_bytes, limit, MAX_MEMBER_BYTES
-    )
+    def reproduces(self, command: Call, before: MemberRecord, expected: StateDigester) -> bool:
+        pool = self._pool
+        member = self._member
+        if len(self._records) > 1 or pool.participants or member.has_called_others:
+            return True  # a copy cannot call other members, so only followers can check this command
+        # Besides the call itself, a trial loads and digests a copy of the state.
+        pool.markers.start_call(before.origin, f"the trial of {command[0]}", pool.deadline(before) + EXECUTE_TIMEOUT_S)
+        try:
+            value = load_state(before.state, member.use_modules())
+            return reproduces(member, command, copy_for_trial(member, value, before.mail, before.atomic), expected)
+        finally:
+            pool.markers.end_call()
 
 
 def _must_move(size: int, limit: int) -> bool:

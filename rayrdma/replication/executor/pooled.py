@@ -31,6 +31,7 @@ from rayrdma.replication.consensus.sessions import replaced
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.check_policy import CHEAP_CHECK_BYTES, needs_dry_run
 from rayrdma.replication.executor.commands import (
+    COSTLY_CHECK_BYTES,
     Actors,
     MethodInfo,
     Replaced,
@@ -39,7 +40,7 @@ from rayrdma.replication.executor.commands import (
     refusal,
 )
 from rayrdma.replication.executor.deferred_digest import digest_with_cost
-from rayrdma.replication.executor.executor import Executor, Savepoint
+from rayrdma.replication.executor.executor import Executor
 from rayrdma.replication.executor.member_checks import (
     TOO_LARGE_REASON,
     MemberChecks,
@@ -47,6 +48,7 @@ from rayrdma.replication.executor.member_checks import (
     missing_module_refusal,
 )
 from rayrdma.replication.executor.old_moves import DIVERT_SESSION, replay_diversion
+from rayrdma.replication.executor.savepoint import Savepoint
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord
 from rayrdma.replication.pools.member_table import LOAD_MEMBER_TIMEOUT_S, MAX_MEMBER_BYTES
@@ -81,7 +83,7 @@ class PoolExecutor(Executor):
     ) -> None:
         super().__init__(pool, max_sessions, memories, cache_bytes, eviction_slots, host)
         self._pool = pool
-        self._checks = MemberChecks(pool)
+        self._checks = MemberChecks(pool, self._budget)
         self._methods: dict[tuple[str, str], MethodInfo] = {}  # by class key and method
         self._limit = 0  # until the first batch brings the real limit, assume that there is no memory for a move
         self._read_counts: dict[str, int] = {}
@@ -97,7 +99,7 @@ class PoolExecutor(Executor):
         self._slow_to_digest.discard(actor_id)
         if self._is_digesting(actor_id):
             self._deferred_digest = None
-        for table in self._unaudited, self._probation, self._repaired_at:
+        for table in self._unaudited, self._repaired_at:
             table.pop(actor_id, None)
 
     def begin_term(self) -> None:
@@ -189,11 +191,15 @@ class PoolExecutor(Executor):
     def is_uncopyable(self, actors: Actors) -> bool:
         return any(record.since for record in self._records(actors))
 
+    def is_cheap_to_copy(self, actor: str) -> bool:
+        member = self._pool.loaded.get(actor)
+        return member is None or member.cost + member.unsaved_bytes < COSTLY_CHECK_BYTES
+
     def is_user_actor(self, actor: str) -> bool | None:
         record = self._pool.records.get(actor)
         return None if record is None else not self._pool.classes[record.key].ready_made
 
-    def is_below(self, actors: Actors, max_bytes: int, is_exact: bool = False) -> bool:
+    def is_below(self, actors: Actors, max_bytes: int) -> bool:
         return sum(record.size for record in self._records(actors)) < max_bytes
 
     def take_participants(self) -> Actors:
@@ -369,10 +375,10 @@ class PoolExecutor(Executor):
         return StateTooLarge(size, self._limit) if size > self._limit else None
 
     def savepoint(
-        self, info: MethodInfo, actors: Actors, command: Call, by_state: bool, needs_trial: bool
-    ) -> Savepoint | None:
+        self, info: MethodInfo, actors: Actors, command: Call, by_state: bool, is_sampled: bool
+    ) -> Savepoint[MemberRecord] | None:
         full = self._full_error(command[1])
-        return self._checks.savepoint(info, actors[0], command, by_state, needs_trial, full, self._limit)
+        return self._checks.savepoint(info, actors[0], command, by_state, is_sampled, full, self._limit)
 
     def run(self, command: Call) -> bytes:
         method, arguments, moment = command

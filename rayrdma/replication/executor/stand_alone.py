@@ -29,28 +29,26 @@ from rayrdma.replication.consensus.interface import (
     BackgroundCall,
     Call,
     Moment,
+    StateTooLarge,
 )
 from rayrdma.replication.consensus.sessions import Sessions, replaced
 from rayrdma.replication.consensus.snapshots import RENEWAL_SIZE_FACTOR
 from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.executor import check_policy
 from rayrdma.replication.executor.auditor import Host
-from rayrdma.replication.executor.check_policy import CHEAP_CHECK_BYTES, CHECK, MEASURE, SKIP
+from rayrdma.replication.executor.check_policy import CHEAP_CHECK_BYTES
 from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
     Actors,
     MethodInfo,
     Replaced,
     fatal_call_refusal,
-    not_executed,
     refusal,
-    still_uncopyable,
-    watch_class,
-    watch_for_trial,
 )
 from rayrdma.replication.executor.deferred_digest import digest_with_cost
-from rayrdma.replication.executor.executor import Executor, Savepoint, estimate_lifetime_ns
+from rayrdma.replication.executor.executor import Executor, estimate_lifetime_ns
 from rayrdma.replication.executor.old_moves import CATCH_UP, replay_catch_up
+from rayrdma.replication.executor.savepoint import Saved, Savepoint
 from rayrdma.replication.executor.trial import copy_for_trial, reproduces
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.calls import (
@@ -69,7 +67,7 @@ from rayrdma.replication.state_machine.dry_run import pack_refusal
 from rayrdma.replication.state_machine.methods import by_state_methods, is_marked_read_only
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, REPLY, read_command
-from rayrdma.replication.state_machine.outcomes import LOOP_COMMANDS, StateDigester, call_name, method_names
+from rayrdma.replication.state_machine.outcomes import StateDigester, call_name, method_names
 from rayrdma.version import DIGEST_FORMAT
 
 ITSELF: Actors = ("",)
@@ -116,7 +114,7 @@ class StandAloneExecutor(Executor):
         self.may_verify = host.verify
         self.size = len(host.initial_state)
         self._methods: dict[str, tuple[MethodInfo, Actors]] = {}
-        self._instance_cost = 0  # by how much the last savepoint's `copy_cost` exceeded its size
+        self._cost = 0  # the last savepoint's `copy_cost`
         self._read_counts: dict[str, int] = {}
         self._saved: SavedState | None = None  # the current state, if it was pickled for the log after the last command
         self._at_least: tuple[int, int] = 0, 0  # a size that the state was found to reach, and until when to assume so
@@ -145,6 +143,9 @@ class StandAloneExecutor(Executor):
     def is_uncopyable(self, actors: Actors) -> bool:
         return self.machine.is_uncopyable
 
+    def is_cheap_to_copy(self, actor: str) -> bool:
+        return max(self._cost, self._at_least[0]) < COSTLY_CHECK_BYTES
+
     def is_user_actor(self, actor: str) -> bool | None:
         return None if actor else not type(self.machine.value).__module__.startswith("rayrdma.")
 
@@ -166,15 +167,17 @@ class StandAloneExecutor(Executor):
     def sent_digest(self, actors: Actors) -> int:
         return self.machine.outbox.digest()
 
-    def is_below(self, actors: Actors, max_bytes: int, is_exact: bool = False) -> bool:
-        if self.size < max_bytes and not is_exact:
+    def is_below(self, actors: Actors, max_bytes: int) -> bool:
+        if self.size < max_bytes:
             return True
         # The size is an estimate that grows with every call's arguments, so measure before giving up.
-        if max_bytes <= self._at_least[0] and self.time < self._at_least[1] and not is_exact:
+        if max_bytes <= self._at_least[0] and self.time < self._at_least[1]:
             return False
         try:
             if is_smaller(self.machine.value, max_bytes):
                 self._at_least = 0, 0
+                if not self.machine.outbox.pending_count:  # a large outbox would be copied again and again
+                    self._save()  # corrects the estimate
                 return True
         except Exception:  # the next snapshot reports a state that cannot be pickled
             return self.size < max_bytes
@@ -190,7 +193,7 @@ class StandAloneExecutor(Executor):
         pickle = pack_state if self.size >= HUGE_SNAPSHOT_BYTES and not is_for_log else pack_loadable_state
         saved = SavedState(pickle(machine.value, new_blob=self.new_blob), machine.outbox.snapshot())
         self.record_size(saved.size)
-        self._instance_cost = copy_cost(saved.state) - len(saved.state)
+        self._cost = copy_cost(saved.state) + len(saved.outbox)
         return saved
 
     def snapshot(self) -> bytes:
@@ -210,13 +213,6 @@ class StandAloneExecutor(Executor):
         if not snapshot:
             self._host.restart_to_check("")
         return snapshot
-
-    def _return_to(self, snapshot: bytes) -> None:
-        changes = self.machine.outbox.change_count
-        self.machine.restore(snapshot)
-        self.machine.outbox.change_count += changes + 1  # so that the dispatcher notices
-        self._saved = None
-        self._on_new_state()
 
     def _on_new_state(self) -> None:
         """React to a state that has been loaded."""
@@ -356,64 +352,70 @@ class StandAloneExecutor(Executor):
         return self.machine.call(method, arguments, moment)
 
     def savepoint(
-        self, info: MethodInfo, actors: Actors, command: Call, by_state: bool, needs_trial: bool
-    ) -> Savepoint | None:
-        method = command[0]
+        self, info: MethodInfo, actors: Actors, command: Call, by_state: bool, is_sampled: bool
+    ) -> Savepoint[SavedState | bytes] | None:
         # Outbox bookkeeping runs no user code, and an actor at its size limit needs it to drain its outbox.
-        if method in OUTBOX_BOOKKEEPING:
+        if info.method in OUTBOX_BOOKKEEPING:
             return None
-        info.count_call()
-        decision = self._decide(info, command)
-        if decision is MEASURE:
-            with suppress(UsageError):  # if the state cannot be pickled, the savepoint reports that
-                self.measure()
-            decision = self._decide(info, command)
-        is_checked = decision is not SKIP or by_state or self.machine.is_uncopyable
-        if not (is_checked or needs_trial):
-            return None
-        cls = type(self.machine.value)
+        cost = max(self.size, self._cost)
+        is_suspect = is_sampled or check_policy.may_multiply(info, self.size, cost)
+        if is_suspect or by_state or self.machine.is_uncopyable or self._may_exceed_limit(info, command, cost):
+            return Savepoint(self, info, command, by_state, watches_class=is_suspect)
+        return None
+
+    def _may_exceed_limit(self, info: MethodInfo, command: Call, cost: int) -> bool:
+        arguments = command[1]
+        is_limited = not self._host.is_unlimited
+        if is_limited and check_policy.may_jump_past(info, command, self.size, cost, self._limit, self._budget):
+            return True
+        if not check_policy.may_reach(info, arguments, self.size, self._limit):
+            return False
+        # The estimate grows with every call's arguments, and a measurement costs half as much as a check.
+        with suppress(UsageError):  # if the state cannot be pickled, the savepoint reports that
+            self.measure()
+        return check_policy.may_reach(info, arguments, self.size, self._limit)
+
+    # The `Subject` of a savepoint. Its state is a snapshot with a history if the instance cannot be pickled.
+
+    def actor_class(self) -> type:
+        return type(self.machine.value)
+
+    def save(self, is_for_log: bool) -> Saved[SavedState | bytes]:
         try:
-            before = self._saved or self._save(is_for_log=by_state)
-            before = before._replace(image=before.image or self._savepoint_image())
+            state = self._saved or self._save(is_for_log)
+            state = state._replace(image=state.image or self._savepoint_image())
         except UsageError as error:
-            return self._savepoint_for_repair(info, error) if is_checked else None
+            if snapshot := self._snapshot_with_history():
+                return Saved(snapshot, max(self.size, len(snapshot)), error)
+            raise
         self.machine.is_uncopyable = False
         self.machine.forget_calls()
-        if not is_checked:
-            return Savepoint(watch_for_trial(cls, info), partial(self._reproduces, command, before))
-        check_class = watch_class(cls, info) if decision is CHECK else None
-        check = partial(self._check, info, command, before, check_class, by_state)
-        return Savepoint(check, partial(self._reproduces, command, before), partial(self._roll_back, before))
+        return Saved(state, state.size)
 
-    def _savepoint_for_repair(self, info: MethodInfo, error: UsageError) -> Savepoint:
-        """Return the savepoint of a state that cannot be pickled. Only a call that repairs it passes the check (G4)."""
-        cls = type(self.machine.value)
-        before = self._snapshot_with_history()
-        if not before:
-            raise refusal(not_executed(cls, info.method, error))
-
-        # These are sent again until the repair, and each attempt would repeat their I/O.
-        if info.method in LOOP_COMMANDS or info.method.startswith(OUTBOX_PREFIX):
-            raise refusal(still_uncopyable(cls, info.method, error))
-        size_before = max(self.size, len(before))
-
-        def check(result: bytes) -> None:
-            try:
-                check_policy.require_capacity(result, size_before, self._save(is_for_log=True).size, self._limit)
-            except (UsageError, Replaced) as failure:
-                self._return_to(before)
-                self.size = size_before
-                if isinstance(failure, Replaced):
-                    raise
-                raise refusal(still_uncopyable(cls, info.method, failure)) from None
+    def check_state(self, command: Call, before: Saved[SavedState | bytes], is_for_log: bool) -> int:
+        after = self._save(is_for_log or bool(before.error))
+        limit = self._size_limit(command[0], command[1])
+        if after.size > max(before.size, limit):
+            raise refusal(StateTooLarge(after.size, limit))
+        self._saved = after if is_for_log else None
+        if before.error:
             self.machine.is_uncopyable = False
             self._needs_state = True  # no later replay has to recreate the value
+        return after.size
 
-        return Savepoint(check, lambda expected: True, partial(self._return_to, before))
+    def return_to(self, before: Saved[SavedState | bytes]) -> None:
+        if isinstance(before.state, SavedState):
+            return self._roll_back(before.state)
+        changes = self.machine.outbox.change_count
+        self.machine.restore(before.state)
+        self.machine.outbox.change_count += changes + 1  # so that the dispatcher notices
+        self.size = before.size
+        self._saved = None
+        return self._on_new_state()
 
-    def _decide(self, info: MethodInfo, command: Call) -> check_policy.Decision:
-        cost = self.size + self._instance_cost
-        return check_policy.decide(info, command, self.size, cost, self._limit, COSTLY_CHECK_BYTES)
+    def reproduces(self, command: Call, before: SavedState | bytes, expected: StateDigester) -> bool:
+        assert isinstance(before, SavedState)
+        return self._reproduces(command, before, expected)
 
     def _size_limit(self, method: str, arguments: bytes) -> int:
         """Return the size in bytes to which a command may grow the state."""
@@ -422,32 +424,7 @@ class StandAloneExecutor(Executor):
             return self._limit + len(arguments)
         return self._limit
 
-    def _check(
-        self,
-        info: MethodInfo,
-        command: Call,
-        before: SavedState,
-        check_class: Callable[[], None] | None,
-        by_state: bool,
-        result: bytes,
-    ) -> None:
-        """Roll a command back if it has exceeded the limit, run out of memory, or left an uncopyable state."""
-        method, arguments, _ = command
-        limit = self._size_limit(method, arguments)
-        try:
-            try:
-                if check_class is not None:
-                    check_class()
-                after = self._save(is_for_log=by_state)
-            except UsageError as error:
-                raise refusal(not_executed(type(self.machine.value), method, error)) from None
-            check_policy.require_capacity(result, before.size, after.size, limit)
-        except Replaced:
-            info.calls = 0  # so that the next call is checked too
-            self._roll_back(before)
-            raise
-        self._saved = after if by_state else None
-        check_policy.record_check(info, command, result, after.size - before.size, self.size + self._instance_cost)
+    # Reads
 
     def read(self, method: str, arguments: bytes) -> bytes:
         """Execute a read and return its result. Occasional dry runs check that the method changes nothing."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import gc
 from contextlib import suppress
-from itertools import chain, repeat
+from itertools import chain, compress, islice, repeat
 from operator import indexOf
 from types import FunctionType, MethodType, ModuleType
 from typing import Any
@@ -63,13 +63,23 @@ def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine, expected: St
 def sets_in(value: Any) -> list[set[Any]]:
     """Return the sets with several elements that are among the first `MAX_SEARCHED_PARTS` parts of a value."""
     seen = {id(value): value}
+    sets: dict[int, set[Any]] = {}  # by id
     level = [value]
-    while level and len(seen) < MAX_SEARCHED_PARTS:
-        inner = {id(each): each for each in filter(gc.is_tracked, gc.get_referents(*level))}
-        skipped = {kind for kind in {*map(type, inner.values())} if issubclass(kind, _SHARED_TYPES)}
-        level = [each for key, each in inner.items() if key not in seen and type(each) not in skipped]
-        seen |= inner
-    return [each for each in seen.values() if type(each) is set and len(each) > 1]
+    while level:
+        # Callers wait for this search, so no step runs Python code for each part unless it has found a set.
+        level = [*filter(gc.is_tracked, gc.get_referents(*level))]
+        kinds = {*map(type, level)}
+        if set in kinds:
+            sets |= {id(each): each for each in level if type(each) is set and len(each) > 1}
+        opened = {kind for kind in kinds if not issubclass(kind, _SHARED_TYPES)}
+        if opened != kinds:
+            level = [*compress(level, map(opened.__contains__, map(type, level)))]
+        known = len(seen)
+        if known + len(level) >= MAX_SEARCHED_PARTS:
+            break
+        seen.update(zip(map(id, level), level, strict=True))
+        level = [*islice(reversed(seen.values()), len(seen) - known)][::-1]  # the new ones
+    return [*sets.values()]
 
 
 def reorder(elements: set[Any], kept: set[Any]) -> None:

@@ -44,7 +44,7 @@ def executed(earlier, method):
     for slot, each in enumerate(["wait", earlier], 1):
         sessions.run((each, NO_ARGUMENTS, Moment(slot, slot, key=b"key")))
     command = method, NO_ARGUMENTS, Moment(3, 3, key=b"key")
-    savepoint = sessions.savepoint(*sessions.describe(method, NO_ARGUMENTS), command, False, False)
+    savepoint = sessions.savepoint(*sessions.describe(method, NO_ARGUMENTS), command, False, True)
     return sessions, savepoint, sessions.run(command)
 
 

@@ -7,60 +7,69 @@ from fractions import Fraction
 import pytest
 
 from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.executor.check_policy import CHECK, MEASURE, SKIP, decide, needs_dry_run, record_check
+from rayrdma.replication.executor.budget import BURST_NS, WorkBudget
+from rayrdma.replication.executor.check_policy import (
+    may_jump_past,
+    may_multiply,
+    may_reach,
+    needs_dry_run,
+    record_check,
+)
 from rayrdma.replication.executor.commands import MethodInfo
 from rayrdma.replication.serde.calls import pack, pack_exception
+from rayrdma.replication.serde.digest import WorkMeter
 from rayrdma.replication.state_machine.background_copy import INSTANCE_COST_BYTES, copy_cost
 
 KB, MB, SECOND = 1 << 10, 1 << 20, 10**9
-STATES = {"cheap": (KB, KB), "many objects": (500 * KB, 8 * MB), "large": (10 * MB, 10 * MB)}
-"""The size and the cost of each kind of state."""
-KNOWN = {"calls": 100, "number": 2_000, "bytes_per_call": 10, "total_bytes": 1_000, "recheck_at_ns": SECOND}
-CASES = {
-    # What differs from a known method; the call's argument; the free bytes; the decision for each of the states.
-    "a known method": ({}, 1, 100 * MB, (SKIP, SKIP, SKIP)),
-    "the first call": ({"calls": 1}, 1, 100 * MB, (CHECK, CHECK, SKIP)),
-    "the count has doubled": ({"calls": 128}, 1, 100 * MB, (CHECK, SKIP, SKIP)),
-    "the last check is old": ({"recheck_at_ns": 0}, 1, 100 * MB, (CHECK, SKIP, SKIP)),
-    "a rising key": ({}, 5_000, 100 * MB, (CHECK, SKIP, SKIP)),
-    "a possible size": ({}, 20 * MB, 100 * MB, (CHECK, CHECK, SKIP)),
-    "a possible size beyond the limit": ({}, 200 * MB, 100 * MB, (CHECK, CHECK, MEASURE)),
-    "growth that is new": ({"bytes_per_call": 500}, 1, 100 * MB, (CHECK, SKIP, SKIP)),
-    "growth that multiplies the state": ({"bytes_per_call": 5 * MB}, 1, 100 * MB, (CHECK, CHECK, CHECK)),
-    "a state near its limit": ({}, 1, KB, (MEASURE, MEASURE, MEASURE)),
-    "arguments that reach the limit": ({}, bytes(10 * KB), 10 * KB, (MEASURE, MEASURE, MEASURE)),
-}
 
 
 def method(**fields):
     return MethodInfo("add", ("Table.add",), True, **fields)
 
 
-@pytest.mark.parametrize("case", CASES)
-def test_the_decision(case):
-    fields, argument, free_bytes, expected = CASES[case]
-    command = "add", pack((argument,)), Moment(1, 1)
-    decisions = [
-        decide(method(**KNOWN | fields), command, size, cost, size + free_bytes, MB) for size, cost in STATES.values()
-    ]
-    assert decisions == [*expected]
+def budget(is_spent):
+    made = WorkBudget(WorkMeter())
+    made.charge(0, BURST_NS * is_spent)
+    return made
 
 
-def test_a_busy_method_is_checked_at_first_and_then_a_few_times_a_second():
-    info, checked = method(), []
-    for number in range(1, 10_001):
-        command = "add", pack((1,)), Moment(number * SECOND // 10_000, 1)
-        info.count_call()
-        if decide(info, command, KB, KB, MB, MB) is CHECK:
-            record_check(info, command, b"", 0, KB)
-            checked.append(number)
-    assert checked == sorted([3, 2501, 5001, 7501, *(2**power for power in range(14))])
+@pytest.mark.parametrize(("growth", "expected"), [(10, [False] * 3), (500, [True, False, False]), (5 * MB, [True] * 3)])
+def test_a_method_that_adds_a_large_share_is_checked_again(growth, expected):
+    info = method(bytes_per_call=growth, total_bytes=1_000)
+    assert [may_multiply(info, *state) for state in [(KB, KB), (500 * KB, 8 * MB), (10 * MB, 10 * MB)]] == expected
+
+
+@pytest.mark.parametrize(("added", "free", "expected"), [(1, MB, False), (1, KB, True), (10 * KB, 10 * KB, True)])
+def test_a_call_near_the_limit_is_checked(added, free, expected):
+    assert may_reach(method(), pack((bytes(added),)), MB, MB + free) == expected
+
+
+@pytest.mark.parametrize(
+    ("number", "size", "is_spent", "expected"),
+    [
+        (1, KB, False, True),
+        (1, KB, True, False),
+        (5_000, KB, True, True),
+        (5_000, 10 * MB, False, False),
+        (200 * MB, 10 * MB, True, True),
+    ],
+)
+def test_the_further_checks_of_an_explicit_limit(number, size, is_spent, expected):
+    command = "add", pack((number,)), Moment(1, 1)
+    assert may_jump_past(method(number=2_000), command, size, size, 100 * MB, budget(is_spent)) == expected
 
 
 def test_a_number_that_a_method_has_rejected_excuses_no_smaller_one():
-    info = method(**KNOWN)
-    record_check(info, ("add", pack((10**10,)), Moment(1, 1)), pack_exception(ValueError()), 0, KB)
-    assert decide(info, ("add", pack((10**8,)), Moment(2, 2)), KB, KB, MB, MB) is CHECK
+    info = method()
+    record_check(info, pack((10**10,)), pack_exception(ValueError()), 0)
+    assert may_jump_past(info, ("add", pack((10**8,)), Moment(2, 2)), KB, KB, MB, budget(is_spent=True))
+
+
+def test_dearer_work_comes_less_often():
+    for seconds in 1, 5:
+        spent = budget(is_spent=True)
+        spent.charge(0, seconds * SECOND)
+        assert spent.available_ns == 200 * seconds * SECOND
 
 
 @pytest.mark.parametrize(("cost", "calls"), [(KB, [1, 2, 4, 8]), (500 * KB, [1]), (MB, [])])

@@ -55,10 +55,11 @@ def test_an_audit_names_every_method_since_the_last_digest():
     leader = LedActor(Account)
     leader.sessions.savepoint = lambda *call: None
     leader.ask("draw")
-    leader.sessions._call_digests.available_ns = float("inf")
+    leader.sessions._budget.available_ns = leader.sessions._budget.spare_ns = float("inf")
     for call in ("put", 1), ("clock",):
         leader.ask(*call)
     assert not leader.follower().has_diverged
+    leader.sessions._budget.refill()
     leader.decide(Audit(""))
     assert difference(leader.follower()).text == f"replaying Account.put or Account.clock {DIFFERS}"
 
@@ -74,7 +75,7 @@ class Tally:
 
 @pytest.mark.parametrize("per_second", [5, 100, 200])
 def test_a_steady_caller_causes_few_digests_per_second(per_second):
-    leader = LedActor(Tally)
+    leader = LedActor(Tally, host=Host(is_unlimited=True))
     for _ in range(2000):
         leader.time += 10**9 // per_second
         leader.ask("add", 1)

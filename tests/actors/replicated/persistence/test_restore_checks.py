@@ -38,7 +38,7 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.interface import TRANSACTION, Moment
 from rayrdma.replication.consensus.serving import ReadCall
-from rayrdma.replication.executor import auditor, stand_alone
+from rayrdma.replication.executor import stand_alone
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
 from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, EMPTY_POOL_SNAPSHOT
 from rayrdma.replication.serde import pickling
@@ -133,8 +133,7 @@ class Cluster:
 @pytest.fixture(params=["stand-alone", "pooled"])
 def cluster(request, tmp_path, monkeypatch):
     monkeypatch.setattr(checkpoints, "IDLE_AFTER_S", 3_600)
-    for limit in "DIGEST_TIME_DIVISOR", "CALL_DIGEST_INTERVAL_NS":
-        monkeypatch.setattr(auditor, limit, 0)  # a busy machine must not skip digests
+    monkeypatch.setattr("rayrdma.replication.executor.budget.TIME_DIVISOR", 0)  # a busy machine must not skip digests
     monkeypatch.setattr("rayrdma.actors.replicated.persistence.records.OWNER_HEARTBEAT_TIMEOUT_S", 0)
     monkeypatch.setenv(LIBRARY, "1")
     return Cluster(tmp_path / "storage", request.param == "pooled")

@@ -25,26 +25,18 @@ class Table:
 @pytest.mark.sampled
 @pytest.mark.parametrize("pool", [None, "pool"])
 @pytest.mark.parametrize("rows", [10, 30_000])
-def test_only_a_quick_state_is_checked_again(world, pool, rows):
-    def execute_first(self, command):
-        result = original(self, command)
-        if command[0].startswith("add"):
-            infos.append(self.describe(*command[:2])[0])
-            has_digest.append(bool(result[1].state))
-        return result
+def test_only_a_quick_state_is_sampled_again(world, pool, rows):
+    def record(self, attempt):
+        if attempt.digest is not None and attempt.info.method == "add":
+            tried.append(attempt.info.calls)
+        return original(self, attempt)
 
-    infos, has_digest, original = [], [], Executor.execute_first
-    world.linker.patch(Executor, "execute_first", execute_first)
-    is_slow = rows > 10
+    tried, original = [], Executor._record
+    world.linker.patch(Executor, "_record", record)
     table = rayrdma.replicated(pool=pool)(Table).remote(rows)
-    for _ in range(3):
-        table.add()
-    assert (infos[0].checks == 1) == is_slow
-    assert has_digest == [True, not is_slow, not is_slow]  # the first call's trial has computed one
-    table.add(1_000)  # this might be a size to allocate
-    checks = infos[0].checks
-    table.add(5_000), table.add(20_000)
-    assert (infos[0].checks == checks) == is_slow
+    for power in range(10):
+        table.add(10**power)
+    assert tried == ([1, 2, 4, 8] if rows == 10 else [1])
 
 
 @pytest.mark.slow
