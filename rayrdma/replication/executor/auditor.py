@@ -119,8 +119,8 @@ class Auditor(Follower):
         self.copies_in_background = host.fork is not None
         self._outcomes: list[Outcome | None] | None = None  # those of the batch that is being executed first
         self._budget = WorkBudget(self._execution.digest_work)
-        # Nobody waits for a fork. Its debt is kept apart, or one large member would suspend the checks of its pool.
-        self._background_digests = WorkBudget(self._execution.digest_work)
+        # Large states have an account of their own, or one member's debt would suspend the checks of its whole pool.
+        self._large_budget = WorkBudget(self._execution.digest_work)
         self._methods: dict[Any, Any] = {}  # the cache of `describe`, which holds each method's schedule
         self._unaudited: dict[str, int] = {}  # how many commands have changed each actor since its last digest
         self._slow_to_digest: set[str] = set()  # the actors whose last audit needed a background digest
@@ -309,7 +309,7 @@ class Auditor(Follower):
         if not digest:  # the fork has failed, so the audit is due again
             self._unaudited[actor] = COMMANDS_PER_LARGE_AUDIT
             return None
-        self._background_digests.charge(self.time, max(FORK_NS, deferred.work_ns))
+        self._large_budget.charge(self.time, max(FORK_NS, deferred.work_ns))
         return Outcome(state=digest, format=DIGEST_FORMAT)
 
     def _audit_digest(self, actor: str, is_routine: bool) -> Outcome | None:
@@ -329,7 +329,7 @@ class Auditor(Follower):
         """Return whether a digest has to wait. Only one at a time runs in the background, within a budget."""
         if actor not in self._slow_to_digest:
             return self._is_digesting(actor)
-        return self._deferred_digest is not None or (is_routine and time_ns < self._background_digests.available_ns)
+        return self._deferred_digest is not None or (is_routine and time_ns < self._large_budget.available_ns)
 
     def _repair(self, request: Audit) -> Outcome:
         actors = (request.actor_id,)

@@ -87,6 +87,8 @@ class Executor(Auditor):
     """
 
     executes_first = True
+    max_first_sample_bytes = COSTLY_CHECK_BYTES
+    """The state size below which a method's first call is always sampled."""
     planner: Planner | None = None
     """The planner of the current term, if the actor has an event loop."""
 
@@ -273,14 +275,16 @@ class Executor(Auditor):
         if info.method == TRANSACTION:  # it is checked when it commits
             return False
         is_first = not info.next_sample
-        is_affordable = time_ns >= self._budget.available_ns
         is_cheap = self.is_cheap_to_copy(actors[0])
-        if is_cheap and not (is_first or is_affordable):  # the sample stays due
+        if is_cheap and not is_first and time_ns < self._budget.available_ns:  # the sample stays due
             return False
         info.next_sample = 2 * info.calls
-        if self.is_below(actors, COSTLY_CHECK_BYTES):
+        if self.is_below(actors, self.max_first_sample_bytes if is_first else COSTLY_CHECK_BYTES):
             return is_first or is_cheap
-        if by_state or info.is_read or not info.is_user_code or (info.had_large_trial and not is_affordable):
+        if by_state or info.is_read or not info.is_user_code:
+            return False
+        # A new leader does not repeat its predecessor's trial at once, which would lengthen the failover.
+        if info.had_large_trial and (is_first or time_ns < self._large_budget.available_ns):
             return False
         return self._holds_set(actors)
 
@@ -336,11 +340,13 @@ class Executor(Auditor):
             return
         is_large = not self.is_below(attempt.actors, COSTLY_CHECK_BYTES)
         if is_large and not self._holds_set(attempt.actors):
-            return  # the call itself has made the state large
+            return
         info.had_large_trial |= is_large
         attempt.digest = cache(partial(state_digest, partial(self.state_digest, attempt.actors, False)))
+        budget = self._large_budget if is_large else self._budget
+        spending = budget.spending(attempt.command[2].time_ns) if is_large or info.calls > 1 else nullcontext()
         # A huge state is not loaded by its check. If it does not load, its next stored snapshot reports that.
-        with self._budget.spending(attempt.command[2].time_ns), suppress(Exception) if is_large else nullcontext():
+        with spending, suppress(Exception) if is_large else nullcontext():
             if not savepoint.reproduces(attempt.digest):
                 attempt.effect = TRIAL_DIFFERS
 

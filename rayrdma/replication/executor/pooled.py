@@ -77,6 +77,7 @@ class PoolExecutor(Executor):
     """The sessions of a pool."""
 
     audits_primitives = False
+    max_first_sample_bytes = MAX_MEMBER_BYTES  # a member's mistake would harm its neighbours too
 
     def __init__(
         self, pool: Pool, max_sessions: int, memories: MemorySet, cache_bytes: int, eviction_slots: int, host: Host

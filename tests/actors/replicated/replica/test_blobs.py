@@ -230,8 +230,9 @@ def test_a_new_leader_does_not_repeat_the_trial_of_a_large_state(world):
     world.linker.patch(Executor, "_try", lambda *args: trials.append(1) or try_call(*args))
     for _ in range(4):
         frontier.size()
+    assert len(trials) == 3
     kill_leader(frontier)
-    assert (frontier.size(), len(trials)) == (10, 1)
+    assert (frontier.size(), len(trials)) == (10, 3)
 
 
 @pytest.mark.world(nodes=3)
@@ -271,10 +272,11 @@ def test_a_call_that_leaves_the_set_alone_is_not_the_last_one_to_be_tried(world,
     assert [*frontier.status().nondeterministic] == ["Frontier.take_if"]
 
 
-@pytest.mark.parametrize("create", [Unloadable, lambda: (each for each in "ab")], ids=["unloadable", "generator"])
-def test_the_trial_of_a_large_state_refuses_nothing(world, create):
+def test_a_sample_of_a_huge_state_checks_only_that_it_can_be_pickled(world):
     frontier = rayrdma.replicated(Frontier).remote(17 * MB)
     frontier.add(10)
-    frontier.keep(create)
+    with pytest.raises(rayrdma.UsageError, match=r"Frontier\.kept cannot be copied"):
+        frontier.keep(lambda: (each for each in "ab"))
+    frontier.keep(Unloadable)
     assert frontier.size.options(timeout=1)() == 10
     frontier.keep(int)

@@ -130,7 +130,9 @@ def test_a_varying_result_is_cleared_in_the_background_unless_the_state_differs(
         cluster.advance(60)
         monkeypatch.setattr(host, "FORKED_CALL_NS", 10**9)
         audit, audits = Auditor._audit_digest, []
-        monkeypatch.setattr(Auditor, "_audit_digest", lambda *args: audits.append(audit(*args)) or audits[-1])
+        monkeypatch.setattr(
+            Auditor, "_audit_digest", lambda *args, **kw: audits.append(audit(*args, **kw)) or audits[-1]
+        )
         actor.pid(keeps=diverges == "before")
         cluster.advance(0.5)
         actor.add(diverges=diverges == "meanwhile")
