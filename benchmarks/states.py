@@ -3,7 +3,7 @@
 import argparse
 import itertools
 import os
-import shutil
+import re
 import statistics
 import subprocess
 import sys
@@ -19,11 +19,11 @@ import ray
 
 import rayrdma
 from benchmarks import tables
-from benchmarks.sizes import MB, memory
 from benchmarks.state_classes import PAGE_RECORDS, AsyncJobs, JobModels, Jobs
 from rayrdma.benchmarks.calls import DURABLE_DIRECTORY
 from tests.ray_home import use_ray_home
 
+MB = 10**6
 LONG_S, SHORT_S, PLAIN_S = 60.0, 15.0, 5.0
 SETTLE_S = 1.0
 FILL_RECORDS = 1_000
@@ -113,8 +113,8 @@ class Result(NamedTuple):
     seconds: float
 
 
-def cpu_seconds(excluded):
-    """Return the CPU time of this process and its descendants, dead or alive, apart from the ``excluded`` pids."""
+def cpu_seconds():
+    """Return the CPU time of this process and of each descendant, by pid. It includes their finished forks."""
     children, ticks = {}, {}
     for path in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # the process has just ended
@@ -124,7 +124,23 @@ def cpu_seconds(excluded):
     family = [os.getpid()]
     for pid in family:
         family += children.get(pid, ())
-    return sum(ticks[pid] for pid in family if pid not in excluded) / os.sysconf("SC_CLK_TCK")
+    return {pid: ticks[pid] / os.sysconf("SC_CLK_TCK") for pid in family}
+
+
+def log_directories():
+    return set(Path("/dev/shm").glob("rayrdma-*"))
+
+
+def memory_bytes(pids, directories):
+    """Return the private memory of some processes, plus the files in some directories. Hard links count once."""
+    files = {}
+    for directory in directories:
+        for path in directory.rglob("*"):
+            with suppress(FileNotFoundError):
+                status = path.stat()
+                files[status.st_ino] = 512 * status.st_blocks
+    private = (re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1] for pid in pids)
+    return 1024 * sum(map(int, private)) + sum(files.values())
 
 
 @contextmanager
@@ -190,21 +206,23 @@ def filled(actor, records):
 
 def measure(side, row, seconds):
     """Make a row's calls on one side, until they end or the time is up."""
-    shared_bytes = shutil.disk_usage("/dev/shm").used
+    other_directories = log_directories()
     with side, ExitStack() as stack:
         calls = row.calls(filled(side.create(row), row.records), row.records) if row.calls else creation(side, row)
         busy = stack.enter_context(busy_cores(len(os.sched_getaffinity(0)) if row.is_busy else 0))
-        cpu_before = cpu_seconds(busy)
+        cpu_before = cpu_seconds()
         began = time.monotonic()
         times_ms = []
         for duration in calls:
             times_ms.append(duration * 1e3)
             if time.monotonic() - began >= seconds:
                 break
+        elapsed_s = time.monotonic() - began
+        cpu_s = sum(used - cpu_before.get(pid, 0) for pid, used in cpu_seconds().items() if pid not in busy)
         return Result(
-            seconds=time.monotonic() - began,
-            cpu_ms=(cpu_seconds(busy) - cpu_before) * 1e3 / len(times_ms),
-            memory_mb=(memory(side.pids()) - shared_bytes) / MB,
+            seconds=elapsed_s,
+            cpu_ms=cpu_s * 1e3 / len(times_ms),
+            memory_mb=memory_bytes(side.pids(), log_directories() - other_directories) / MB,
             mean_ms=statistics.fmean(times_ms),
             median_ms=statistics.median(times_ms),
             longest_ms=max(times_ms),
