@@ -14,8 +14,11 @@ PENDING_LIMIT_FACTOR = 5
 STEPS_PER_COMMAND = 8
 """How many steps of tasks count as one more command, because they take as long to replay."""
 MIN_COMMANDS_PER_BASE = 256
-STATE_BYTES_PER_COMMAND = 1024
-"""The state size that earns one more command between two bases, so that pickling takes a constant time per command."""
+STATE_BYTES_PER_COMMAND = 128
+"""The state size that earns one more command between two bases, so that pickling takes a constant time per command.
+
+Every replica takes its own bases, and this size of small objects takes about a tenth as long as a command.
+"""
 CHECK_COST_FACTOR = 8
 """By what factor a base with coroutines is rarer, because it must be loaded and compared."""
 
