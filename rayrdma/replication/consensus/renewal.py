@@ -3,6 +3,9 @@
 A replica that copies its state applies no slots meanwhile, so the ring fills up and the leader stops. To avoid that,
 the replica has the state serialized in the background, long before its snapshot can take no more batches. It writes the
 copy as a `Draft` and keeps extending the old snapshot meanwhile.
+
+Small calls use up a snapshot's chunks at the same rate whatever the size of the state. For some time after a slow
+draft, the replica therefore frees chunks by taking its own snapshot over, which serializes nothing.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from rayrdma.replication.consensus.entries import snapshot_region
 from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.replication.consensus.snapshots import Draft
 from rayrdma.replication.consensus.state import ReplicaState
-from rayrdma.replication.consensus.succession import COPY_BYTES_PER_MS
+from rayrdma.replication.consensus.succession import COPY_BYTES_PER_MS, take_over
 
 POLL_INTERVAL_MS = 5.0
 """The pause between two checks of the background call."""
@@ -25,6 +28,8 @@ MAX_BLOCKED_MS = 500.0
 """How much longer than a copy would take a replica waits for the background call, once its snapshot is full. The call
 may hang on a lock that another thread held at the fork.
 """
+REST_FACTOR = 20
+"""For this multiple of a draft's duration, a lack of chunks causes no other. A new replica replays the calls since."""
 
 Start = tuple[Draft, tuple[int, int], BackgroundCall | None]
 """A new draft, the size mark of its state, and the call that serializes that state."""
@@ -40,8 +45,11 @@ async def renew_snapshots(state: ReplicaState) -> None:
         else:
             began.set(None)
 
+    rests_until_ns = 0
     while True:
         await snapshots.changed.next()
+        if sessions.time < rests_until_ns and snapshots.lacks_only_chunks:
+            await _free_chunks(state)
         if not snapshots.is_renewal_due:
             continue
         # A busy leader executes its next batch before this task resumes, so only a callback sees a committed state.
@@ -49,7 +57,9 @@ async def renew_snapshots(state: ReplicaState) -> None:
         state.when_committed(partial(begin, began))
         if (started := await began) is not None:
             draft, mark, call = started
+            began_ns = sessions.time
             size = await _write_draft(state, draft, call)
+            rests_until_ns = sessions.time + REST_FACTOR * (sessions.time - began_ns)
             del started, call, began  # release the child's output
             if snapshots.draft is draft:
                 if size:
@@ -59,6 +69,16 @@ async def renew_snapshots(state: ReplicaState) -> None:
                     snapshots.drop_draft()
                 if not state.add_to_snapshot() and state.lacks_snapshot:  # another replica may have taken over
                     state.take_snapshot()
+
+
+async def _free_chunks(state: ReplicaState) -> None:
+    """Try to merge the batches of this replica's snapshot. If that fails, its renewal remains due."""
+    snapshots = state.snapshots
+    required_slot = snapshots.slot + 2  # `Snapshots.take_over` needs one to identify its snapshot, and one for a draft
+    while state.applied < required_slot:
+        await state.advanced.next()
+    if snapshots.lacks_only_chunks and snapshots.polled_memory in state.sessions.memories.memories:
+        await take_over(state, MAX_BLOCKED_MS)
 
 
 async def _write_draft(state: ReplicaState, draft: Draft, call: BackgroundCall | None) -> int:

@@ -43,6 +43,8 @@ milliseconds.
 """
 SLOW_COPY_BYTES = 8 << 20
 """Below this size, copying the state in the foreground costs less than appending a ring of large batches."""
+MAX_MERGED_BYTES = 32 << 20
+"""Up to this size, a snapshot's batches can be merged into one chunk. The replica applies no slots meanwhile."""
 RENEWAL_SIZE_FACTOR = 2
 """A snapshot is renewed in the background from this multiple of `LogShape.large_bytes`. A fork pauses the replica too,
 so it saves little for a smaller state.
@@ -158,11 +160,12 @@ class Snapshots:
         return self.taker == self._process.id and self.slot > self._inherited_slot
 
     def take_over(self, chunks: list[Chunk], batches: Sequence[bytes], spare_bytes: int = 0) -> bool:
-        """Start a snapshot from another writer's chunks and the batches since then. Return False if that is impossible.
+        """Start a snapshot from another one's chunks and the batches since then. Return False if that is impossible.
 
         A reader recognizes an overwritten snapshot by a chunk with a later slot. So the slots of the older chunks are
         raised, and must then exceed those of all of this process's snapshots.
         """
+        chunks = self._merge_increments(chunks)
         if batches:
             chunks = chunks + self._split_into_chunks(chunks[-1].slot + len(batches), encode_record(batches))
         base = chunks[0].slot
@@ -177,10 +180,20 @@ class Snapshots:
         own = [
             each if each.slot >= raised else InheritedChunk(raised, raised - each.slot, each.part) for each in chunks
         ]
-        self._begin_snapshot(raised, own, size)
+        state_chunks = sum(chunk.slot == base for chunk in chunks)
+        self._begin_snapshot(raised, own[:state_chunks], size)
+        self._chunks += own[state_chunks:]  # these count towards the next draft, which a takeover must not postpone
         self._increment_budget_bytes -= increment_bytes
         self.has_slow_drafts = True  # the previous writer may have exceeded the budget for that reason
         return True
+
+    def _merge_increments(self, chunks: list[Chunk]) -> list[Chunk]:
+        """Return a snapshot's chunks with its batches in as few as possible, unless those exceed `MAX_MERGED_BYTES`."""
+        increments = [chunk for chunk in chunks if chunk.slot > chunks[0].slot]
+        if not increments or sum(len(chunk.part) for chunk in increments) > MAX_MERGED_BYTES:
+            return chunks
+        merged = self._split_into_chunks(chunks[-1].slot, encode_record(_batches_in(increments)))
+        return chunks[: -len(increments)] + merged
 
     def start_from_initial_state(self, snapshot: bytes) -> None:
         """Keep a snapshot from before the first slot. It is written only if `bridge_to_draft` needs one to extend."""
@@ -198,6 +211,15 @@ class Snapshots:
         if self._renew_at is None:
             return False
         return self._increment_budget_bytes <= self._renew_at[0] or len(self._chunks) >= self._renew_at[1]
+
+    @property
+    def lacks_only_chunks(self) -> bool:
+        """Whether a renewal is due, but would not be after `take_over` had merged the snapshot's batches."""
+        if self._renew_at is None or not self.is_renewal_due:
+            return False
+        half_budget = self._renew_at[0]
+        increment_bytes = 2 * half_budget - self._increment_budget_bytes + self._exempt_bytes
+        return increment_bytes < min(half_budget, MAX_MERGED_BYTES)
 
     @property
     def may_exceed_budget(self) -> bool:

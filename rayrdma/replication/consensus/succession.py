@@ -49,7 +49,7 @@ async def wait_for_other_snapshot(state: ReplicaState, is_leader: bool) -> bool:
         await process.sleep(early_ms)
         if has_come():
             return True
-        if state.may_bridge or await _take_over(state, wait_ms):
+        if state.may_bridge or (not state.snapshots.is_taker and await take_over(state, wait_ms)):
             return False
         wait_ms -= early_ms
     while wait_ms > POLL_INTERVAL_MS:
@@ -61,13 +61,16 @@ async def wait_for_other_snapshot(state: ReplicaState, is_leader: bool) -> bool:
     return has_come()
 
 
-async def _take_over(state: ReplicaState, timeout_ms: float) -> bool:
-    """Try to make the newest snapshot this replica's own, and return whether that has succeeded."""
+async def take_over(state: ReplicaState, timeout_ms: float) -> bool:
+    """Try to rewrite the newest snapshot as this replica's next one, and return whether that has succeeded."""
     process, snapshots = state.process, state.snapshots
 
     async def copy_from(memory: int) -> bool:
         chunks = await snapshots.read_chunks(memory, await process.read_region(memory, NOTES))
-        if not (chunks and state.has_batches_after(slot := chunks[-1].slot)) or slot <= snapshots.slot:
+        if not (chunks and state.has_batches_after(slot := chunks[-1].slot)):
+            return False
+        # This replica's own snapshot may lag on one memory. Another's is of use only if it is newer.
+        if slot <= snapshots.slot and not snapshots.is_taker:
             return False
         return snapshots.take_over(chunks, state.batches_after(slot), state.spare_bytes())
 
@@ -75,4 +78,4 @@ async def _take_over(state: ReplicaState, timeout_ms: float) -> bool:
         await process.sleep(timeout_ms)
         return False
 
-    return not snapshots.is_taker and bool(await process.race(time_out(), copy_from(snapshots.polled_memory)))
+    return bool(await process.race(time_out(), copy_from(snapshots.polled_memory)))

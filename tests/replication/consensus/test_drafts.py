@@ -131,6 +131,16 @@ def test_a_mutant_is_caught(patch, monkeypatch):
         check_seeds(range(60))
 
 
+@pytest.mark.parametrize("may_merge", [True, False])
+def test_a_takeover_frees_chunks_or_leaves_the_draft_due(monkeypatch, may_merge):
+    monkeypatch.setattr("rayrdma.replication.consensus.snapshots.MAX_MERGED_BYTES", 1000 * may_merge)
+    snapshots = Snapshots(Mock(memories=[0]), SHAPE, lived=False)
+    increments = [Chunk(slot, ENCODE(batches(slot, slot))) for slot in range(2, SHAPE.chunks)]
+    assert snapshots.take_over([Chunk(1, b"state"), *increments], [])
+    assert snapshots.is_renewal_due != may_merge
+    assert all(snapshots.add(slot, batches(slot, slot)) for slot in range(SHAPE.chunks, SHAPE.chunks + 9)) == may_merge
+
+
 @pytest.mark.parametrize("spare_bytes", [0, 1 << 20])
 def test_a_takeover_keeps_to_the_budget_for_batches(spare_bytes):
     snapshots = Snapshots(Mock(memories=[0]), LogShape(chunks=4, chunk_bytes=1 << 20), lived=False)

@@ -9,6 +9,9 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.replicated.replica import protocol
+from rayrdma.actors.replicated.spec import limits
+from rayrdma.replication.consensus.entries import LogShape
+from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.replication.consensus.snapshots import Snapshots
 from rayrdma.replication.consensus.state import ReplicaState
 from rayrdma.replication.executor.auditor import COMMANDS_PER_LARGE_AUDIT, Auditor
@@ -250,6 +253,35 @@ def test_another_replica_takes_over_a_snapshot_without_serializing_the_state(mon
         assert scene.events["install"] > 0
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("replicas", "nodes"), [(1, 3), (3, 1)])
+def test_small_calls_cause_a_draft_only_long_after_a_slow_one(monkeypatch, replicas, nodes):
+    monkeypatch.setattr(limits, "LogShape", lambda **sizes: LogShape(**sizes | {"ring": 64, "chunks": 12}))
+    monkeypatch.setattr(host, "FORKED_CALL_NS", 1_000_000_000)
+    with SimulatedCluster(storage=False, nodes=nodes) as cluster:
+        scene = Scene(cluster, monkeypatch, replicas=replicas)
+
+        def complete_a_draft():
+            scene.events.clear()
+            for _ in range(100):
+                scene.add(10)
+                cluster.advance(0.2)
+                if scene.events["_adopt_draft"]:
+                    return scene.events.clear()
+            pytest.fail("the snapshot was not renewed")
+
+        for _ in range(2):
+            cluster.advance(60)
+            complete_a_draft()
+        scene.add(800)  # more than all chunks hold
+        assert not scene.events
+        assert not any(each.replica.snapshots.draft for each in scene.incarnations.values())
+        for process in scene.incarnations:
+            cluster._world.kernel.kill(process)
+        scene.add(1)
+        assert scene.events["install"] > 0
+
+
 def snapshot_writer(scene):
     return max(scene.incarnations, key=lambda process: scene.incarnations[process].replica.snapshots.slot)
 
@@ -309,6 +341,40 @@ def test_a_replica_that_cannot_fork_copies_the_state_itself(monkeypatch):
         scene = Scene(cluster, monkeypatch)
         scene.add(3 * CALLS_PER_DRAFT, ARGUMENT)
         assert scene.events["take"] > 0 == scene.events["_adopt_draft"]
+        for process in scene.incarnations:
+            cluster._world.kernel.kill(process)
+        scene.add(1)
+        assert scene.events["install"] > 0
+
+
+class Doubling:
+    data = b"x"
+
+    def double(self):
+        self.data *= 2
+        return len(self.data)
+
+    @rayrdma.read
+    def size(self):
+        return len(self.data)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("failure", [None, "no fork"])
+def test_a_state_that_doubles_is_refused_before_it_fills_its_node(monkeypatch, failure):
+    free_bytes = 48 << 20
+    monkeypatch.setattr(limits, "_free_bytes", lambda reserved: max(0, free_bytes - 2 * sizes[-1]))
+    sizes = [1]
+    with SimulatedCluster() as cluster:
+        break_forks(cluster._world, failure)
+        actor = rayrdma.replicated(Doubling).options(name="doubling").remote()
+        with pytest.raises(StateTooLarge):
+            sizes.extend(actor.double() for _ in range(free_bytes.bit_length()))
+        assert actor.size() == sizes[-1] == 8 << 20
+        cluster.kill_leader(actor)
+        assert actor.size() == sizes[-1]
+        cluster.restart()
+        assert rayrdma.get_actor("doubling").size() == sizes[-1]
 
 
 @pytest.mark.slow
