@@ -141,7 +141,7 @@ class _Pass(dict[type, Reducer | None]):
             reducer = partial(self._reduce_part, partial(reduce_with_omitted, links=self._links))
         elif kind is not self.actor_class and may_be_sentinel(kind):
             reducer = self._reduce_sentinel
-        elif is_ordinary(kind):
+        elif is_ordinary(kind):  # type: ignore[arg-type]
             self.ordinary.add(kind)
         elif issubclass(kind, type):
             reducer = _note_class
