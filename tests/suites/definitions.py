@@ -280,6 +280,8 @@ _SUITES = (
             *_ENVIRONMENT,
             "clusters/attack_kernels.c",
             "clusters/attack_kernels.py",
+            "rayrdma/replication/serde/blake2b.h",
+            "rayrdma/replication/serde/digest_kernel.c",
             "rayrdma/simulator/batch",
             "rayrdma/transports",
             "setup.py",
