@@ -124,6 +124,8 @@ def replay(
         _check_only_own_code(machine, first)
         code = msgspec.structs.replace(code, kind=dumps(type(machine.value)))
     stuck = 0 < pending_before == machine.outbox.next_own_number
+    if not (stored.slot or stored.batches):  # this epoch has tried no message, because each try begins in the log (M4)
+        stuck = stuck and snapshot.stuck
     return Snapshot(
         snapshot.kind, code, first, b"", replayed.time, origin=snapshot.origin, stuck=stuck, moved=snapshot.moved
     )

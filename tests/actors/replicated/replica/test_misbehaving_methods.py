@@ -71,7 +71,12 @@ def test_the_status_names_a_method_that_does_not_return(tmp_path):
 def test_a_message_that_a_whole_cluster_never_got_past_is_held_back(tmp_path):
     with held(restored(tmp_path)) as (_, call):  # which has no courier
         call("remind")
-    assert [restored(tmp_path).storage.stuck for _ in range(2)] == [False, True]
+    assert not restored(tmp_path).storage.stuck
+    spec = restored(tmp_path)
+    assert not spec.storage.stuck, "no replica has run since the previous restore"
+    with held(spec) as (_, call):
+        call("sell", pack([1]))
+    assert [restored(tmp_path).storage.stuck for _ in range(2)] == [True, True]
 
 
 @pytest.mark.live
