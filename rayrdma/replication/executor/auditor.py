@@ -121,7 +121,6 @@ class Auditor(Follower):
         self._budget = WorkBudget(self._execution.digest_work)
         # Large states have an account of their own, or one member's debt would suspend the checks of its whole pool.
         self._large_budget = WorkBudget(self._execution.digest_work)
-        self._methods: dict[Any, Any] = {}  # the cache of `describe`, which holds each method's schedule
         self._unaudited: dict[str, int] = {}  # how many commands have changed each actor since its last digest
         self._slow_to_digest: set[str] = set()  # the actors whose last audit needed a background digest
         self._may_vary: set[MethodNames] = set()  # the methods whose results differ, until a digest shows why
@@ -214,7 +213,8 @@ class Auditor(Follower):
             )
 
     def _may_digest_call(self, actors: Actors, is_due: bool) -> bool:
-        if self.is_below(actors, MAX_CALL_DIGEST_BYTES):
+        was_repaired = actors[0] in self._repaired_at
+        if self.is_below(actors, COSTLY_CHECK_BYTES if was_repaired else MAX_CALL_DIGEST_BYTES):
             return True
         # Count first, because measuring that many bytes of small objects can take a second.
         return is_due and self.is_quick_to_digest(actors) and self.is_below(actors, HUGE_SNAPSHOT_BYTES)
@@ -270,7 +270,7 @@ class Auditor(Follower):
         findings = NO_FINDINGS
         if difference is not None:
             self._host.on_diverged(difference)
-            is_small = self.is_below(actors, MAX_CALL_DIGEST_BYTES)
+            is_small = self.is_below(actors, COSTLY_CHECK_BYTES)
             findings = self._record_findings(_findings_of(difference, is_small))
         state = self._publish_state(actors)
         if not state:
@@ -338,9 +338,7 @@ class Auditor(Follower):
         if state:
             self._repaired_at[request.actor_id] = self._slot
             if len(state) < COSTLY_CHECK_BYTES and any(SUSPECT_SEPARATOR in each.method for each in request.findings):
-                # The schedule starts again, so that a trial or a digest shows which method is at fault.
-                self._methods.clear()
-                self._budget.refill()
+                self._budget.refill()  # so that the next calls get digests, which show the method at fault
         return Outcome(new_state=state, findings=findings)
 
     def due_audits(self) -> Sequence[Audit] | None:
@@ -383,7 +381,7 @@ class Auditor(Follower):
             self._confirm(report.slot)
         for actor, difference in report.differences.items():
             repaired_at = self._repaired_at.get(actor, 0)
-            is_small = self.is_below((actor,), MAX_CALL_DIGEST_BYTES)
+            is_small = self.is_below((actor,), COSTLY_CHECK_BYTES)
             if self.divergence_error((actor,)) or difference.slot <= repaired_at:
                 continue
             # A digest is cheaper than a repair, and may show that none is due.
@@ -413,7 +411,7 @@ class Auditor(Follower):
 def _findings_of(difference: Difference, is_small: bool) -> tuple[Finding, ...]:
     """Return a finding for each method of the command at fault, or a single one that lists all suspects.
 
-    A larger state gets too few digests to identify the method, so those whose results have differed are blamed.
+    A large state gets too few digests to identify the method, so those whose results have differed are blamed.
     """
     reason = "is not deterministic, because a replica could not reproduce it"
     suspects = difference.suspects if is_small else difference.culprits or difference.varying or difference.suspects

@@ -276,7 +276,8 @@ class Executor(Auditor):
             return False
         is_first = not info.next_sample
         is_cheap = self.is_cheap_to_copy(actors[0])
-        if is_cheap and not is_first and time_ns < self._budget.available_ns:  # the sample stays due
+        budget = self._budget if is_cheap else self._large_budget
+        if not is_first and time_ns < budget.available_ns:  # the sample stays due
             return False
         info.next_sample = 2 * info.calls
         if self.is_below(actors, self.max_first_sample_bytes if is_first else COSTLY_CHECK_BYTES):
@@ -284,7 +285,7 @@ class Executor(Auditor):
         if by_state or info.is_read or not info.is_user_code:
             return False
         # A new leader does not repeat its predecessor's trial at once, which would lengthen the failover.
-        if info.had_large_trial and (is_first or time_ns < self._large_budget.available_ns):
+        if info.had_large_trial and is_first:
             return False
         return self._holds_set(actors)
 
