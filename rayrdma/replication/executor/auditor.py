@@ -119,7 +119,7 @@ class Auditor(Follower):
         self.copies_in_background = host.fork is not None
         self._outcomes: list[Outcome | None] | None = None  # those of the batch that is being executed first
         self._budget = WorkBudget(self._execution.digest_work)
-        # Large states have an account of their own, or one member's debt would suspend the checks of its whole pool.
+        # Large states have an account of their own, or one member's debt would suspend the audits of its whole pool.
         self._large_budget = WorkBudget(self._execution.digest_work)
         self._unaudited: dict[str, int] = {}  # how many commands have changed each actor since its last digest
         self._slow_to_digest: set[str] = set()  # the actors whose last audit needed a background digest

@@ -1,4 +1,4 @@
-"""A cap on the share of a leader's time that samples and digests may take.
+"""A cap on the share of a leader's time that optional digests may take.
 
 The work is counted, and never timed, so that a slow or busy node checks the same calls as any other.
 """

@@ -7,7 +7,7 @@ state. Besides the calls chosen here, the leader checks those that `Executor` sa
 from __future__ import annotations
 
 from rayrdma.replication.consensus.interface import Call
-from rayrdma.replication.executor.budget import OVERHEAD_NS, WorkBudget
+from rayrdma.replication.executor.budget import OVERHEAD_NS, TIME_DIVISOR
 from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES, MethodInfo
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, error_in, largest_number
 from rayrdma.replication.state_machine.unit import PICKLE_NS_PER_BYTE
@@ -28,11 +28,13 @@ def may_reach(info: MethodInfo, arguments: bytes, size: int, limit: int) -> bool
     return size + len(arguments) + info.bytes_per_call + SIZE_MARGIN_BYTES > limit
 
 
-def may_jump_past(info: MethodInfo, command: Call, size: int, cost: int, limit: int, budget: WorkBudget) -> bool:
+def may_jump_past(info: MethodInfo, command: Call, size: int, cost: int, limit: int) -> bool:
     """Return whether to check a call because its actor has an explicit ``state_bytes``, which one call may exceed."""
     _, arguments, moment = command
-    if cost < COSTLY_CHECK_BYTES and moment.time_ns >= budget.spare_ns:
-        budget.charge(moment.time_ns, OVERHEAD_NS + 4 * cost * PICKLE_NS_PER_BYTE)  # two pickles and two loads
+    if cost < COSTLY_CHECK_BYTES and moment.time_ns >= info.recheck_at_ns:
+        # This takes the same share of the time as a budget, but no other method or actor can use it up.
+        work_ns = OVERHEAD_NS + 4 * cost * PICKLE_NS_PER_BYTE  # two pickles and two loads
+        info.recheck_at_ns = moment.time_ns + work_ns * TIME_DIVISOR
         return True
     number = largest_number(arguments)  # as in allocate(n)
     return number > info.number and (size < COSTLY_CHECK_BYTES or size + number > limit)

@@ -38,8 +38,9 @@ class MethodInfo:
         calls: how many calls the leader has executed since the last one that it rolled back.
         next_sample: the value of ``calls`` from which a sample is due; 0 before the first.
         changes_globals: whether the last checked call changed a global, which a trial would change again.
-        had_large_trial: whether any leader has tried a call on a state of `COSTLY_CHECK_BYTES` or more.
+        large_trials: how many calls any leader has tried on a state of `COSTLY_CHECK_BYTES` or more.
         number: the largest integer argument that is known not to exceed an explicit ``state_bytes``.
+        recheck_at_ns: the log time at which such a limit needs its next check.
         bytes_per_call: how much the last checked call grew the state, beyond the size of its arguments.
         total_bytes: the estimated growth from all counted calls.
     """
@@ -52,8 +53,9 @@ class MethodInfo:
     calls: int = 0
     next_sample: int = 0
     changes_globals: bool = False
-    had_large_trial: bool = False
+    large_trials: int = 0
     number: int = 0
+    recheck_at_ns: int = 0
     bytes_per_call: int = 0
     total_bytes: int = 0
 

@@ -21,7 +21,7 @@ What users can rely on as a result:
         hold an earlier state with the commands since, other writes are refused, and timers wait.
 
 The leader *samples* a method's calls 1, 2, 4 and so on: it checks them against a savepoint, tries them on a copy, and
-digests their state. After a method's first call, samples and audits share one budget.
+digests their state. That schedule limits its own cost. All other digests have a budget (see `auditor`).
 """
 
 from __future__ import annotations
@@ -46,7 +46,15 @@ from rayrdma.replication.consensus.entries import (
     Outcome,
     Request,
 )
-from rayrdma.replication.consensus.interface import ACCEPT_STATE, REFUSE, TRANSACTION, BackgroundCall, Call, Moment
+from rayrdma.replication.consensus.interface import (
+    ACCEPT_STATE,
+    HUGE_SNAPSHOT_BYTES,
+    REFUSE,
+    TRANSACTION,
+    BackgroundCall,
+    Call,
+    Moment,
+)
 from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT, Sessions, replaced
 from rayrdma.replication.coroutines.planner import Planner
 from rayrdma.replication.executor.auditor import NO_FINDINGS, Auditor, Host, StateDiverged
@@ -70,6 +78,8 @@ from rayrdma.replication.state_machine.step_inputs import weight_of
 
 MAX_SHARED_SLOT_STATE_BYTES = 1 << 12
 """A method that has logged a larger state than this gets a slot to itself, so that a batch never holds many states."""
+REPEATED_TRIAL_BYTES = 8 << 20
+"""How much large state a method's trials cover after its first, which may not have used the set."""
 LEFT_THREAD = f"it left a thread running that can change the state outside the log; {THREAD_REMEDY}"
 MIN_COST_AGE_NS, COST_AGE_NS_PER_BYTE = 250_000_000, 4000
 
@@ -276,16 +286,15 @@ class Executor(Auditor):
             return False
         is_first = not info.next_sample
         is_cheap = self.is_cheap_to_copy(actors[0])
-        budget = self._budget if is_cheap else self._large_budget
-        if not is_first and time_ns < budget.available_ns:  # the sample stays due
-            return False
+        is_huge = not is_cheap and self.size >= HUGE_SNAPSHOT_BYTES
+        if is_huge and not is_first and time_ns < self._large_budget.available_ns:
+            return False  # even the search for a set is slow, so the sample stays due
         info.next_sample = 2 * info.calls
         if self.is_below(actors, self.max_first_sample_bytes if is_first else COSTLY_CHECK_BYTES):
             return is_first or is_cheap
         if by_state or info.is_read or not info.is_user_code:
             return False
-        # A new leader does not repeat its predecessor's trial at once, which would lengthen the failover.
-        if info.had_large_trial and is_first:
+        if info.large_trials and not self.is_below(actors, REPEATED_TRIAL_BYTES // info.large_trials):
             return False
         return self._holds_set(actors)
 
@@ -342,12 +351,10 @@ class Executor(Auditor):
         is_large = not self.is_below(attempt.actors, COSTLY_CHECK_BYTES)
         if is_large and not self._holds_set(attempt.actors):
             return
-        info.had_large_trial |= is_large
+        info.large_trials += is_large
         attempt.digest = cache(partial(state_digest, partial(self.state_digest, attempt.actors, False)))
-        budget = self._large_budget if is_large else self._budget
-        spending = budget.spending(attempt.command[2].time_ns) if is_large or info.calls > 1 else nullcontext()
         # A huge state is not loaded by its check. If it does not load, its next stored snapshot reports that.
-        with spending, suppress(Exception) if is_large else nullcontext():
+        with suppress(Exception) if is_large else nullcontext():
             if not savepoint.reproduces(attempt.digest):
                 attempt.effect = TRIAL_DIFFERS
 
@@ -391,7 +398,7 @@ class Executor(Auditor):
         digest = self._digest_after(attempt, participants)
         sent = self.sent_digest(actors)
         outcome = outcome_of(info.method, attempt.result, digest, sent, clock_ns, participants, findings)
-        if digest and info.had_large_trial:
+        if info.large_trials and attempt.digest is not None:
             outcome = replace(outcome, had_large_trial=True)
         if attempt.other_results or (outcome.checksum and not outcome.error):
             with self.inspecting(attempt.actors[0]):

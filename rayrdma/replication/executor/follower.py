@@ -214,7 +214,7 @@ class Follower(Sessions, ABC):
             if info.is_user_code:
                 verifier.record_call(actors, info.names)
             return result
-        info.had_large_trial |= stored.had_large_trial
+        info.large_trials += stored.had_large_trial
         digest = partial(self.state_digest, actors, bool(stored.actors))
         others = [actor for actor in changed if actor not in actors] if stored.format else ()
         label = partial(self.call_label, info, addressed)

@@ -13,7 +13,6 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import UNLIMITED_BYTES
 from rayrdma.replication.consensus.interface import TRANSACTION, UPGRADE, Call, CodeUnavailable, StateTooLarge
 from rayrdma.replication.executor import check_policy
-from rayrdma.replication.executor.budget import WorkBudget
 from rayrdma.replication.executor.commands import (
     MethodInfo,
     Replaced,
@@ -52,10 +51,9 @@ MAX_ARGUMENT_BYTES = 2 * MAX_MEMBER_BYTES
 class MemberChecks:
     """The checks of one pool's leader."""
 
-    def __init__(self, pool: Pool, budget: WorkBudget) -> None:
-        self._budget = budget
+    def __init__(self, pool: Pool) -> None:
         self._pool = pool
-        self._checked: CheckedMember | None = None  # the subject of the running command's savepoint
+        self.checked: CheckedMember | None = None  # the subject of the running command's savepoint
 
     def must_stop_growing(self, actor_id: str, size: int, limit: int, arguments: bytes = b"") -> bool:
         """Request a member's move if it is too large. Return whether the call has to wait for that move."""
@@ -132,7 +130,7 @@ class MemberChecks:
             limit: the pool's size limit in bytes.
         """
         pool = self._pool
-        self._checked = None
+        self.checked = None
         record = pool.records[actor_id]
         if not (record.watched or full or may_import(command[1])):
             return None
@@ -148,8 +146,8 @@ class MemberChecks:
         is_suspect = is_sampled or check_policy.may_multiply(info, size, cost)
         # With calls in ``since``, the state cannot be pickled. Only a call that repairs it passes its check.
         if is_suspect or by_state or full or record.since or self._may_exceed_limit(info, command, record, size, cost):
-            self._checked = CheckedMember(self, pool, member, full, limit)
-            return Savepoint(self._checked, info, (info.method, *command[1:]), by_state, watches_class=is_suspect)
+            self.checked = CheckedMember(self, pool, member, full, limit)
+            return Savepoint(self.checked, info, (info.method, *command[1:]), by_state, watches_class=is_suspect)
         member.unsaved_bytes += info.bytes_per_call
         return None
 
@@ -160,14 +158,14 @@ class MemberChecks:
         if record.state_bytes < 2 * limit:
             limit = record.state_bytes // 2
         is_limited = record.state_bytes < UNLIMITED_BYTES
-        if is_limited and check_policy.may_jump_past(info, command, size, cost, limit, self._budget):
+        if is_limited and check_policy.may_jump_past(info, command, size, cost, limit):
             return True
         return check_policy.may_reach(info, command[1], size, limit)
 
     def save_participant(self, member: Member) -> None:
         """Keep a member's state from before the running command, if that command is checked."""
-        if self._checked is not None:
-            self._checked.save_participant(member)
+        if self.checked is not None:
+            self.checked.save_participant(member)
 
 
 class CheckedMember:
@@ -210,6 +208,7 @@ class CheckedMember:
             self._records[member.actor_id] = replace(member.record)
 
     def check_state(self, command: Call, before: Saved[MemberRecord], is_for_log: bool) -> int:
+        self._checks.checked = None  # the call has ended, and its old pickles may be large
         pool = self._pool
         # The pool may have evicted this member as idle and reloaded it for the call, so use the current instance.
         self._member = pool.loaded.get(self._member.actor_id, self._member)

@@ -84,7 +84,7 @@ class PoolExecutor(Executor):
     ) -> None:
         super().__init__(pool, max_sessions, memories, cache_bytes, eviction_slots, host)
         self._pool = pool
-        self._checks = MemberChecks(pool, self._budget)
+        self._checks = MemberChecks(pool)
         self._methods: dict[tuple[str, str], MethodInfo] = {}  # by class key and method
         self._limit = 0  # until the first batch brings the real limit, assume that there is no memory for a move
         self._read_counts: dict[str, int] = {}

@@ -366,7 +366,7 @@ class StandAloneExecutor(Executor):
     def _may_exceed_limit(self, info: MethodInfo, command: Call, cost: int) -> bool:
         arguments = command[1]
         is_limited = not self._host.is_unlimited
-        if is_limited and check_policy.may_jump_past(info, command, self.size, cost, self._limit, self._budget):
+        if is_limited and check_policy.may_jump_past(info, command, self.size, cost, self._limit):
             return True
         if not check_policy.may_reach(info, arguments, self.size, self._limit):
             return False

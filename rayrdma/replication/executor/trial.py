@@ -75,7 +75,8 @@ def sets_in(value: Any) -> list[set[Any]]:
         if opened != kinds:
             level = [*compress(level, map(opened.__contains__, map(type, level)))]
         known = len(seen)
-        if known + len(level) >= MAX_SEARCHED_PARTS:
+        room = MAX_SEARCHED_PARTS - known
+        if room <= 0 or (len(level) >= room and len({*map(id, islice(level, room))}) == room):
             break
         seen.update(zip(map(id, level), level, strict=True))
         level = [*islice(reversed(seen.values()), len(seen) - known)][::-1]  # the new ones

@@ -317,7 +317,6 @@ def pickles(monkeypatch):
 
 def test_large_integers_that_are_not_sizes_do_not_each_cause_a_check(led, pickles):
     origin = led.make(Account(knows=b""), state_bytes=1 << 20)
-    led.sessions._budget.charge(led.time, SECOND)  # with time to spare, every call is checked
     for amount in range(10**6, 10**6 + 200):
         led.call(origin, "put", amount)
     assert len(pickles) < 30

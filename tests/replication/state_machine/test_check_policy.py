@@ -27,12 +27,6 @@ def method(**fields):
     return MethodInfo("add", ("Table.add",), True, **fields)
 
 
-def budget(is_spent):
-    made = WorkBudget(WorkMeter())
-    made.charge(0, BURST_NS * is_spent)
-    return made
-
-
 @pytest.mark.parametrize(("growth", "expected"), [(10, [False] * 3), (500, [True, False, False]), (5 * MB, [True] * 3)])
 def test_a_method_that_adds_a_large_share_is_checked_again(growth, expected):
     info = method(bytes_per_call=growth, total_bytes=1_000)
@@ -45,7 +39,7 @@ def test_a_call_near_the_limit_is_checked(added, free, expected):
 
 
 @pytest.mark.parametrize(
-    ("number", "size", "is_spent", "expected"),
+    ("number", "size", "was_checked", "expected"),
     [
         (1, KB, False, True),
         (1, KB, True, False),
@@ -54,21 +48,24 @@ def test_a_call_near_the_limit_is_checked(added, free, expected):
         (200 * MB, 10 * MB, True, True),
     ],
 )
-def test_the_further_checks_of_an_explicit_limit(number, size, is_spent, expected):
+def test_the_further_checks_of_an_explicit_limit(number, size, was_checked, expected):
     command = "add", pack((number,)), Moment(1, 1)
-    assert may_jump_past(method(number=2_000), command, size, size, 100 * MB, budget(is_spent)) == expected
+    assert (
+        may_jump_past(method(number=2_000, recheck_at_ns=SECOND * was_checked), command, size, size, 100 * MB)
+        == expected
+    )
 
 
 def test_a_number_that_a_method_has_rejected_excuses_no_smaller_one():
-    info = method()
+    info = method(recheck_at_ns=SECOND)
     record_check(info, pack((10**10,)), pack_exception(ValueError()), 0)
-    assert may_jump_past(info, ("add", pack((10**8,)), Moment(2, 2)), KB, KB, MB, budget(is_spent=True))
+    assert may_jump_past(info, ("add", pack((10**8,)), Moment(2, 2)), KB, KB, MB)
 
 
 def test_dearer_work_comes_less_often():
     for seconds in 1, 5:
-        spent = budget(is_spent=True)
-        spent.charge(0, seconds * SECOND)
+        spent = WorkBudget(WorkMeter())
+        spent.charge(0, BURST_NS + seconds * SECOND)
         assert spent.available_ns == 200 * seconds * SECOND
 
 

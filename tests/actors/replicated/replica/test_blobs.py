@@ -230,9 +230,8 @@ def test_a_new_leader_does_not_repeat_the_trial_of_a_large_state(world):
     world.linker.patch(Executor, "_try", lambda *args: trials.append(1) or try_call(*args))
     for _ in range(4):
         frontier.size()
-    assert len(trials) == 3
     kill_leader(frontier)
-    assert (frontier.size(), len(trials)) == (10, 3)
+    assert (frontier.size(), len(trials)) == (10, 1)
 
 
 @pytest.mark.world(nodes=3)

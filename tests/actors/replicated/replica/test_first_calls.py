@@ -1,5 +1,7 @@
 """A state of many objects is checked in a method's first call only, even if it is small in bytes."""
 
+import time
+
 import pytest
 
 import rayrdma
@@ -47,3 +49,33 @@ def test_a_number_that_is_a_size_is_still_checked(world, first):
         table.allocate(number)
     with pytest.raises(StateTooLarge):
         table.allocate(100_000)
+
+
+class Audited:
+    """A state whose audits use up the whole budget."""
+
+    def __init__(self):
+        self.rows = {key: [f"name {key:030}", [key]] for key in range(2_000)}
+        self.free = {f"worker {key}" for key in range(100)}
+        self.kept = []
+
+    def act(self, is_large=False):
+        self.kept.append(bytes(400_000 * is_large))
+
+    def assign(self, is_wanted):
+        self.kept.append(is_wanted and self.free.pop())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pool", [None, "pool"])
+def test_audits_displace_neither_trials_nor_the_checks_of_a_limit(world, pool):
+    actor = rayrdma.replicated(pool=pool, state_bytes=400_000)(Audited).remote()
+    actor.assign(False)
+    for _ in range(20):
+        actor.act()
+        time.sleep(0.3)
+    actor.assign(True)
+    assert "Audited.assign" in actor.status().nondeterministic
+    time.sleep(5)
+    with pytest.raises(StateTooLarge):
+        actor.act(is_large=True)
