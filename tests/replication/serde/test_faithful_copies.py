@@ -358,6 +358,7 @@ def test_a_call_that_leaves_such_a_value_is_rolled_back(tmp_path, pool):
             holder.make_directory()
         cluster.restart()
         assert holder.names() == ["kept"]
+    del cluster, holder
     gc.collect()  # the discarded directory warns when it is collected, which must not happen in a later test
 
 
