@@ -10,6 +10,7 @@ from contextlib import ExitStack
 from itertools import pairwise
 from pathlib import Path
 
+import ray
 from pyarrow import fs
 
 import rayrdma
@@ -89,10 +90,15 @@ def measure_heartbeats(uri, heartbeats):
         del heartbeats[:-1]
         call_s = seconds(actor.keep, values)
         gap_s = max(later - earlier for earlier, later in pairwise([*heartbeats, time.perf_counter()]))
+        actor.keep(values[: len(values) * TOTAL_BYTES // CALL_BYTES])
+        ray.get(actor._info.gateways.manager.checkpoint.remote())
+        ray.kill(actor)
+        restore_s = seconds(lambda: rayrdma.get_actor("store", storage_path=uri).__ray_ready__())
         actor.stop()
     return [
         (f"A call that stores {CALL_BYTES / 1e6:.0f} MB", call_s, "", ""),
         ("The longest time between its actor's heartbeats", gap_s, "", ""),
+        (f"A whole restore of {TOTAL_BYTES / 1e6:.0f} MB, until the first response", restore_s, "", ""),
     ]
 
 
