@@ -28,6 +28,7 @@ TRIAL_DIFFERS = (
     "leaves a different state when it is repeated on a copy, or calls steps differently, so it depends on the order "
     "of a set, on its process (as perf_counter does), or on a global that should be in self"
 )
+FIELDS_SET = "__pydantic_fields_set__"
 _SHARED_TYPES = type, ModuleType, FunctionType, MethodType, *LOOP_TYPES
 
 
@@ -62,15 +63,31 @@ def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine, expected: St
 
 def sets_in(value: Any) -> list[set[Any]]:
     """Return the sets with several elements that are among the first `MAX_SEARCHED_PARTS` parts of a value."""
+    return [each for each in _search_sets(value)[0].values() if len(each) > 1]
+
+
+def largest_own_set(value: Any) -> int | None:
+    """Return the size of a value's largest set, or None if it has none but those that pydantic gives each model."""
+    sets, models = _search_sets(value)
+    for model in models:
+        sets.pop(id(getattr(model, FIELDS_SET, None)), None)
+    return max(map(len, sets.values()), default=None)
+
+
+def _search_sets(value: Any) -> tuple[dict[int, set[Any]], list[Any]]:
+    """Return a value's sets by their ids, and its pydantic models."""
+    models = []
     seen = {id(value): value}
-    sets: dict[int, set[Any]] = {}  # by id
+    sets: dict[int, set[Any]] = {}
     level = [value]
     while level:
         # Callers wait for this search, so no step runs Python code for each part unless it has found a set.
         level = [*filter(gc.is_tracked, gc.get_referents(*level))]
         kinds = {*map(type, level)}
         if set in kinds:
-            sets |= {id(each): each for each in level if type(each) is set and len(each) > 1}
+            sets |= {id(each): each for each in level if type(each) is set}
+        if model_kinds := {kind for kind in kinds if any(FIELDS_SET in vars(base) for base in kind.__mro__)}:
+            models += [each for each in level if type(each) in model_kinds]
         opened = {kind for kind in kinds if not issubclass(kind, _SHARED_TYPES)}
         if opened != kinds:
             level = [*compress(level, map(opened.__contains__, map(type, level)))]
@@ -80,7 +97,7 @@ def sets_in(value: Any) -> list[set[Any]]:
             break
         seen.update(zip(map(id, level), level, strict=True))
         level = [*islice(reversed(seen.values()), len(seen) - known)][::-1]  # the new ones
-    return [*sets.values()]
+    return sets, models
 
 
 def reorder(elements: set[Any], kept: set[Any]) -> None:
