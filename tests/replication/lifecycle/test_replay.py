@@ -187,7 +187,7 @@ def digested_slots(step_ns, rows=0, host=factory.NO_HOST):
 
 def test_digests_stay_within_their_share_of_the_time():
     slots = digested_slots(1_000_000, rows=185)  # each call and each digest takes a millisecond
-    assert 45 <= len(slots) <= 52, "a burst of 20, one in 200 after that, and a few with a trial"
+    assert 110 <= len(slots) <= 120, "a burst of half the budget, one in 250 after that, and a few with a trial"
 
 
 def test_a_slow_node_checks_the_same_calls():
