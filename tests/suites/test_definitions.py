@@ -161,7 +161,8 @@ def test_every_use_of_rays_private_names_is_an_input_of_versions() -> None:
 
 @pytest.mark.parametrize("name", ["laboratory", "setup", "browser"])
 def test_a_change_to_the_framework_does_not_run_the_suite(name: str) -> None:
-    assert [path for path in inputs_of(name) if is_within(path, FRAMEWORK)] == []
+    built = (".c", ".h") if name == "setup" else ()  # that suite tests how the wheel builds them
+    assert [path for path in inputs_of(name) if is_within(path, FRAMEWORK) and not path.endswith(built)] == []
 
 
 def test_the_names_that_rarely_run_code_imports_from_the_framework_exist() -> None:
