@@ -40,6 +40,12 @@ class Large:
         return self.count
 
 
+@pytest.fixture
+def only_audits(monkeypatch):
+    """Keep the calls 1, 2, 4 and so on from getting digests, which would find a divergence first."""
+    monkeypatch.setattr("rayrdma.replication.serde.digest.MAX_QUICK_ITEMS", 0)
+
+
 def break_forks(world, failure):
     """Make the replicas' forks fail in the named way, or leave them alone for None."""
     fork = protocol.fork_call
@@ -412,6 +418,7 @@ def test_a_follower_that_the_ring_has_overtaken_keeps_its_state(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("failure", [None, "no fork", "failed child"])
+@pytest.mark.usefixtures("only_audits")
 def test_a_digest_finds_a_divergence_that_no_result_shows(monkeypatch, failure):
     with SimulatedCluster(storage=False) as cluster:
         break_forks(cluster._world, failure)
@@ -425,6 +432,7 @@ def test_a_digest_finds_a_divergence_that_no_result_shows(monkeypatch, failure):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("only_audits")
 def test_a_restarted_replica_compares_its_digest_before_it_leads(monkeypatch):
     with SimulatedCluster(storage=False) as cluster:
         scene = Scene(cluster, monkeypatch, replicas=1)
@@ -459,6 +467,7 @@ def test_a_hung_child_does_not_block_the_ring_for_long(monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("only_audits")
 def test_a_replica_that_ignores_background_digests_is_caught(monkeypatch):
     monkeypatch.setattr(
         Follower, "_take_deferred_digest", lambda follower: setattr(follower, "_deferred_digest", None) or 1
@@ -469,6 +478,7 @@ def test_a_replica_that_ignores_background_digests_is_caught(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("diverges", [False, True])
+@pytest.mark.usefixtures("only_audits")
 def test_a_restore_checks_a_background_digest(monkeypatch, diverges):
     with SimulatedCluster() as cluster:
         scene = Scene(cluster, monkeypatch, replicas=1)
