@@ -69,7 +69,8 @@ def test_the_runtime_context_has_one_id_and_name(tmp_path, pool):
     assert seen == [(member._actor_id.hex(), "member")] * 4
 
 
-@pytest.mark.parametrize(("pool", "attempts"), [(None, 1), ("fragile", 2)])
+# After two deaths, the pool may move the member out before it is removed. Its own leader then tries once more.
+@pytest.mark.parametrize(("pool", "attempts"), [(None, [1]), ("fragile", [2, 3])])
 def test_an_actor_ends_although_its_finalizer_kills_its_process(tmp_path, pool, attempts):
     @rayrdma.replicated(pool=pool)
     class Fragile:
@@ -81,7 +82,7 @@ def test_an_actor_ends_although_its_finalizer_kills_its_process(tmp_path, pool, 
     fragile.stop()
     with pytest.raises(ray.exceptions.ActorDiedError):
         fragile.__ray_ready__()
-    assert len([*tmp_path.iterdir()]) == attempts
+    assert len([*tmp_path.iterdir()]) in attempts
 
 
 JOB = """
