@@ -80,8 +80,6 @@ MAX_SHARED_SLOT_STATE_BYTES = 1 << 12
 """A method that has logged a larger state than this gets a slot to itself, so that a batch never holds many states."""
 REPEATED_TRIAL_BYTES = 8 << 20
 """How much large state a method's trials cover after its first, which may not have used the set."""
-SEARCH_BACKOFF = 64
-"""By what factor the next sample is postponed if a large state has not even an empty set. Each search is a pause."""
 LEFT_THREAD = f"it left a thread running that can change the state outside the log; {THREAD_REMEDY}"
 MIN_COST_AGE_NS, COST_AGE_NS_PER_BYTE = 250_000_000, 4000
 
@@ -298,16 +296,14 @@ class Executor(Auditor):
             return False
         if info.large_trials and not self.is_below(actors, REPEATED_TRIAL_BYTES // info.large_trials):
             return False
-        return self._holds_set(info, actors)
+        return self._holds_set(actors)
 
-    def _holds_set(self, info: MethodInfo, actors: Actors) -> bool:
+    def _holds_set(self, actors: Actors) -> bool:
         """Return whether a large state is worth a trial.
 
         Followers share the leader's order of sets, so only a trial shows what a restore would do with them.
         """
         size = largest_own_set(self.instance_of(actors[0]))
-        if size is None:
-            info.next_sample = SEARCH_BACKOFF * info.calls
         return size is not None and size > 1
 
     def _run(self, attempt: Attempt, is_checked: bool) -> None:
@@ -354,7 +350,7 @@ class Executor(Auditor):
         if attempt.effect or attempt.has_dropped_inputs or info.changes_globals or not info.is_user_code:
             return
         is_large = not self.is_below(attempt.actors, COSTLY_CHECK_BYTES)
-        if is_large and not self._holds_set(info, attempt.actors):
+        if is_large and not self._holds_set(attempt.actors):
             return
         info.large_trials += is_large
         attempt.digest = cache(partial(state_digest, partial(self.state_digest, attempt.actors, False)))
