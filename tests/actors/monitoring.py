@@ -56,10 +56,11 @@ def exported(ports: list[int]) -> set[tuple[str, str]]:
 
 def expect_all_exported(ports: list[int]) -> None:
     """Ray exports all that is named, and the dashboard shows all that Ray exports."""
-    wanted = named()
+    # The failover's counter appears only with the restarted manager's next report, which may follow all other metrics.
+    wanted = named() | {("ray_rayrdma_call_seconds_sum", "object"), ("ray_rayrdma_fail_overs_total", "object")}
     wait_until_gone(lambda: wanted - exported(ports))
     unused = {metric for metric, _ in exported(ports)} - {metric for metric, _ in wanted}
-    assert unused == {"ray_rayrdma_call_seconds_sum", "ray_rayrdma_fail_overs_total"}
+    assert not unused, f"neither the dashboard nor an alert uses {unused}"
 
 
 def make_objects(storage: str) -> None:
