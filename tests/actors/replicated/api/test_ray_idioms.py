@@ -98,9 +98,11 @@ def test_a_restarting_kill_of_what_ray_finds_fails_the_actor_over(create):
 
 def test_tasks_get_or_create_an_actor_by_name():
     @ray.remote(num_cpus=0)
-    def use(cls):
+    def use(cls, killed):
         try:
-            actor = ray.get_actor("tally", "race")
+            # Ray caches a name in each worker, until the news of its actor's death has arrived there.
+            while (actor := ray.get_actor("tally", "race"))._actor_id == killed:
+                time.sleep(0.01)
         except ValueError:
             try:
                 actor = cls.options(name="tally", namespace="race", lifetime="detached").remote()
@@ -109,9 +111,12 @@ def test_tasks_get_or_create_an_actor_by_name():
         return ray.get(actor.add.remote())
 
     cls = rayrdma.replicated(tally_class())
+    killed = None
     for _ in range(2):
-        assert sorted(ray.get([use.remote(cls) for _ in range(3)])) == [1, 2, 3]
-        ray.kill(ray.get_actor("tally", "race"))
+        assert sorted(ray.get([use.remote(cls, killed) for _ in range(3)])) == [1, 2, 3]
+        actor = ray.get_actor("tally", "race")
+        killed = actor._actor_id
+        ray.kill(actor)
 
 
 def test_ray_kill_keeps_the_data_of_a_stored_actor(create, tmp_path):
