@@ -49,6 +49,7 @@ setup(
             SERDE / "digest_kernel.c",
             depends=[PYTHON_ABI, str(SERDE / "blake2b.h")],
         ),
+        kernels("rayrdma.replication.serde.set_kernel", SERDE / "set_kernel.c", depends=[PYTHON_ABI]),
         kernels("rayrdma.simulator.batch._kernels", Path("rayrdma/simulator/batch/kernels.c")),
         kernels("rayrdma.clusters._attack_kernels", Path("clusters/attack_kernels.c"), libraries=["m"]),
     ],

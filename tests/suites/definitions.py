@@ -282,6 +282,7 @@ _SUITES = (
             "clusters/attack_kernels.py",
             "rayrdma/replication/serde/blake2b.h",
             "rayrdma/replication/serde/digest_kernel.c",
+            "rayrdma/replication/serde/set_kernel.c",
             "rayrdma/simulator/batch",
             "rayrdma/transports",
             "setup.py",

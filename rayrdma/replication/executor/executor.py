@@ -48,7 +48,6 @@ from rayrdma.replication.consensus.entries import (
 )
 from rayrdma.replication.consensus.interface import (
     ACCEPT_STATE,
-    HUGE_SNAPSHOT_BYTES,
     REFUSE,
     TRANSACTION,
     BackgroundCall,
@@ -69,8 +68,9 @@ from rayrdma.replication.executor.commands import (
     refusal_after_io,
 )
 from rayrdma.replication.executor.savepoint import Savepoint
-from rayrdma.replication.executor.trial import TRIAL_DIFFERS, largest_own_set
+from rayrdma.replication.executor.trial import TRIAL_DIFFERS
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, error_in, pack, pack_exception
+from rayrdma.replication.serde.sets import has_own_set
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 from rayrdma.replication.state_machine.execution import THREAD_REMEDY, StrayThreads
 from rayrdma.replication.state_machine.outcomes import outcome_of, state_digest, with_all_results
@@ -277,18 +277,15 @@ class Executor(Auditor):
         by_state = wants_state and self.may_log_state(info)
         info.calls += 1
         info.total_bytes += info.bytes_per_call
-        is_sampled = info.calls >= info.next_sample and self._takes_sample(info, actors, command[2].time_ns, by_state)
+        is_sampled = info.calls >= info.next_sample and self._takes_sample(info, actors, by_state)
         return Attempt(info, actors, command, by_state, is_sampled)
 
-    def _takes_sample(self, info: MethodInfo, actors: Actors, time_ns: int, by_state: bool) -> bool:
+    def _takes_sample(self, info: MethodInfo, actors: Actors, by_state: bool) -> bool:
         """Return whether to sample a call for which that is due, and schedule the next sample."""
         if info.method == TRANSACTION:  # it is checked when it commits
             return False
         is_first = not info.next_sample
         is_cheap = self.is_cheap_to_copy(actors[0])
-        is_huge = not is_cheap and self.size >= HUGE_SNAPSHOT_BYTES
-        if is_huge and not is_first and time_ns < self._large_budget.available_ns:
-            return False  # even the search for a set is slow, so the sample stays due
         info.next_sample = 2 * info.calls
         if self.is_below(actors, self.max_first_sample_bytes if is_first else COSTLY_CHECK_BYTES):
             return is_first or is_cheap
@@ -303,8 +300,7 @@ class Executor(Auditor):
 
         Followers share the leader's order of sets, so only a trial shows what a restore would do with them.
         """
-        size = largest_own_set(self.instance_of(actors[0]))
-        return size is not None and size > 1
+        return has_own_set(self.instance_of(actors[0]))
 
     def _run(self, attempt: Attempt, is_checked: bool) -> None:
         """Execute a call, and record what it has done."""
