@@ -70,12 +70,14 @@ class Attempt:
         actors: the actors that the command addresses.
         by_state: whether the call was known to be replicated by state before it ran.
         is_sampled: whether the call is checked, tried and digested.
+        had_set: whether the state held a set before a sampled call, which may have emptied it.
         result: its packed result.
         effect: why it is unfit for replay; empty if nothing has shown that.
         digest: returns the digest of the state after it, if a trial has cached that.
         clock_ns, other_results, has_dropped_inputs: as in `Execution`, where a check would overwrite them.
     """
 
+    had_set = False
     result: bytes
     effect: str
     clock_ns: int

@@ -278,7 +278,10 @@ class Executor(Auditor):
         info.calls += 1
         info.total_bytes += info.bytes_per_call
         is_sampled = info.calls >= info.next_sample and self._takes_sample(info, actors, by_state)
-        return Attempt(info, actors, command, by_state, is_sampled)
+        attempt = Attempt(info, actors, command, by_state, is_sampled)
+        if is_sampled and info.is_user_code:
+            attempt.had_set = self._holds_set(actors)
+        return attempt
 
     def _takes_sample(self, info: MethodInfo, actors: Actors, by_state: bool) -> bool:
         """Return whether to sample a call for which that is due, and schedule the next sample."""
@@ -287,8 +290,9 @@ class Executor(Auditor):
         is_first = not info.next_sample
         is_cheap = self.is_cheap_to_copy(actors[0])
         info.next_sample = 2 * info.calls
-        if self.is_below(actors, self.max_first_sample_bytes if is_first else COSTLY_CHECK_BYTES):
-            return is_first or is_cheap
+        is_small = self.is_below(actors, self.max_first_sample_bytes if is_first else COSTLY_CHECK_BYTES)
+        if is_small and (is_first or is_cheap):
+            return True
         if by_state or info.is_read or not info.is_user_code:
             return False
         if info.large_trials and not self.is_below(actors, REPEATED_TRIAL_BYTES // info.large_trials):
@@ -296,7 +300,7 @@ class Executor(Auditor):
         return self._holds_set(actors)
 
     def _holds_set(self, actors: Actors) -> bool:
-        """Return whether a large state is worth a trial.
+        """Return whether a costly state is worth a trial.
 
         Followers share the leader's order of sets, so only a trial shows what a restore would do with them.
         """
@@ -346,7 +350,7 @@ class Executor(Auditor):
         if attempt.effect or attempt.has_dropped_inputs or info.changes_globals or not info.is_user_code:
             return
         is_large = not self.is_below(attempt.actors, COSTLY_CHECK_BYTES)
-        if is_large and not self._holds_set(attempt.actors):
+        if is_large and not (attempt.had_set or self._holds_set(attempt.actors)):
             return
         info.large_trials += is_large
         attempt.digest = cache(partial(state_digest, partial(self.state_digest, attempt.actors, False)))
