@@ -16,6 +16,18 @@ if TYPE_CHECKING:
     from rayrdma.actors.replicated.api.divergence import accept_state
     from rayrdma.actors.replicated.api.errors import CallCancelled, HeadLost, StateDiverged, StateNotCopyable
     from rayrdma.actors.replicated.api.handle import Handle, get_actor
+    from rayrdma.actors.replicated.api.inspection import (
+        CallFrame,
+        CallInfo,
+        StateView,
+        UnknownCall,
+        call_result,
+        cancel_call,
+        describe_call,
+        list_calls,
+        show_state,
+        stop_actor,
+    )
     from rayrdma.actors.replicated.api.joined import Joined
     from rayrdma.actors.replicated.api.local import local
     from rayrdma.actors.replicated.api.messages import cancel, send
@@ -56,6 +68,10 @@ if TYPE_CHECKING:
 
 _MODULES = {
     "actors.replicated.api.errors": "CallCancelled HeadLost StateDiverged StateNotCopyable",
+    "actors.replicated.api.inspection": (
+        "CallFrame CallInfo StateView UnknownCall "
+        "call_result cancel_call describe_call list_calls show_state stop_actor"
+    ),
     "actors.replicated.api.divergence": "accept_state",
     "actors.replicated.primitives.group": "Group Membership",
     "actors.replicated.api.joined": "Joined",
@@ -117,6 +133,16 @@ __all__ = [
     "StateNotCopyable",
     "CallCancelled",
     "accept_state",
+    "CallFrame",
+    "CallInfo",
+    "StateView",
+    "UnknownCall",
+    "call_result",
+    "cancel_call",
+    "describe_call",
+    "list_calls",
+    "show_state",
+    "stop_actor",
     "Joined",
     "Lock",
     "LostCompletion",

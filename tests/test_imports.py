@@ -17,8 +17,8 @@ import rayrdma
 
 ROOT = Path(__file__).parents[1]
 REPLICATION = (
-    *("blobs", "event_loop", "serde", "frames", "carry_over", "consensus", "state_machine", "coroutines", "pools"),
-    *("client", "executor", "lifecycle", "harness"),
+    *("blobs", "event_loop", "serde", "frames", "carry_over", "consensus", "state_machine", "coroutines"),
+    *("inspection", "pools", "client", "executor", "lifecycle", "harness"),
 )
 FRAMEWORK = (
     *("common", "determinism", "outside", "steps", "node", "code", "spec", "persistence", "caller/sessions"),

@@ -82,6 +82,15 @@ groups:
         annotations:
           summary: "A background job of {{ $labels.object }} has been failing for five minutes"
           description: "`rayrdma status` names the job and its cause."
+      - alert: RayrdmaWorkflowFailed
+        # The count is part of the actor's state, so it continues in another series when the reporting process changes.
+        expr: >-
+          max by (ray_io_cluster, object) (ray_rayrdma_failed_calls)
+          > min by (ray_io_cluster, object) (min_over_time(ray_rayrdma_failed_calls[15m]))
+        labels: {severity: warning}
+        annotations:
+          summary: "A call, task or message of {{ $labels.object }} has failed, and no caller has collected the error"
+          description: "`rayrdma calls` lists calls and tasks, and `rayrdma status` messages. The actor's log has the traceback."
       - alert: RayrdmaManyFailOvers
         # A rolling restart changes the leader several times per node, and may trigger this alert.
         # The reporting process may be the leader that keeps dying, so each series may be short, with gaps in between.

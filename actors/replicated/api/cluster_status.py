@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterator
 
 import ray
 
@@ -13,7 +14,16 @@ from rayrdma.actors.replicated.directory.pool_registry import describe_running_a
 from rayrdma.actors.replicated.node.errors import ActorStopped
 from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX
 from rayrdma.actors.replicated.spec.status import ALL_MEMBERS, Status
-from rayrdma.model.errors import UsageError
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+
+
+@contextlib.contextmanager
+def one_line_errors() -> Iterator[None]:
+    """Raise EnvironmentProblem in place of Ray's errors, such as those of an actor that is silent or has stopped."""
+    try:
+        yield
+    except ray.exceptions.RayError as error:
+        raise EnvironmentProblem(" ".join(str(error).split())) from None
 
 
 def collect_statuses(name: str | None) -> list[Status]:

@@ -44,6 +44,7 @@ from rayrdma.actors.replicated.spec.ray_options import check_call_options
 from rayrdma.actors.replicated.spec.status import Status
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.waits import WaitCall
+from rayrdma.replication.coroutines.named_calls import id_options
 from rayrdma.replication.state_machine.context import forbid_in_method, in_released_command, in_replicated_method
 from rayrdma.replication.state_machine.identity import ray_id_of
 from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver
@@ -267,6 +268,7 @@ class Method(Generic[T_co]):
     # The type argument is the signature of the actor's method. Only `rayrdma.mypy_plugin` sets and reads it.
 
     _num_returns: int | None = None
+    _id_options: dict[str, Any] | None = None  # the keyword arguments that carry ``call_id`` and ``keep_seconds``
 
     def __init__(self, handle: Handle, name: str) -> None:
         self._handle, self._name = handle, name
@@ -277,7 +279,14 @@ class Method(Generic[T_co]):
         return f"<method {self._name} of {self._handle!r}>"
 
     def options(
-        self, *, timeout: float | None = None, stale: bool = False, num_returns: int | None = None, **ray_options: Any
+        self,
+        *,
+        timeout: float | None = None,
+        stale: bool = False,
+        num_returns: int | None = None,
+        call_id: str | None = None,
+        keep_seconds: float | None = None,
+        **ray_options: Any,
     ) -> Method[T_co]:
         """Return a copy of this method with call options, as in ``inventory.count.options(stale=True)("apple")``.
 
@@ -290,10 +299,13 @@ class Method(Generic[T_co]):
                 state is normally milliseconds old, but can be older if the other replicas are lost. `remote` ignores
                 this option.
             num_returns: how many ObjectRefs `remote` returns, as with Ray. None takes that from ``@ray.method``.
+            call_id: the id of a call of an async method. Whoever repeats it gets the first call's result or error.
+                Only `cancel_call` cancels such a call; a timeout, a lost caller or a restore does not.
+            keep_seconds: for how long the actor keeps the id and the result after the call's end. None means a day.
             **ray_options: the other options of a Ray actor's method. They have no effect.
         Raises:
-            UsageError: ``stale`` is True and the method is not marked with ``@rayrdma.read``, or an option of Ray
-                cannot be honoured.
+            UsageError: ``stale`` is True and the method is not marked with ``@rayrdma.read``; ``call_id`` is invalid,
+                or the method is not async; or an option of Ray cannot be honoured.
         """
         if ray_options or num_returns is not None:
             check_call_options(ray_options)
@@ -302,10 +314,23 @@ class Method(Generic[T_co]):
             raise UsageError(f"stale=True needs a read-only method. Mark {self._name} with @rayrdma.read.")
         method = copy.copy(self)
         method._timeout, method._stale, method._num_returns = timeout, stale, num_returns
+        if call_id is not None or keep_seconds is not None:
+            method._id_options = id_options(call_id, keep_seconds)
+            self._require_async()
         return method
+
+    def _require_async(self) -> None:
+        if in_replicated_method():  # each replica's handle may know another version, so the receiver decides
+            return
+        if self._name not in self._handle._spec.waits:
+            self._handle._router.refresh_version()
+        if self._name not in self._handle._spec.waits:
+            raise UsageError(f"call_id needs an async method; make {self._name} async def")
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         """Call the method and return its result."""
+        if self._id_options:  # its id makes the call safe to repeat after a restore
+            return self._handle._router.call(self._name, args, kwargs | self._id_options, self._timeout, False, True)
         return self._handle._router.call(self._name, args, kwargs, self._timeout, self._stale)
 
     async def call_async(self, *args: Any, **kwargs: Any) -> Any:
@@ -319,6 +344,8 @@ class Method(Generic[T_co]):
         Raises:
             GetTimeoutError: the ``timeout`` given to `options` has expired.
         """
+        if self._id_options:
+            kwargs |= self._id_options
         try:
             async with asyncio.timeout(self._timeout) as limit:
                 return await self._handle._router.call_async(self._name, args, kwargs, self._stale)
@@ -371,6 +398,8 @@ class Method(Generic[T_co]):
             An ObjectRef of the method's result. If ``num_returns`` is above 1, a list with one for each item of the
             result; if it is 0, None.
         """
+        if self._id_options:
+            kwargs |= self._id_options
         count: int | None
         if in_replicated_method():
             count = self._handle._default_returns(self._name) if self._num_returns is None else self._num_returns

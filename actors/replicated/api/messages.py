@@ -182,6 +182,9 @@ def _build_message(
         _check_signature(method, args, kwargs)
     elif isinstance(method, Method):
         receiver, name = method._handle._receiver, method._name
+        if method._id_options and then:
+            raise UsageError("a message with then= cannot have a call_id; await the call's .remote() instead")
+        kwargs = kwargs | (method._id_options or {})
     elif isinstance(method, NamedMethod):
         receiver, name = Receiver(method.object), method.name
     elif isinstance(method, RemoteFunction):

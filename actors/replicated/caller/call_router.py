@@ -50,7 +50,7 @@ from rayrdma.actors.replicated.common.threads import in_new_thread
 from rayrdma.actors.replicated.outside.step_context import blocked_actor, forbid_own_actor
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.consensus.interface import CLASS_VERSION, TICK
+from rayrdma.replication.consensus.interface import CALL_ID, CLASS_VERSION, TICK
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallSuspended, Tick
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import unpack
@@ -172,7 +172,8 @@ class CallRouter:
             return result(callers.call(method + ref.method_suffix, arguments, reads, timeout, stale))
         except CallSuspended as suspended:
             ticket = suspended.ticket
-        return wait_for_result(ticket, ref.wait, CallRouter(ref, self._resolve)._submit_tick, seconds_until(deadline))
+        submit = CallRouter(ref, self._resolve)._submit_tick
+        return wait_for_result(ticket, ref.wait, submit, seconds_until(deadline), CALL_ID in kwargs)
 
     def _submit_tick(self, tick: Tick, timeout: float) -> None:
         self.call_once(TICK, tick.args, {}, timeout, False)

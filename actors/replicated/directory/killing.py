@@ -35,8 +35,8 @@ def _running_instance(ref: ActorRef) -> ActorRef | None:
         with contextlib.suppress(*ACTOR_GONE_ERRORS):
             if ref.follow() is ref:
                 raise UsageError(
-                    f"{ref.name!r} is stored in a pool, so it has no process that ray.kill could end; "
-                    "leave it there, or delete it with stop()"
+                    f"{ref.name!r} is stored in a pool, so it has no process of its own to end; "
+                    "leave it there, or delete it with stop() or rayrdma stop --delete"
                 )
     with contextlib.suppress(ValueError, *ACTOR_GONE_ERRORS):
         running = find_running_actor(ref.name)

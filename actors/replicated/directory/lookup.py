@@ -89,7 +89,7 @@ def find_or_restore(
     deadline = monotonic() + LOOKUP_RETRY_TIMEOUT_S
     while True:
         try:
-            ref = _find_running(name, short_name)
+            ref = find_running(name, short_name)
             if ref is not None and not (take_over and ref.is_moving_to_storage()):
                 return ref
             if (storage := resolve_storage(name, storage_path)) is not None:
@@ -111,7 +111,7 @@ def find_or_restore(
     raise ValueError(f"there is no replicated actor {name!r}; there are {describe_running_actors()}{stored}")
 
 
-def _find_running(name: str, short_name: str) -> ActorRef | None:
+def find_running(name: str, short_name: str) -> ActorRef | None:
     """Return the running actor of this full name, pooled or stand-alone, or None if there is none.
 
     An actor that is visible from every namespace also matches by ``short_name``, the name without a namespace.
@@ -347,7 +347,7 @@ def find_receiver(receiver: Receiver, sender: ActorSpec) -> ActorRef | None:
         return find_or_restore(
             name, actor_namespace if has_namespace else _namespace(sender), _storage_path(sender) or None
         )
-    ref = find_cached_member(receiver.name, receiver.origin) or _find_running(receiver.name, receiver.name)
+    ref = find_cached_member(receiver.name, receiver.origin) or find_running(receiver.name, receiver.name)
     if ref is None and receiver.storage_path:
         # Try the sender's storage path first, because both actors may have been copied to another path since.
         paths = [path for path in dict.fromkeys((_storage_path(sender), receiver.storage_path)) if path]

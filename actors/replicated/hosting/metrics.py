@@ -33,6 +33,7 @@ class StatusMetrics:
         self._pooled_actors = Gauge("rayrdma_objects", "Actors of one class in a pool.", ("object", "kind"))
         self._moved = Gauge("rayrdma_moved_objects", "Actors that were moved out of a pool.", ("object",))
         self._failing = Gauge("rayrdma_failing_jobs", "Background jobs of an actor that are failing.", ("object",))
+        self._failed = Gauge("rayrdma_failed_calls", "Failures so far that no caller has collected.", ("object",))
         self._nondeterministic = Gauge(
             "rayrdma_nondeterministic_methods", "1 for each method that replicas cannot replay.", ("object", "method")
         )
@@ -51,6 +52,8 @@ class StatusMetrics:
         self._may_lose.set(status.may_lose, {"object": status.name})
         self._failing.set(len(status.failures), {"object": status.name})
         self._due.set(status.messages.due, {"object": status.name})
+        if status.leader is not None or status.joined:  # a replica that is starting reports too few
+            self._failed.set(status.tasks.failed + status.messages.failed, {"object": status.name})
         if (objects := status.objects) is not None:
             for kind, count in (dict.fromkeys(self._counts_by_class, 0) | objects.kinds).items():
                 self._pooled_actors.set(count, {"object": status.name, "kind": kind})

@@ -11,6 +11,7 @@ thread (`WalWriter`). The protocol has no thread of its own. It runs on whicheve
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 from collections.abc import Callable, Sequence
 from functools import cached_property, partial
@@ -55,6 +56,8 @@ from rayrdma.transports.verbs.files import WriteWatch
 
 LOG_CHANGE_POLL_S = 0.2
 """The interval at which a sleeping replica checks whether the log's local memories have been written to."""
+
+logger = logging.getLogger(__name__)
 
 
 class Diverged(RayrdmaError):
@@ -107,6 +110,7 @@ class Incarnation:
         self._checked_methods = set() if checked_methods is None else checked_methods
         self._loaded_machines = [] if machine is None else [machine]
         self.running = True
+        self._actor_name = spec.name or spec.kind
         self._on_diverged_leader = on_diverged_leader
         self.error: Exception | None = None
         with contextlib.ExitStack() as self._resources:
@@ -260,6 +264,8 @@ class Incarnation:
         self.omega.wake()
         self.socket.ring()
         self._on_leader_change(self.omega.leader, had_leader)
+        if had_leader and self.omega.leader == self.replica_id.process:
+            logger.warning("%r has failed over: the replica with pid %d leads it now", self._actor_name, os.getpid())
 
     @cached_property
     def replica(self) -> Replica:

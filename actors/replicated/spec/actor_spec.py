@@ -21,7 +21,7 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Region
 from rayrdma.replication.blobs.blob import NewBlob, blob_in_heap
 from rayrdma.replication.consensus.entries import LogShape
-from rayrdma.replication.consensus.interface import ACCEPT_STATE, CLASS_VERSION, TICK, UPGRADE
+from rayrdma.replication.consensus.interface import ACCEPT_STATE, CLASS_VERSION, SHOW_CALLS, SHOW_STATE, TICK, UPGRADE
 from rayrdma.replication.pools.pool_machine import POOL_READS, MemberFacts
 from rayrdma.replication.serde.added_fields import hashed_without
 from rayrdma.replication.serde.calls import NO_ARGUMENTS
@@ -33,7 +33,8 @@ from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Rece
 from rayrdma.storage.paths import display_path, sibling_actor_path, storage_path_of
 from rayrdma.version import FORMAT, VERSION
 
-BUILT_IN_METHODS = UPGRADE, ACCEPT_STATE, TICK, CLASS_VERSION, *RAY_METHODS
+BUILT_IN_READS = CLASS_VERSION, SHOW_STATE, SHOW_CALLS
+BUILT_IN_METHODS = UPGRADE, ACCEPT_STATE, TICK, *BUILT_IN_READS, *RAY_METHODS
 
 
 class NotRestored(EnvironmentProblem):
@@ -265,7 +266,7 @@ class ActorSpec:
         """
         if method not in self.reads:
             if method in BUILT_IN_METHODS or method.startswith(OUTBOX_PREFIX):
-                return method == CLASS_VERSION
+                return method in BUILT_IN_READS
             if self.is_primitive and not method.startswith("_"):
                 return False  # an older release may have stored the primitive before it had this method
             if (method, GENERATOR) in self.returns:
@@ -288,7 +289,7 @@ class ActorSpec:
         """
         if self.kind == POOL_KIND:
             return method in POOL_READS or method.startswith(CLASS_VERSION)
-        return self.is_read_only(method) and (not self.ttl or method == CLASS_VERSION)
+        return self.is_read_only(method) and (not self.ttl or method in BUILT_IN_READS)
 
 
 def spec_from_response(name: str, response: ActorSpec | EnvironmentProblem | str) -> ActorSpec:

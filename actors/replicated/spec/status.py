@@ -69,8 +69,8 @@ class TaskStatus(msgspec.Struct, frozen=True):
     Attributes:
         calls: the number of suspended calls of each method, by its name.
         background: the number of background tasks that run each method or function, by its name.
-        failed: the number of tasks without a caller that raised an exception, or that were cancelled or restarted by
-            rayrdma.
+        failed: the number of calls and tasks whose exception no caller has collected, or that were cancelled or
+            restarted by rayrdma. `list_calls` has the latest ones.
         failures: descriptions of the most recent of those.
         awaiting: how many tasks await each kind of ``.remote()`` call, by a text such as ``order awaits ship``.
         older_code: how many calls and tasks still run code that an upgrade has replaced, by the last version that had

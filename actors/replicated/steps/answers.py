@@ -11,8 +11,9 @@ from typing import Any
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.blobs.blob import NewBlob
 from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS
-from rayrdma.replication.serde.calls import MethodError, Raised, error_text, pack_exception
+from rayrdma.replication.serde.calls import MethodError, Raised, pack_exception
 from rayrdma.replication.serde.pickling import Reduced, recreate_exception
+from rayrdma.replication.serde.tracebacks import STEP_HEADING, error_text
 from rayrdma.replication.serde.values import dump, load_own
 
 MAX_RESULT_BYTES = 256 << 20
@@ -56,7 +57,7 @@ def _pack_with_traceback(name: str, error: BaseException) -> bytes:
     frames = error.__traceback__
     while frames is not None and str(frames.tb_frame.f_globals.get("__name__")).startswith(_RUNNERS):
         frames = frames.tb_next
-    note = f"In the step {name}:\n{''.join(traceback.format_exception(type(error), error, frames))}".rstrip()
+    note = f"{STEP_HEADING}{name}:\n{''.join(traceback.format_exception(type(error), error, frames))}".rstrip()
     if not isinstance(error, Exception):  # in the method, it would be taken for a signal or a cancellation
         error = RuntimeError(f"the step {name} raised {error!r}")
     text = error_text(error)

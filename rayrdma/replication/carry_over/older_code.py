@@ -9,9 +9,8 @@ from types import CodeType, MethodType
 from typing import Any
 
 from rayrdma.replication.frames import layout
+from rayrdma.replication.serde.tracebacks import OLDER_CODE_MARK
 
-_MARK = "rayrdma version"
-"""The first item of a mark. Stored code contains it."""
 _WRAPPER_TYPE_NAMES = "coroutine_wrapper", "async_generator_asend", "async_generator_athrow"
 
 
@@ -21,7 +20,7 @@ def marked(code: CodeType, version: str) -> CodeType:
         return code
     # An unused constant survives every way of copying code, and makes it unequal to the code without it.
     constants = (marked(each, version) if type(each) is CodeType else each for each in code.co_consts)
-    return code.replace(co_consts=(*constants, (_MARK, version)))
+    return code.replace(co_consts=(*constants, (OLDER_CODE_MARK, version)))
 
 
 def unmarked(code: CodeType) -> CodeType:
@@ -35,7 +34,7 @@ def unmarked(code: CodeType) -> CodeType:
 def older_version(code: CodeType) -> str:
     """Return the last version of the class that had this code; empty if no upgrade has replaced it."""
     last = code.co_consts[-1] if code.co_consts else None
-    return str(last[1]) if type(last) is tuple and last[:1] == (_MARK,) else ""
+    return str(last[1]) if type(last) is tuple and last[:1] == (OLDER_CODE_MARK,) else ""
 
 
 def frames_in(coroutine: Any) -> Iterator[Any]:

@@ -10,6 +10,8 @@ import msgspec
 
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
+from rayrdma.replication.consensus.interface import CALL_ID, KEEP_SECONDS
+from rayrdma.replication.coroutines.named_calls import NamedCalls
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY
 from rayrdma.replication.coroutines.restart_table import RestartTable
 from rayrdma.replication.serde.calls import pack_exception
@@ -24,12 +26,14 @@ RESULT_OVERHEAD_BYTES = 100
 MAX_RESPONSE_BYTES = 1 << 20
 """The size from which a response to a poll takes no further results."""
 MAX_RECENT_FAILURES = 5
+MAX_FAILED_CALLS = 100
+"""How many failures are kept with their tracebacks."""
 DIRECT, REMOTE, NOBODY, SENDER = range(4)
 """The kinds of caller, which decide when the leader cancels a suspended call.
 
 * `DIRECT`: a blocking call or a ``call_async``. It is cancelled when its caller disconnects or stops polling.
 * `REMOTE`: a ``.remote()`` call in a stored log of a release. It is cancelled if nobody polls for it.
-* `NOBODY`: a message. It has no caller.
+* `NOBODY`: a message, or a call with a chosen id. It has no caller.
 * `SENDER`: a ``.remote()`` call. As in Ray, it continues if its caller exits.
 """
 FORGOTTEN = pack_exception(EnvironmentProblem("the call has finished, but the actor no longer keeps its result"))
@@ -53,6 +57,23 @@ class CallRecord(Record, frozen=True):
     has_called_outside: bool = False
 
 
+class FailedCall(Record, frozen=True):
+    """The failure of a call, a background task or a callback. Most fields are those of ``CallInfo``.
+
+    Attributes:
+        text: one line that says what has failed, and how.
+    """
+
+    id: str
+    text: str
+    error: str
+    traceback: str
+    ended_ns: int
+    began_ns: int = 0
+    function: str = ""
+    name: str = ""
+
+
 class CallTable(msgspec.Struct, array_like=True):
     """The part of the record that needs no coroutines. Snapshots hold it.
 
@@ -63,9 +84,13 @@ class CallTable(msgspec.Struct, array_like=True):
         result_bytes: the size of those results.
         failed: how many tasks without a caller have failed, or were restarted.
         failures: descriptions of the most recent of those.
-        deferred: by ticket, each result that has pending references, with their answers so far, by name.
+        deferred: by ticket, each result that has pending references, with their answers so far, by name. An empty
+            result stands for a caller that waits for a call with a chosen id.
         replies: by ticket, the actor that waits for an unfinished call's result, and its name for that call.
         restarts: which background tasks an eviction may restart.
+        named: the calls with chosen ids.
+        failed_calls: the latest of the ``failed`` ones.
+        unfetched: by ticket, the failures that count as ``failed`` unless their callers fetch them soon (N4).
     """
 
     limits: dict[str, int] = {}
@@ -77,6 +102,9 @@ class CallTable(msgspec.Struct, array_like=True):
     deferred: dict[int, tuple[bytes, dict[str, bytes]]] = {}
     replies: dict[int, tuple[Receiver, str]] = {}
     restarts: RestartTable = msgspec.field(default_factory=RestartTable)
+    named: NamedCalls = msgspec.field(default_factory=NamedCalls)
+    failed_calls: list[FailedCall] = []
+    unfetched: dict[int, FailedCall] = {}
 
     def copy(self) -> CallTable:
         """Return a copy that later commands do not change."""
@@ -87,7 +115,14 @@ class CallTable(msgspec.Struct, array_like=True):
             deferred=deferred,
             replies=self.replies.copy(),
             restarts=self.restarts.copy(),
+            named=self.named.copy(),
+            unfetched=self.unfetched.copy(),
         )
+
+    def take_ticket(self) -> int:
+        """Return a new ticket."""
+        self.last_ticket += 1
+        return self.last_ticket
 
     def add_result(self, ticket: int, result: bytes) -> None:
         """Keep a result until `take_result` removes it."""
@@ -100,9 +135,21 @@ class CallTable(msgspec.Struct, array_like=True):
             self.result_bytes -= len(result) + RESULT_OVERHEAD_BYTES
         return result
 
-    def add_failure(self, text: str) -> None:
-        """Record the failure of a task without a caller."""
-        self.failed, self.failures = self.failed + 1, [*self.failures, " ".join(text.split())][-MAX_RECENT_FAILURES:]
+    def add_failure(self, failure: FailedCall) -> None:
+        """Record a failure that no caller collects. The lists are replaced, because copies share them."""
+        self.failed += 1
+        self.failures = [*self.failures, failure.text][-MAX_RECENT_FAILURES:]
+        self.failed_calls = [*self.failed_calls, failure][-MAX_FAILED_CALLS:]
+
+    def settle_failures(self, collected: Iterable[int], uncollected: Iterable[int]) -> None:
+        """Remove some tickets from `unfetched`, and record the failures that no caller has fetched."""
+        fetched = {self.unfetched.pop(ticket, None) for ticket in collected}
+        missed = dict.fromkeys(self.unfetched.pop(ticket, None) for ticket in uncollected)
+        # The callers of one call with a chosen id share its failure.
+        self.unfetched = {key: each for key, each in self.unfetched.items() if not (each in fetched or each in missed)}
+        for failure in missed:
+            if failure is not None and failure not in fetched:
+                self.add_failure(failure)
 
     def respond(self, finished: Iterable[int]) -> tuple[bytes, list[int]]:
         """Return the response to a poll for calls that have finished, and the tickets that it covers."""
@@ -138,7 +185,8 @@ class CallOrigin:
         """Call the method, and return its coroutine."""
         cls: type = type(self._value)
         (args, kwargs), self._loaded = self._loaded or load_received(self.record.arguments, cls), None
-        kwargs.pop(THROUGH_RAY, None)
+        for option in THROUGH_RAY, CALL_ID, KEEP_SECONDS:
+            kwargs.pop(option, None)
         if (function := async_method(cls, self.record.method)) is None:
             raise AttributeError(f"{cls.__name__} has no async method {self.record.method!r}")
         method = function.__get__(self._value, cls)

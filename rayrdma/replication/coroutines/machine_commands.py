@@ -9,6 +9,7 @@ from contextvars import copy_context
 from typing import Any
 
 from rayrdma.replication.consensus.interface import (
+    CALL_ID,
     CLASS_VERSION,
     READ_MOMENT,
     REFUSE,
@@ -17,6 +18,7 @@ from rayrdma.replication.consensus.interface import (
     Call,
     Moment,
 )
+from rayrdma.replication.coroutines.by_id import call_with_id, cancel_by_id
 from rayrdma.replication.coroutines.call_table import CallTable
 from rayrdma.replication.coroutines.image import (
     Image,
@@ -122,8 +124,14 @@ class CommandLayer(ActorMachine):
         if scheduler is None or self.moment is READ_MOMENT or method in (UPGRADE, REFUSE, CLASS_VERSION):
             return None
         if method == TICK:
-            scheduler.tick(read_tick(args[0]))
+            tick = read_tick(args[0])
+            if tick.cancel_id:
+                return dump(cancel_by_id(self, scheduler, tick.cancel_id), "the result")
+            scheduler.tick(tick)
             return dump(None, "the result")
+        if CALL_ID in kwargs:
+            has_caller = self._message is None or bool(self._message.call)
+            return call_with_id(self, scheduler, method, arguments, (args, kwargs), has_caller)
         if async_method(cls, method) is not None:
             return scheduler.call_async(method, arguments, args, kwargs, self._message)
         kwargs.pop(THROUGH_RAY, None)  # the caller's handle is from before an upgrade
@@ -155,7 +163,7 @@ class CommandLayer(ActorMachine):
             return dump(None, "the result")
         # Callers wait by tickets, so even a class without async methods needs a scheduler from now on.
         scheduler = self.scheduler or self._add_scheduler(new_loop(self), CallTable())
-        ticket = scheduler.table.last_ticket = scheduler.table.last_ticket + 1
+        ticket = scheduler.table.take_ticket()
         scheduler.defer(ticket, result, pending)
         return pack_exception(CallSuspended(ticket))
 
@@ -193,7 +201,8 @@ class CommandLayer(ActorMachine):
         return 1 if loop.ready or loop.parked else max(1, loop.next_deadline * 1e9 + 1000)  # allow for rounding
 
     def keep_alive_seconds(self, moment: Moment) -> float:
-        is_waiting = self.scheduler is not None and (self.scheduler.calls or self.next_due_ns < math.inf)
+        scheduler = self.scheduler
+        is_waiting = scheduler and (scheduler.calls or scheduler.table.named.calls or self.next_due_ns < math.inf)
         return math.inf if is_waiting else super().keep_alive_seconds(moment)
 
     def digest(self) -> int:

@@ -11,12 +11,13 @@ from typing import NamedTuple
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines import tail
-from rayrdma.replication.coroutines.call_table import DIRECT, RESULT_OVERHEAD_BYTES, SENDER, CallRecord
+from rayrdma.replication.coroutines.call_table import DIRECT, RESULT_OVERHEAD_BYTES, SENDER, CallRecord, FailedCall
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.protocol import NO_RESULTS, Tick, read_tickets
 from rayrdma.replication.coroutines.scheduler import Scheduler, call_record
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.event_loop.tasks import Task
+from rayrdma.replication.serde.tracebacks import with_traceback
 
 CHECK_INTERVAL_NS = 500_000_000
 """How often callers and results are checked. A longer gap counts as this long, because the leader was busy in it."""
@@ -58,6 +59,8 @@ class Planner:
         self.holds_until_ns = self.state_needed_ns = 0
         self._polls: dict[int, Poll] = {}
         self._expiry_ns: dict[int, int] = {}  # from when each result may be dropped
+        self._fetched: set[int] = set()  # the tickets in `CallTable.unfetched` whose results have been sent
+        self._unfetched_since_ns: dict[int, int] = {}
         self._checked_ns = self._responsive_ns = 0  # the log time of the last check, and the time that has counted
         self._draining_since_ns = self._evicted_ns = self._force_ns = self._planned_ns = 0
         self._evicted: set[Task] = set()
@@ -79,15 +82,19 @@ class Planner:
         finished = (ticket for ticket in read_tickets(arguments) if not scheduler.is_unfinished(ticket))
         response, sent = scheduler.table.respond(finished)
         self._expiry_ns |= dict.fromkeys(sent, self._responsive_ns + CHECK_INTERVAL_NS + MIN_RESULT_RETENTION_NS)
+        self._fetched.update(filter(scheduler.table.unfetched.__contains__, sent))
         return response
 
     def take_failures(self) -> list[str]:
-        """Return the failures of background tasks since the last call of this method."""
+        """Return a message for each failure without a caller since the last call of this method."""
         if (scheduler := self._machine.scheduler) is None:
             return []
         count, self._reported = scheduler.table.failed - self._reported, scheduler.table.failed
         errors, self._errors = self._errors, []
-        return errors + (scheduler.table.failures[-count:] if count > 0 else [])
+        failures = scheduler.table.failed_calls[-count:] if count > 0 else []
+        if count > len(failures):
+            errors.append(f"{count:,} calls and tasks have failed at once; the last {len(failures)} follow")
+        return [*errors, *map(_log_message, failures)]
 
     @property
     def next_plan_ns(self) -> float:
@@ -103,8 +110,10 @@ class Planner:
             return min(machine.next_due_ns, self._planned_ns + DRAIN_POLL_NS)
         if machine.tail.is_full or self.state_needed_ns or scheduler.table.failed > self._reported:
             return 0
-        needs_check = scheduler.calls or scheduler.table.result_bytes > RESULT_CACHE_BYTES or self._polls
-        return min(machine.next_due_ns, self._checked_ns + CHECK_INTERVAL_NS if needs_check else math.inf)
+        table = scheduler.table
+        needs_check = scheduler.calls or table.result_bytes > RESULT_CACHE_BYTES or self._polls or table.unfetched
+        check_ns = max(self._checked_ns + CHECK_INTERVAL_NS, 0 if needs_check else table.named.next_expiry_ns)
+        return min(machine.next_due_ns, check_ns)
 
     def plan(self, now_ns: int) -> Tick | None:
         """Return the tick that is due at this log time, if any."""
@@ -126,8 +135,11 @@ class Planner:
         if now_ns >= self._checked_ns + CHECK_INTERVAL_NS:
             self._checked_ns, self._responsive_ns = now_ns, self._responsive_ns + CHECK_INTERVAL_NS
             lost, expired = self._lost_calls(scheduler), self._expired_results(scheduler)
-            if lost or expired:
-                return Tick(cancel=lost, forget=expired, reason=CALLER_LOST)
+            collected, uncollected = self._settled_failures(scheduler)
+            if lost or expired or collected or uncollected or scheduler.table.named.next_expiry_ns <= now_ns:
+                return Tick(
+                    cancel=lost, forget=expired, reason=CALLER_LOST, collected=collected, uncollected=uncollected
+                )
         if (due_ns := self._machine.next_due_ns) > now_ns:
             self._deferred_since_ns = 0
             return None
@@ -184,6 +196,14 @@ class Planner:
 
         return [ticket for ticket, poll in self._polls.items() if is_lost(call_record(scheduler.calls[ticket]), poll)]
 
+    def _settled_failures(self, scheduler: Scheduler) -> tuple[list[int], list[int]]:
+        """Return the tickets of the failed calls whose callers have fetched the error, and of those that have not."""
+        now_ns = self._responsive_ns
+        since_ns = {ticket: self._unfetched_since_ns.get(ticket, now_ns) for ticket in scheduler.table.unfetched}
+        self._unfetched_since_ns = since_ns
+        self._fetched &= since_ns.keys()
+        return sorted(self._fetched), [ticket for ticket, at_ns in since_ns.items() if now_ns > at_ns + DISCONNECTED_NS]
+
     def _expired_results(self, scheduler: Scheduler) -> list[int]:
         now_ns, results, expired = self._responsive_ns, scheduler.table.results, []
         self._expiry_ns = {ticket: self._expiry_ns.get(ticket, now_ns + SILENT_NS) for ticket in results}
@@ -222,6 +242,11 @@ class Planner:
         tick = machine.eviction(reason, len(self._evicted), force)
         self._evicted_ns, self._evicted = now_ns, self._evicted | {*machine.blockers()}
         return tick
+
+
+def _log_message(failure: FailedCall) -> str:
+    name = f", name {failure.name!r}" if failure.name else ""
+    return with_traceback(f"{failure.text} (id {failure.id!r}{name})", failure.traceback)
 
 
 def _due_owners(loop: ReplicatedLoop, now_ns: int) -> set[int]:

@@ -20,6 +20,8 @@ THROUGH_RAY = "through .remote()"
 """The keyword argument that marks a ``.remote()`` call of an async method. Its value is True only in
 logs that releases have stored, for a call that a Ray actor waited for.
 """
+CALLER_GAVE_UP = "its caller has cancelled it, or has timed out"
+ON_REQUEST = "rayrdma cancel or cancel_call has requested that"
 NO_RESULTS = ENCODE([])
 """The response to `CALL_RESULTS` while all the calls are suspended. Otherwise it lists tickets with packed results."""
 
@@ -31,10 +33,12 @@ class CallCancelled(RayrdmaError, RuntimeError):
 
     Attributes:
         is_over_limit: whether the cause is that the actor already has its maximum number of suspended calls.
+        continues: whether only this caller's wait was cancelled, because the call has a ``call_id``.
     """
 
     exit_code = 69
     is_over_limit = False
+    continues = False
 
 
 class StateNotCopyable(UsageError):
@@ -63,6 +67,8 @@ class Tick(Record, frozen=True):
         skip: the numbers of the tasks whose timers must not fire yet.
         guarded: the background tasks in ``abort`` and ``restart`` to which rule D6 in `eviction` applies. The ticks
             that releases up to 0.3.0 have stored have none.
+        collected, uncollected: the tickets of failed calls whose callers have fetched the error, and have not (N4).
+        cancel_id: the id of a call or task to cancel with all that it awaits. Such a tick does nothing else.
     """
 
     due_ns: int = 0
@@ -74,6 +80,9 @@ class Tick(Record, frozen=True):
     reason: str = ""
     skip: Sequence[int] = ()
     guarded: Sequence[int] = ()
+    collected: Sequence[int] = ()
+    uncollected: Sequence[int] = ()
+    cancel_id: str = ""
 
     @property
     def args(self) -> tuple[bytes]:

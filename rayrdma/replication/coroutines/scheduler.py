@@ -22,14 +22,24 @@ from rayrdma.replication.coroutines.call_table import (
     CallOrigin,
     CallRecord,
     CallTable,
+    FailedCall,
 )
-from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallCancelled, CallSuspended, Tick
+from rayrdma.replication.coroutines.named_calls import CALL_PREFIX, MAX_ID_CHARS, TASK_PREFIX
+from rayrdma.replication.coroutines.protocol import (
+    CALLER_GAVE_UP,
+    ON_REQUEST,
+    THROUGH_RAY,
+    CallCancelled,
+    CallSuspended,
+    Tick,
+)
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.event_loop.refusals import refusal_in
 from rayrdma.replication.event_loop.tasks import Task, close_coroutine, state_of
 from rayrdma.replication.serde.awaitables import is_waiter
-from rayrdma.replication.serde.calls import error_in, pack, pack_exception
+from rayrdma.replication.serde.calls import pack, pack_exception
 from rayrdma.replication.serde.inputs import dump_result, with_inputs
+from rayrdma.replication.serde.tracebacks import attach_traceback, error_text, format_traceback, shortened
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import enter_context, next_message_name, predates_steps
@@ -88,19 +98,14 @@ class Scheduler:
     def call_async(self, method: str, arguments: bytes, args: Any, kwargs: Any, message: Message | None) -> bytes:
         """Start a call of an async method. Return its result, or `CallSuspended` if it waits."""
         loop, table = self.loop, self.table
-        ticket = table.last_ticket = table.last_ticket + 1
+        ticket = table.take_ticket()
         caller = DIRECT if THROUGH_RAY not in kwargs else REMOTE if kwargs[THROUGH_RAY] else SENDER
-        with loop.running(self):
-            self._start_parked()
-            task = self.add_call(loop.take_number(), CallRecord(ticket, method, arguments, caller), (args, kwargs))
-            task.release()
-            loop.run_until_idle()
-            if ticket in self.calls and (len(self.calls) > MAX_SUSPENDED_CALLS or (message and message.then)):
-                self._abort(task, MESSAGE_NEEDS_RESULT if message and message.then else TOO_MANY_CALLS)
+        task = self.start_call(CallRecord(ticket, method, arguments, caller), (args, kwargs))
+        if ticket in self.calls and (len(self.calls) > MAX_SUSPENDED_CALLS or (message and message.then)):
+            with loop.running(self):
+                self.abort(task, MESSAGE_NEEDS_RESULT if message and message.then else TOO_MANY_CALLS)
                 loop.run_until_idle()
-        if (result := table.take_result(ticket)) is not None:
-            self.finished -= 1  # the command's response has the result, so nobody polls for it
-            self._machine.execution.other_results.remove(result)
+        if (result := self.take_immediate_result(ticket)) is not None:
             return result
         if message is None or message.call:
             return pack_exception(CallSuspended(ticket))
@@ -108,6 +113,30 @@ class Scheduler:
             return pack_exception(UsageError(MESSAGE_NEEDS_RESULT)) if message.then else dump(None, "the result")
         _update(task, caller=NOBODY)
         return pack_exception(self._cancellation(task)) if message.then else dump(None, "the result")
+
+    def start_call(self, record: CallRecord, loaded: Any) -> Task:
+        """Run a new call until it ends or waits, and return its task. ``loaded`` has its unpacked arguments."""
+        with self.loop.running(self):
+            self._start_parked()
+            task = self.add_call(self.loop.take_number(), record, loaded)
+            task.release()
+            self.loop.run_until_idle()
+        return task
+
+    def take_immediate_result(self, ticket: int) -> bytes | None:
+        """Return the result of a call that has ended in its own command, whose response will have it."""
+        result = self.table.take_result(ticket)
+        if result is not None:
+            self.finished -= 1  # nobody polls for it
+            self.table.unfetched.pop(ticket, None)
+            self._machine.execution.other_results.remove(result)
+        return result
+
+    def follow(self, ticket: int) -> int:
+        """Return a new ticket that gets the result of a call with a chosen id. Cancelling it ends only that wait."""
+        follower = self.table.take_ticket()
+        self.defer(follower, b"", [f"{CALL_PREFIX}{ticket}"])
+        return follower
 
     def add_call(self, number: int, record: CallRecord, loaded: Any = None) -> Task:
         """Create the parked task of a call."""
@@ -141,33 +170,50 @@ class Scheduler:
                 del deferred[ticket]
                 self._finish(ticket, with_inputs(result, inputs))
 
-    def _drop_deferred(self, tickets: Iterable[int], reason: str) -> None:
-        """End those of these calls that only wait for the references in their results."""
-        for ticket in tickets:
-            if self.table.deferred.pop(ticket, None) is not None:
-                error = CallCancelled(
-                    f"the method has run, but the wait for its result was cancelled, because {reason}"
-                )
-                self._finish(ticket, pack_exception(error))
+    def drop_deferred(self, tickets: Iterable[int], reason: str) -> None:
+        """End those of these calls that only wait for the references in their results, or for another call."""
+        for ticket in filter(self.table.deferred.__contains__, tickets):
+            result, _ = self.table.deferred.pop(ticket)
+            what = "the method has run" if result else "the call continues until rayrdma.cancel_call ends it"
+            error = CallCancelled(f"{what}, but the wait for its result was cancelled, because {reason}")
+            if not result:
+                error.continues = True
+            self._finish(ticket, pack_exception(error))
 
-    def _finish(self, ticket: int, result: bytes) -> None:
+    def _finish_named(self, ticket: int, result: bytes, failure: FailedCall | None) -> None:
+        """Keep the result of a call with a chosen id (N3), and give it to the callers that still wait."""
+        table = self.table
+        table.named.finish(ticket, result, self._machine.moment.time_ns)
+        self.finished += 1
+        followers = [*filter(table.deferred.__contains__, self._deferred_by_input.pop(f"{CALL_PREFIX}{ticket}", ()))]
+        for follower in followers:
+            del table.deferred[follower]
+            self._finish(follower, result, failure)
+        if failure is not None and not followers:
+            table.add_failure(failure)
+
+    def _finish(self, ticket: int, result: bytes, failure: FailedCall | None = None) -> None:
         machine = self._machine
         machine.execution.other_results.append(result)
-        if ticket in self.table.replies:
+        if ticket in self.table.named.running:
+            self._finish_named(ticket, result, failure)
+        elif ticket in self.table.replies:
             sender, name = self.table.replies.pop(ticket)
             reply = Message(REPLY, pack((name, bytes(result))))
             machine.outgoing.append(Timer(next_message_name(machine), machine.moment.time_ns, 0, sender, reply))
         else:
             self.finished += 1
             self.table.add_result(ticket, result)
+            if failure is not None and not self.predates_steps():  # a release has not logged who fetched what
+                self.table.unfetched[ticket] = failure
 
     def withdraw(self, sender: Receiver, name: str) -> None:
         """Cancel the suspended call that another actor knows by this name."""
         tickets = [ticket for ticket, reply in self.table.replies.items() if reply == (sender, name)]
-        self._drop_deferred(tickets, "its caller has cancelled it")
+        self.drop_deferred(tickets, "its caller has cancelled it")
         for task in _found(self.calls, tickets):
             if not call_record(task).cancelled_because:
-                self._abort(task, "its caller has cancelled it")
+                self.abort(task, "its caller has cancelled it")
 
     def on_outside_call(self) -> None:
         """Record that the running task has made a ``.remote()`` call, or has called a blocking step."""
@@ -183,20 +229,21 @@ class Scheduler:
         loop, moment, self.with_effect = self.loop, self._machine.moment, []
         for ticket in tick.forget:
             self.table.take_result(ticket)
-        self._drop_deferred(tick.cancel, tick.reason)
+        if tick.collected or tick.uncollected:
+            self.table.settle_failures(tick.collected, tick.uncollected)
+        self.table.named.expire(moment.time_ns)
+        self.drop_deferred(tick.cancel, tick.reason)
         with loop.running(self):
             for task in _found(loop.tasks, (*tick.abort, *tick.restart)):
                 if task.cancelling() == 1:
-                    self.table.add_failure(f"{self.name(task)} was cancelled again before it had finished cleaning up")
+                    self._report(task, "was cancelled again before it had finished cleaning up")
             # A caller may cancel twice, which must not interrupt the method's cleanup.
             cancelled = [task for task in _found(self.calls, tick.cancel) if not call_record(task).cancelled_because]
             for task in cancelled + _found(loop.tasks, tick.abort):
-                self._abort(task, tick.reason)
+                self.abort(task, tick.reason)
             for task in _found(loop.tasks, tick.restart):
                 if not task.restarts:
-                    self.table.add_failure(
-                        f"{self.name(task)} was restarted from its first line, because {tick.reason}"
-                    )
+                    self._report(task, f"was restarted from its first line, because {tick.reason}")
                 task.restart()
             for task in _found(loop.tasks, tick.guarded):
                 self.table.restarts.evicted[task.number] = tick.reason
@@ -219,12 +266,36 @@ class Scheduler:
                 self.loop.parked[number].release()
             self.loop.run_until_idle()
 
-    def _abort(self, task: Task, reason: str) -> None:
+    def abort(self, task: Task, reason: str) -> None:
+        """Cancel a task. The loop must be running."""
         if isinstance(task.origin, CallOrigin):
             _update(task, cancelled_because=reason)
-        if not (task.cancelling() or (isinstance(task.origin, CallOrigin) and task.origin.record.caller != NOBODY)):
-            self.table.add_failure(f"{self.name(task)} was cancelled, because {reason}")
+        has_caller = isinstance(task.origin, CallOrigin) and task.origin.record.caller != NOBODY
+        if not (task.cancelling() or has_caller or reason == ON_REQUEST):
+            self._report(task, f"was cancelled, because {reason}")
         task.cancel()
+
+    def _report(self, task: Task, what: str) -> None:
+        self.table.add_failure(self._failure(task, what))
+
+    def _failure(self, task: Task, what: str, error: BaseException | None = None) -> FailedCall:
+        """Return the record of a task's failure. ``what`` continues a sentence about it, up to the error."""
+        raised = "" if error is None else shortened(error_text(error))
+        return FailedCall(
+            self.id_of(task),
+            " ".join(f"{self.name(task)} {what} {raised}".split()),
+            raised or what,
+            "" if error is None else format_traceback(error),
+            self._machine.moment.time_ns,
+            0 if task.began is None else task.began.time_ns,
+            task.label,
+            given_name(task),
+        )
+
+    def id_of(self, task: Task) -> str:
+        """Return the id of an unfinished call or task (N1)."""
+        is_call = isinstance(task.origin, CallOrigin)
+        return self.table.named.id_of(call_record(task).ticket) if is_call else f"{TASK_PREFIX}{task.number}"
 
     def awaited_tickets(self) -> list[int]:
         """Return the tickets of the unfinished calls that end with their callers.
@@ -304,9 +375,10 @@ class Scheduler:
         if reason is None or (task.restarts and self.table.restarts.leaves_nothing(task.number)):
             return None
         if task.restarts:
-            self.table.add_failure(
-                f"{self.name(task)} was cancelled instead of restarted, because its cleanup has reached outside the "
-                "actor, or a task that it created is still running"
+            self._report(
+                task,
+                "was cancelled instead of restarted, because its cleanup has reached outside the "
+                "actor, or a task that it created is still running",
             )
         return CallCancelled(f"{self.name(task)} was cancelled, because {reason}")
 
@@ -316,18 +388,32 @@ class Scheduler:
         if not isinstance(task.origin, CallOrigin):
             self.table.restarts.remove(task.number)
             if is_error and not any(is_waiter(callback) for callback, _ in task._callbacks or ()):
-                self.table.add_failure(f"{self.name(task)} raised {error_in(pack_exception(outcome))}")
+                self.table.add_failure(self._failure(task, "raised", outcome))
+            if is_error and self.loop.generators and not self.predates_steps():  # the task drops its traceback then
+                attach_traceback(outcome, format_traceback(outcome))
             return
         record = task.origin.record
         del self.calls[record.ticket]
-        if record.caller != NOBODY:
+        if record.caller != NOBODY or record.ticket in self.table.named.running:
             result, pending = self._pack(task, outcome)
             if pending:
                 self.defer(record.ticket, result, pending)
             else:
-                self._finish(record.ticket, result)
+                self._finish(record.ticket, result, self._failure_of_call(task, outcome))
         elif is_error:
-            self.table.add_failure(f"{self.name(task)} by a message raised {error_in(pack_exception(outcome))}")
+            self.table.add_failure(self._failure(task, "by a message raised", outcome))
+
+    def _failure_of_call(self, task: Task, outcome: BaseException) -> FailedCall | None:
+        """Return what to report of a call's end if no caller collects it."""
+        if isinstance(outcome, StopIteration):
+            return None
+        if not isinstance(outcome, asyncio.CancelledError):
+            return self._failure(task, "raised", outcome)
+        record = call_record(task)
+        # Only a .remote() call is meant to outlive its caller.
+        if record.caller == SENDER and record.cancelled_because not in ("", CALLER_GAVE_UP, ON_REQUEST):
+            return self._failure(task, f"was cancelled, because {record.cancelled_because}")
+        return None
 
     def _pack(self, task: Task, outcome: BaseException) -> tuple[bytes, Collection[str]]:
         """Return what `dump_result` does, for the end of a call's task."""
@@ -343,7 +429,10 @@ class Scheduler:
 
     def on_callback_error(self, error: BaseException) -> None:
         """Record the failure of a callback."""
-        self.table.add_failure(f"a callback raised {error_in(pack_exception(error))}")
+        raised = shortened(error_text(error))
+        text = " ".join(f"a callback raised {raised}".split())
+        call_id = f"@callback-{self.table.failed + 1}"
+        self.table.add_failure(FailedCall(call_id, text, raised, format_traceback(error), self._machine.moment.time_ns))
 
     def is_interruption(self, error: BaseException) -> bool:
         """Return whether an exception must end the command, by the rule of `ActorMachine.call`."""
@@ -357,6 +446,12 @@ def new_loop(machine: ActorMachine) -> ReplicatedLoop:
     loop = ReplicatedLoop()
     loop.context.run(enter_context, proxy(machine))
     return loop
+
+
+def given_name(task: Task) -> str:
+    """Return the name that the user's code has given a task, or an empty string."""
+    name = task.get_name()
+    return "" if name == f"Task-{task.number}" else name[:MAX_ID_CHARS].encode(errors="backslashreplace").decode()
 
 
 def _found(tasks: dict[int, Task], keys: Iterable[int]) -> list[Task]:

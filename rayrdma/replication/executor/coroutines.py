@@ -178,12 +178,24 @@ class CoroutineExecutor(StandAloneExecutor):
         base = self.machine.base_for_log() if is_for_log and self.machine.scheduler is not None else None
         if base is None:
             return super()._save(is_for_log)
-        saved = SavedState(b"", b"", base)
+        saved = SavedState(b"", b"", base, self._retained_bytes())
         if saved.size > self._limit:  # the limit applies to the instance, without its class and its coroutines
             return super()._save(is_for_log)._replace(image=base)
         self.record_size(saved.size)
         self._cost = copy_cost(base.state) + len(base.outbox)
         return saved
+
+    def _retained_bytes(self) -> int:
+        return 0 if self.machine.scheduler is None else self.machine.scheduler.table.named.size
+
+    def run(self, command: Call) -> bytes:
+        scheduler = self.machine.scheduler
+        if scheduler is None:
+            return StandAloneExecutor.run(self, command)
+        before = scheduler.table.named.size
+        result = StandAloneExecutor.run(self, command)
+        self.size += max(0, scheduler.table.named.size - before)  # no sample predicts which command ends a workflow
+        return result
 
     def _savepoint_image(self) -> Image | None:
         # Few savepoints are ever loaded, so the instance is digested only then, from its pickle.

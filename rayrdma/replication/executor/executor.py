@@ -202,6 +202,8 @@ class Executor(Auditor):
             requests = requests[: len(answers)]
         if self._execution.call_news and self._execution.launcher is not None:
             self._execution.launcher.start_after_commit()
+        while self._execution.failed_messages:
+            self._host.warn(self._execution.failed_messages.pop(0))
         if self._replacements:
             changes = self._replacements
             self._replacements = {}

@@ -25,6 +25,8 @@ from rayrdma.replication.consensus.interface import (
     HUGE_SNAPSHOT_BYTES,
     READ_MOMENT,
     REFUSE,
+    SHOW_CALLS,
+    SHOW_STATE,
     UPGRADE,
     BackgroundCall,
     Call,
@@ -50,6 +52,8 @@ from rayrdma.replication.executor.executor import Executor, estimate_lifetime_ns
 from rayrdma.replication.executor.old_moves import CATCH_UP, replay_catch_up
 from rayrdma.replication.executor.savepoint import Saved, Savepoint
 from rayrdma.replication.executor.trial import copy_for_trial, reproduces
+from rayrdma.replication.inspection.calls import read_calls
+from rayrdma.replication.inspection.state import read_state
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.calls import (
     may_import,
@@ -81,17 +85,21 @@ class SavedState(NamedTuple):
     """An actor's instance, pickled without its class, its serialized outbox, and its coroutines if it has any.
 
     The first two are empty if the image is a base without a tail, which has them too.
+
+    Attributes:
+        retained_bytes: the size of the calls with chosen ids, which counts towards the limit (N3).
     """
 
     state: bytes
     outbox: bytes
     image: Image | None = None
+    retained_bytes: int = 0
 
     @property
     def size(self) -> int:
-        """The size of the instance and the outbox in bytes."""
+        """The size of the instance, the outbox and the retained results in bytes."""
         holder = self if self.state or self.image is None else self.image
-        return len(holder.state) + len(holder.outbox)
+        return len(holder.state) + len(holder.outbox) + self.retained_bytes
 
 
 class StandAloneExecutor(Executor):
@@ -191,10 +199,14 @@ class StandAloneExecutor(Executor):
         machine.drop_values_cached_by_reads()
         # A logged state that does not load would stop every follower and every restore.
         pickle = pack_state if self.size >= HUGE_SNAPSHOT_BYTES and not is_for_log else pack_loadable_state
-        saved = SavedState(pickle(machine.value, new_blob=self.new_blob), machine.outbox.snapshot())
+        state = pickle(machine.value, new_blob=self.new_blob)
+        saved = SavedState(state, machine.outbox.snapshot(), None, self._retained_bytes())
         self.record_size(saved.size)
         self._cost = copy_cost(saved.state) + len(saved.outbox)
         return saved
+
+    def _retained_bytes(self) -> int:
+        return 0
 
     def snapshot(self) -> bytes:
         try:
@@ -428,6 +440,8 @@ class StandAloneExecutor(Executor):
 
     def read(self, method: str, arguments: bytes) -> bytes:
         """Execute a read and return its result. Occasional dry runs check that the method changes nothing."""
+        if method in (SHOW_STATE, SHOW_CALLS):  # an operator needs these most when the actor has diverged
+            return self._inspect(method, arguments)
         if self.verifier.differences and method != CLASS_VERSION and (error := self.divergence_error(ITSELF)):
             return pack_exception(error)
         calls = self._read_counts[method] = self._read_counts.get(method, 0) + 1
@@ -436,6 +450,12 @@ class StandAloneExecutor(Executor):
         else:
             result = self.machine.call(method, arguments, READ_MOMENT)
         return self._unless_thread_is_left("", result) if self._execution.has_started_thread else result
+
+    def _inspect(self, method: str, arguments: bytes) -> bytes:
+        if method == SHOW_STATE:
+            return read_state(self.machine.value, arguments)
+        with self.machine.method_context(READ_MOMENT):  # a retained result loads as it would in a method
+            return read_calls(getattr(self.machine, "scheduler", None), arguments)
 
     def _read_after_dry_run(self, method: str, arguments: bytes) -> bytes:
         self._execution.read_answers = {}

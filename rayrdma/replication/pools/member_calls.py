@@ -12,10 +12,14 @@ from rayrdma.replication.consensus.interface import (
     CLASS_VERSION,
     READ_MOMENT,
     REFUSE,
+    SHOW_CALLS,
+    SHOW_STATE,
     UPGRADE,
     CodeUnavailable,
     Moment,
 )
+from rayrdma.replication.inspection.calls import read_calls
+from rayrdma.replication.inspection.state import read_state
 from rayrdma.replication.pools.member_record import MemberRecord, read_class
 from rayrdma.replication.pools.member_table import MAX_LOADED_MEMBERS, MemberTable, NotHere
 from rayrdma.replication.pools.members import (
@@ -165,14 +169,18 @@ class MemberCalls(MemberTable):
         pooled = self.classes[record.key]
         if called == CLASS_VERSION:
             return dump(pooled.code, "the result")
+        if called == SHOW_CALLS:
+            return read_calls(None, arguments)
         if len(self.loaded) > MAX_LOADED_MEMBERS:
             self._maintain_next_member(0)
-        if not (record.watched or may_import(arguments)):
+        if not (record.watched or may_import(arguments) or called == SHOW_STATE):
             return (self.loaded.get(actor_id) or self._load_member(record)).call(called, arguments, READ_MOMENT)
-        if not (pooled.ready_made or pooled.methods.get(called)):
+        if not (pooled.ready_made or pooled.methods.get(called) or called == SHOW_STATE):
             return pack_exception(NoLongerReadOnly(called))
         try:
             member = self.loaded.get(actor_id) or self._load_member(record)
+            if called == SHOW_STATE:
+                return read_state(member.value, arguments)
             self.mark_call(record, called, arguments)
             member.use_modules()
             if dry_run and not pooled.ready_made and (refusal := member.try_read(called, arguments)):

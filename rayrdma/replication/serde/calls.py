@@ -10,18 +10,17 @@ import pickle
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from traceback import walk_tb
-from types import FrameType
 from typing import Any
 
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.model.source_location import protocol_source_location
 from rayrdma.replication.blobs.blob import NewBlob
 from rayrdma.replication.blobs.bundle import as_bundle, is_bundle
+from rayrdma.replication.serde.added_fields import hashed_without
 from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
 from rayrdma.replication.serde.payloads import mentions, ranges_without_payloads
 from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, MissingMember
+from rayrdma.replication.serde.tracebacks import attach_traceback, error_text, format_traceback, shortened
 from rayrdma.replication.serde.values import MSGPACK_TYPES, PICKLE_PREFIX, PICKLE_PREFIXES, dump, load, load_received
 
 NO_ARGUMENTS = ENCODE(((), {}))
@@ -55,6 +54,13 @@ class Raised(Record, frozen=True):
 
     text: str
     error: bytes
+
+
+@hashed_without("traceback")
+class RaisedAt(Raised, frozen=True):
+    """A `Raised` from the user's code, with the result of `format_traceback`."""
+
+    traceback: str
 
 
 class MethodError(RayrdmaError, RuntimeError):
@@ -113,7 +119,10 @@ def _exception(record: Raised, kind: type | None = None) -> Exception:
         error = load_received(record.error, kind)
     except Exception:  # many exceptions can be pickled but not unpickled
         error = None
-    return error if isinstance(error, Exception) else MethodError(record.text)
+    loaded = error if isinstance(error, Exception) else MethodError(record.text)
+    if isinstance(record, RaisedAt):
+        attach_traceback(loaded, record.traceback)
+    return loaded
 
 
 def make_portable(error: BaseException, answer: object = None) -> None:
@@ -199,6 +208,11 @@ def error_in(answer: bytes) -> str:
     return "" if (record := _raised_record(answer)) is None else record.text
 
 
+def traceback_in(answer: bytes) -> str:
+    """Return the traceback of the exception in a packed result, or an empty string."""
+    return record.traceback if isinstance(record := _raised_record(answer), RaisedAt) else ""
+
+
 def error_class_name(text: str) -> str:
     """Return the exception's class name in a text that `error_in` returned."""
     return text.partition(":")[0]
@@ -226,33 +240,19 @@ def load_error_type(error: Exception) -> type[Exception]:
     return type(error) if isinstance(error, MISSING_CODE_ERRORS) else EnvironmentProblem
 
 
-def _is_own(frame: FrameType) -> bool:
-    # Generated code, such as that of attrs, may have no module name.
-    return str(frame.f_globals.get("__name__")).startswith("rayrdma.")
-
-
-def error_text(error: BaseException) -> str:
-    """Return the `Raised.text` of an exception."""
-    try:
-        return f"{type(error).__name__}: {error}".encode(errors="backslashreplace").decode()
-    except Exception:
-        return type(error).__name__
-
-
 def pack_exception(error: BaseException, max_bytes: int | None = None) -> bytes:
     """Return the packed result of a call that raised ``error``.
 
     If the exception is larger than ``max_bytes``, only the start of its text is kept.
     """
     text = error_text(error)
-    user_frames = [line for line in walk_tb(error.__traceback__) if not _is_own(line[0])]
-    # The caller gets no traceback from the replica, so add the location in the user's code.
-    if user_frames and not hasattr(error, "__notes__"):
-        error.add_note(f"A replica raised it at {protocol_source_location(user_frames)}")
+    traceback = format_traceback(error)
     try:
         packed = dump(error, text)
     except UsageError:
         packed = b""
     if max_bytes is not None and len(text) + len(packed) > max_bytes:
         text, packed = text[: max_bytes // 4], b""
-    return dump(Raised(text, packed), text)
+    if max_bytes is not None:
+        traceback = shortened(traceback, max_bytes)
+    return dump(RaisedAt(text, packed, traceback) if traceback else Raised(text, packed), text)

@@ -24,6 +24,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.blobs.pickles import join_pickle
 from rayrdma.replication.consensus.interface import (
+    CALL_ID,
     CLASS_VERSION,
     HUGE_SNAPSHOT_BYTES,
     READ_MOMENT,
@@ -43,6 +44,7 @@ from rayrdma.replication.serde.calls import (
     may_import,
     pack_exception,
     pack_with_result,
+    traceback_in,
     unpack,
 )
 from rayrdma.replication.serde.decimal_settings import ActorDecimals
@@ -52,6 +54,7 @@ from rayrdma.replication.serde.inputs import FailedInput, dump_result
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES, mentions
 from rayrdma.replication.serde.references import Reference
 from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, MissingMember
+from rayrdma.replication.serde.tracebacks import shortened, with_traceback
 from rayrdma.replication.serde.values import (
     MSGPACK_TYPES,
     check_copyable,
@@ -336,6 +339,9 @@ class ActorMachine:
             result = self.call(message.method, arguments, moment)
         if message.needs_answer:
             self.execution.other_results.append(result)
+        elif self.execution.is_first and not self.execution.is_replay and (raised := error_in(result)):
+            text = f"a message to {type(self.value).__name__}.{message.method} raised {shortened(raised)}"
+            self.execution.failed_messages.append(with_traceback(text, traceback_in(result)))
         return Receipt(message.number, result if message.needs_answer else b"", error_in(result))
 
     def _record_cached_properties(self) -> None:
@@ -370,6 +376,8 @@ class ActorMachine:
             result = None if self._run_on_loop is None else self._run_on_loop(method, arguments, args, kwargs)
             if result is not None:
                 return result
+            if kwargs and CALL_ID in kwargs:
+                raise UsageError(f"call_id needs an async method; make {type(value).__name__}.{method} async def")
             returned = (self._methods.get(method) or self._bind_method(method))(*args, **kwargs)
             if type(returned) in MSGPACK_TYPES:  # such a result has no references to look for
                 return dump(returned, "the result", True, None, self.execution.new_blob)

@@ -100,6 +100,7 @@ class Execution:
         log_time_ns: returns the current log time. None if there is no log.
         new_blob: turns the large parts of results and snapshots into blobs.
         call_news: what the leader's batch has changed in ``.remote()`` calls, each with the id of its pooled actor.
+        failed_messages: what the leader must log about the messages that have raised, and whose result nobody gets.
         has_started_calls: whether the leader's latest command has started calls before its commit (rule O4).
         threads: those that methods have started, and that may still run.
         has_started_thread: whether one has started since the leader last looked at them.
@@ -113,6 +114,7 @@ class Execution:
         "cursor",
         "digest_work",
         "effect",
+        "failed_messages",
         "has_started_calls",
         "has_started_thread",
         "is_first",
@@ -146,6 +148,7 @@ class Execution:
         self.log_time_ns: Callable[[], int] | None = None
         self.new_blob: NewBlob | None = None
         self.call_news: list[tuple[str, CallNews]] = []
+        self.failed_messages: list[str] = []
         self.has_started_calls = False
         self.threads: list[Any] = []
         self.has_started_thread = False

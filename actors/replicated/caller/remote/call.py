@@ -17,7 +17,8 @@ import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.replication.serde.calls import error_in, make_portable, may_have_raised, unpack
+from rayrdma.replication.serde.calls import error_in, make_portable, may_have_raised, traceback_in, unpack
+from rayrdma.replication.serde.tracebacks import HEADING, error_text, is_traceback, with_traceback
 from rayrdma.steady_clock import monotonic
 
 WAIT_SLICE_S = 0.1
@@ -105,9 +106,15 @@ class DirectCall:
 
     def as_task_error(self, error: BaseException) -> RayTaskError:
         """Return an exception in the wrapper that Ray gives to those of a task."""
-        error = error.cause if isinstance(error, RayTaskError) else error  # from a call that the method has made
+        notes = vars(error).pop("__notes__", ())
+        lines = [note.removeprefix(HEADING) for note in notes if is_traceback(note)]
+        other_notes = [note for note in notes if not is_traceback(note)]
+        if other_notes:  # Python prints the notes after the text, which has the traceback already
+            vars(error)["__notes__"] = other_notes
+        # A call that the method has made may have raised it. That error's text has the callee's frames.
+        lines += [str(error) if isinstance(error, RayTaskError) else error_text(error), *map(str, other_notes)]
+        error = error.cause if isinstance(error, RayTaskError) else error
         make_portable(error, self.outcome)
-        lines = [f"{type(error).__name__}: {error}", *getattr(error, "__notes__", ())]
         name = f"{(kind := self.ref.spec.kind.rpartition('.')[2])}.{self.method}"
         # Ray replaces the first line of the traceback by a line that names the task.
         text = "\n".join(["Traceback (most recent call last):", *lines])
@@ -117,7 +124,8 @@ class DirectCall:
         # Ctrl-C may have interrupted the constructor.
         if getattr(self, "outcome", None) is None or self.is_seen or isinstance(self.outcome, RayError):
             return
-        text = error_in(self.outcome) if isinstance(self.outcome, bytes) else repr(self.outcome)
+        outcome = self.outcome
+        text = with_traceback(error_in(outcome), traceback_in(outcome)) if isinstance(outcome, bytes) else repr(outcome)
         if text and os.environ.get("RAY_IGNORE_UNHANDLED_ERRORS") != "1":
             logger.error(
                 "Unhandled error (suppress with 'RAY_IGNORE_UNHANDLED_ERRORS=1') in %s of %r: %s",

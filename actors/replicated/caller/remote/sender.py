@@ -26,7 +26,7 @@ from rayrdma.actors.replicated.common.threads import prepare_for_shutdown
 from rayrdma.actors.replicated.node.errors import ActorStopped
 from rayrdma.process_state import per_process
 from rayrdma.replication.coroutines.protocol import CallCancelled
-from rayrdma.replication.serde.calls import raised_in
+from rayrdma.replication.serde.calls import raised_in, unpack
 from rayrdma.steady_clock import monotonic
 
 EXIT_TIMEOUT_S, UNSENT_EXIT_TIMEOUT_S, EXIT_POLL_S = 2.0, 10.0, 0.002
@@ -89,7 +89,7 @@ class Sender(LoopThread):
         except Exception as error:
             call.finish(error)
         else:
-            call.finish(_cancelled(call) if call.is_cancelled and raised_in(packed, CallCancelled) else packed)
+            call.finish(_after_cancellation(call, packed) if call.is_cancelled else packed)
         finally:
             self._suspended.pop(call, None)
 
@@ -169,6 +169,16 @@ class Sender(LoopThread):
         for call in (*calls, *self._suspended):
             call.finish(error)
         self._inbox.run()  # forwarded results are passed to Ray now, because that is unsafe while Ray disconnects
+
+
+def _after_cancellation(call: DirectCall, packed: bytes) -> bytes | TaskCancelledError:
+    """Return the outcome of a suspended call that this process has cancelled, given its packed result."""
+    try:
+        if raised_in(packed, CallCancelled):
+            unpack(packed)
+    except Exception as error:
+        return TaskCancelledError(error_message=str(error)) if getattr(error, "continues", False) else _cancelled(call)
+    return packed
 
 
 def _cancelled(call: DirectCall) -> TaskCancelledError:

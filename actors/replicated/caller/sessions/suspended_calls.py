@@ -15,14 +15,13 @@ from ray.exceptions import GetTimeoutError
 
 from rayrdma.actors.replicated.caller.sessions.blocking import result
 from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.coroutines.protocol import CallCancelled, Tick, results_poll
+from rayrdma.replication.coroutines.protocol import CALLER_GAVE_UP, CallCancelled, Tick, results_poll
 from rayrdma.replication.serde.calls import raised_in, unpack
 
 CANCEL_TIMEOUT_S = 1.0
 """How long a caller tries to cancel its call. Afterwards the leader does, because nobody polls for the result."""
 MIN_POLL_S, POLL_S_PER_CALL = 0.002, 0.000_002
 """The time for which a poll is not replaced by one that covers newer calls. It grows with the size of the poll."""
-CALLER_GAVE_UP = "its caller has cancelled it, or has timed out"
 
 
 def cancellation(ticket: int) -> Tick:
@@ -31,12 +30,17 @@ def cancellation(ticket: int) -> Tick:
 
 
 def wait_for_result(
-    ticket: int, wait: Callable[[WaitCall, float], Any], submit: Callable[[Tick, float], object], timeout: float | None
+    ticket: int,
+    wait: Callable[[WaitCall, float], Any],
+    submit: Callable[[Tick, float], object],
+    timeout: float | None,
+    has_id: bool = False,
 ) -> Any:
     """Block until a suspended call has finished, and return its result. Cancel it after a timeout or an interrupt.
 
     Args:
         wait, submit: send a poll and a tick to the actor, each with a timeout.
+        has_id: whether the call has a ``call_id``, so that the ticket stands only for this wait.
     """
     try:
         ((_, packed),) = result(wait(results_poll([ticket]), math.inf if timeout is None else timeout))
@@ -48,7 +52,8 @@ def wait_for_result(
                 ((_, packed),) = result(wait(results_poll([ticket], waits=False), CANCEL_TIMEOUT_S))
         if not packed or raised_in(packed, CallCancelled):
             if isinstance(error, GetTimeoutError):
-                raise GetTimeoutError("the call was still waiting at its timeout, so it was cancelled") from None
+                outcome = "and continues; repeat it to wait again" if has_id else "so it was cancelled"
+                raise GetTimeoutError(f"the call was still waiting at its timeout, {outcome}") from None
             raise
     return unpack(packed)
 

@@ -1,0 +1,274 @@
+"""Looks at an actor's calls and state, and acts on one call. These are functions, so that they hide no method."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from msgspec import msgpack
+from msgspec.structs import replace
+from ray.exceptions import GetTimeoutError
+
+from rayrdma.actors.replicated.api.call_targets import ActorWrapper
+from rayrdma.actors.replicated.api.handle import Handle
+from rayrdma.actors.replicated.caller.call_router import CallRouter
+from rayrdma.actors.replicated.caller.sessions.abandoned_calls import seconds_until
+from rayrdma.actors.replicated.directory.killing import end_actor
+from rayrdma.actors.replicated.directory.lookup import find_running
+from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
+from rayrdma.actors.replicated.directory.pool_registry import describe_running_actors
+from rayrdma.actors.replicated.directory.ray_proxy import withdraw_proxy
+from rayrdma.actors.replicated.outside.step_context import forbid_own_actor
+from rayrdma.actors.replicated.spec.names import full_name
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.interface import SHOW_CALLS, SHOW_STATE, TICK
+from rayrdma.replication.coroutines.named_calls import MAX_ID_CHARS
+from rayrdma.replication.coroutines.protocol import Tick, results_poll
+from rayrdma.replication.inspection.records import CallFrame, CallInfo
+from rayrdma.replication.inspection.state import StateView
+from rayrdma.replication.serde.calls import unpack
+from rayrdma.replication.state_machine.context import forbid_in_method
+from rayrdma.steady_clock import monotonic
+
+__all__ = [
+    "CallFrame",
+    "CallInfo",
+    "StateView",
+    "UnknownCall",
+    "call_result",
+    "cancel_call",
+    "describe_call",
+    "list_calls",
+    "show_state",
+    "stop_actor",
+]
+
+T = TypeVar("T")
+TIMEOUT_S = 5.0
+RETAINED_CALLS = 1_000
+PAGE_CALLS = 200
+"""How many calls one read describes. Other calls wait meanwhile."""
+
+
+class UnknownCall(UsageError, LookupError):
+    """The actor has no call or task with this id. It may have ended, or its result may have expired."""
+
+
+def list_calls(actor: Handle | str, *, retained: int = RETAINED_CALLS, timeout: float = TIMEOUT_S) -> list[CallInfo]:
+    """Return an actor's waiting calls and tasks, its last 100 uncollected failures, and its retained calls.
+
+    The oldest comes first. The actor keeps working meanwhile, so the entries are from slightly different times.
+
+    Args:
+        actor: the actor's handle, or the name of a running actor.
+        retained: how many finished calls with a ``call_id`` to list, counted from the newest.
+        timeout: the seconds to wait for each response.
+    Raises:
+        GetTimeoutError: the actor does not respond.
+    """
+    if not (type(retained) is int and 0 <= retained < 1 << 63):
+        raise UsageError(f"retained must be a number of calls, such as 1000, not {retained!r:.60}")
+    reader = _Reader(actor, timeout)
+    ids = [*dict.fromkeys(reader.query(list[str], "ids", retained) or ())]
+    calls: list[CallInfo] = []
+    parts: set[str] = set()
+    for start in range(0, len(ids), PAGE_CALLS):
+        page = [each for each in ids[start : start + PAGE_CALLS] if each not in parts]
+        described, their_parts = reader.query(tuple[list[CallInfo], list[str]], "page", *page) or ([], [])
+        calls += described
+        parts.update(their_parts)
+    listed = reader.with_versions([call for call in calls if call.id not in parts])
+    return sorted(listed, key=lambda call: call.started or call.ended or math.inf)
+
+
+def describe_call(
+    actor: Handle | str, call_id: str, *, variables: bool = False, timeout: float = TIMEOUT_S
+) -> CallInfo:
+    """Return one call or task with its stack, its traceback or the text of its result.
+
+    Args:
+        actor: the actor's handle, or the name of a running actor.
+        call_id: an id from `list_calls`, or the name of a task.
+        variables: whether to include the variables of each frame. They may hold secrets.
+        timeout: the seconds to wait for each response.
+    Raises:
+        UnknownCall: the actor has no such call.
+    """
+    reader = _Reader(actor, timeout)
+    return reader.with_versions([reader.details(call_id, bool(variables))])[0]
+
+
+def call_result(actor: Handle | str, call_id: str, *, timeout: float | None = None) -> Any:
+    """Wait for the call with this ``call_id``, and return its result or raise its error. Any job can do that.
+
+    Args:
+        actor: the actor's handle, or the name of a running actor.
+        call_id: the id that the call's ``options`` have set.
+        timeout: the seconds to wait for the call's end. None waits indefinitely.
+    Raises:
+        UnknownCall: no such call was made, or its result has expired.
+        GetTimeoutError: the call is still waiting, and continues.
+    """
+    deadline = None if timeout is None else monotonic() + timeout
+    reader = _Reader(actor, None if timeout is None else max(timeout, TIMEOUT_S))
+
+    def wait(router: CallRouter) -> bytes:
+        found = reader.query(tuple[int, bytes], "result", _checked(call_id))
+        if found is None:
+            raise UnknownCall(
+                f"{reader.name!r} keeps no result for {call_id!r}: it has expired, or no call had this call_id; "
+                "rayrdma calls lists the ids"
+            )
+        ticket, result = found
+        if not result:
+            remaining_s = seconds_until(deadline)
+            try:
+                router.ref.wait(results_poll([ticket]), math.inf if remaining_s is None else remaining_s)
+            except GetTimeoutError:
+                raise GetTimeoutError(
+                    f"the call {call_id!r} is still waiting, and continues; ask again later"
+                ) from None
+        return result
+
+    while not (result := reader.router.with_recovery(wait, repeatable=True)):
+        pass  # the call has just ended, so the next read has its result
+    return unpack(result)
+
+
+def cancel_call(actor: Handle | str, call_id: str, *, timeout: float = TIMEOUT_S) -> CallInfo:
+    """Cancel a waiting call or task, and the tasks, steps and ``.remote()`` calls that it awaits without a shield.
+
+    The coroutine gets ``asyncio.CancelledError``, so its ``finally`` blocks run. Its earlier changes remain.
+
+    Args:
+        actor: the actor's handle, or the name of a running actor.
+        call_id: an id from `list_calls`, or the name of a task.
+        timeout: the seconds to wait for each response.
+    Returns:
+        The call, with the state "cancelled"; or "cancelling" while its cleanup waits; or "finished" or "failed" if it
+        has ended first or has caught the cancellation.
+    Raises:
+        UnknownCall: the actor has no such call.
+    """
+    reader = _Reader(actor, timeout)
+    call = reader.details(call_id, False)
+    if call.ended is not None:
+        return call
+    try:
+        state = reader.router.call(TICK, Tick(cancel_id=call.id).args, {}, timeout, False)
+    except GetTimeoutError:
+        raise GetTimeoutError(f"{reader.name!r} has not confirmed the cancellation; check with rayrdma calls") from None
+    return reader.query(CallInfo, "details", call.id, False) or replace(call, state=state or "finished")
+
+
+def show_state(actor: Handle | str, attribute: str = "", *, timeout: float = TIMEOUT_S) -> StateView:
+    """Return a bounded view of an actor's state. It runs none of the actor's code, not even a ``__repr__``.
+
+    Args:
+        actor: the actor's handle, a primitive, or the name of a running actor.
+        attribute: the part to show, such as ``"orders"`` or ``"orders['a-17'].items[0]"``. Empty shows the instance.
+        timeout: the seconds to wait for the response.
+    Raises:
+        UsageError: the state has no such part.
+    """
+    return msgpack.decode(_Reader(actor, timeout).read(SHOW_STATE, str(attribute)), type=StateView)
+
+
+def stop_actor(actor: Handle | str, *, delete: bool = False) -> str:
+    """Stop an actor or a pool. A stored one keeps its data, from which its next use restores it.
+
+    Args:
+        actor: the actor's handle, or the name of a running actor. `Status.name` has that of an unnamed one.
+        delete: whether to delete the stored data too, as `Handle.stop` does.
+    Returns:
+        The place in which the actor's data remain; empty if there is none.
+    """
+    handle = _handle_of(actor)
+    storage = handle._spec.storage
+    if delete or storage is None:
+        Handle.stop(handle)
+        return ""
+    end_actor(handle._info)
+    withdraw_proxy(handle._info)
+    return storage.display_path
+
+
+def _handle_of(actor: object) -> Handle:
+    forbid_in_method("inspect or stop an actor")
+    if isinstance(actor, str):
+        namespace, name = resolve_namespace(actor)
+        # A restore would run the actor without its job's environment, and looking must change nothing (N4).
+        ref = find_running(full_name(namespace, name), name)
+        if ref is None:
+            raise UsageError(
+                f"no running actor is named {actor!r}; there are {describe_running_actors()}; "
+                "start stored ones with rayrdma resume"
+            )
+        actor = Handle(ref)
+    if isinstance(actor, ActorWrapper):
+        actor = getattr(actor, "_actor", None)
+    if not isinstance(actor, Handle):
+        raise UsageError(f"a {type(actor).__name__} is no replicated actor; pass its name, or use rayrdma.get_actor")
+    forbid_own_actor(actor._origin)
+    return actor
+
+
+def _checked(call_id: object) -> str:
+    if not (isinstance(call_id, str) and 0 < len(call_id) <= MAX_ID_CHARS):
+        raise UnknownCall(f"{call_id!r:.60} is not an id; pass a string of 1 to {MAX_ID_CHARS} characters")
+    return str(call_id)
+
+
+class _Reader:
+    """Sends the built-in reads to one actor."""
+
+    def __init__(self, actor: object, timeout: float | None) -> None:
+        self.router = _handle_of(actor)._router
+        self.name = self.router.ref.name
+        self._timeout = timeout
+        if self.router.ref.spec.is_pool:
+            raise UsageError(f"{self.name!r} is a pool; name one of its actors, which rayrdma status lists")
+
+    def read(self, method: str, *args: Any) -> bytes:
+        """Return the result of a read. Unlike `CallRouter.call`, never repeat it as a command."""
+        deadline = None if self._timeout is None else monotonic() + self._timeout
+
+        def attempt(router: CallRouter) -> Any:
+            return router.call_once(method, args, {}, router.wait_for_remote_calls(seconds_until(deadline)), False)
+
+        return self._in_time(lambda: bytes(self.router.with_recovery(attempt, True, self._timeout)))
+
+    def _in_time(self, request: Callable[[], T]) -> T:
+        try:
+            return request()
+        except GetTimeoutError:
+            raise GetTimeoutError(
+                f"{self.name!r} has not responded in {self._timeout:g} s; rayrdma status shows what blocks it"
+            ) from None
+
+    def query(self, kind: type[T], *args: Any) -> T | None:
+        """Return the result of a query of `SHOW_CALLS`."""
+        optional: Any = kind | None
+        return msgpack.decode(self.read(SHOW_CALLS, *args), type=optional)  # type: ignore[no-any-return]
+
+    def details(self, call_id: str, has_variables: bool) -> CallInfo:
+        """Return the call with an id, or else the task with that name."""
+        call = self.query(CallInfo, "details", _checked(call_id), has_variables)
+        if call is None and (ids := self.query(list[str], "named", call_id)):
+            if len(ids) > 1:
+                raise UsageError(f"{len(ids):,} tasks are named {call_id!r}; pass an id, such as {ids[0]} or {ids[1]}")
+            call = self.query(CallInfo, "details", ids[0], has_variables)
+        if call is None:
+            raise UnknownCall(
+                f"{self.name!r} has no call or task {call_id!r}; it may have ended or expired, "
+                "and rayrdma calls lists the others"
+            )
+        return call
+
+    def with_versions(self, calls: list[CallInfo]) -> list[CallInfo]:
+        """Give the present version to the calls that wait, unless they run older code."""
+        if calls:
+            self._in_time(lambda: self.router.read_version(self._timeout))
+        present = self.router.ref.spec.present.version
+        return [call if call.version or call.ended else replace(call, version=present) for call in calls]

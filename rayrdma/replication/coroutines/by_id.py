@@ -1,0 +1,94 @@
+"""The commands that take an id: a call with a chosen one, and a cancellation (rules N1 to N3 in `named_calls`)."""
+
+from __future__ import annotations
+
+import inspect
+from typing import Any
+
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.interface import CALL_ID, KEEP_SECONDS
+from rayrdma.replication.coroutines import call_table
+from rayrdma.replication.coroutines.call_table import NOBODY, CallRecord
+from rayrdma.replication.coroutines.named_calls import TASK_PREFIX, NamedCall, fingerprint, number_in
+from rayrdma.replication.coroutines.protocol import (
+    ON_REQUEST,
+    THROUGH_RAY,
+    CallCancelled,
+    CallSuspended,
+)
+from rayrdma.replication.coroutines.scheduler import TOO_MANY_CALLS, Scheduler
+from rayrdma.replication.coroutines.waiting import awaited_future, awaited_reference, with_awaited_tasks
+from rayrdma.replication.event_loop.tasks import Task
+from rayrdma.replication.serde.calls import pack_exception
+from rayrdma.replication.serde.values import dump
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.methods import async_method
+from rayrdma.replication.state_machine.outbox_records import Withdrawal
+
+
+def call_with_id(
+    machine: ActorMachine, scheduler: Scheduler, method: str, arguments: bytes, loaded: Any, has_caller: bool
+) -> bytes:
+    """Start a call unless its id is known. Return its result, or `CallSuspended` with a ticket for this caller."""
+    args, kwargs = loaded
+    call_id = kwargs.pop(CALL_ID)
+    keep_ns = int(kwargs.pop(KEEP_SECONDS) * 1e9)
+    kwargs.pop(THROUGH_RAY, None)
+    table = scheduler.table
+    hashed = fingerprint(args, kwargs)
+    is_new = not table.named.is_repeat(call_id, method, hashed)
+    if is_new:
+        _check_startable(machine.value, scheduler, method, args, kwargs)
+        table.named.begin(call_id, NamedCall(table.take_ticket(), method, hashed, machine.moment.time_ns, keep_ns))
+    call = table.named.calls[call_id]
+    # The caller waits before the call starts, so that an immediate failure counts as collected.
+    ticket = scheduler.follow(call.ticket) if has_caller and not call.result else 0
+    if is_new:
+        scheduler.start_call(CallRecord(call.ticket, method, arguments, NOBODY), loaded)
+    if not has_caller:
+        return dump(None, "the result")
+    return call.result or scheduler.take_immediate_result(ticket) or pack_exception(CallSuspended(ticket))
+
+
+def _check_startable(value: Any, scheduler: Scheduler, method: str, args: Any, kwargs: Any) -> None:
+    """Raise the error of a call that would not run, before it has used its id up (N2)."""
+    cls: type = type(value)
+    function = async_method(cls, method)
+    if function is None:
+        raise UsageError(f"call_id needs an async method; make {cls.__name__}.{method} async def")
+    if len(scheduler.calls) >= call_table.MAX_SUSPENDED_CALLS:
+        raise CallCancelled(f"a call of {method} was not executed, because {TOO_MANY_CALLS}")
+    try:
+        inspect.signature(function.__get__(value, cls), follow_wrapped=False).bind(*args, **kwargs)
+    except TypeError as error:
+        raise TypeError(f"{cls.__name__}.{method}(): {error}") from None
+
+
+def task_with_id(scheduler: Scheduler, call_id: str) -> Task | None:
+    """Return the unfinished task that has an id, or that runs the call with it."""
+    task = scheduler.calls.get(scheduler.table.named.ticket_of(call_id))
+    return task or scheduler.loop.tasks.get(number_in(call_id, TASK_PREFIX))
+
+
+def cancel_by_id(machine: ActorMachine, scheduler: Scheduler, call_id: str) -> str:
+    """Cancel a call or task with all that it awaits. Return its new state, or an empty string if it had ended."""
+    ticket = scheduler.table.named.ticket_of(call_id)
+    if ticket in scheduler.table.deferred:
+        scheduler.drop_deferred([ticket], ON_REQUEST)
+        return "cancelled"
+    task = task_with_id(scheduler, call_id)
+    if task is None:
+        return ""
+    family = with_awaited_tasks(task)
+    waits = [(each, awaited_future(each), awaited_reference(each)) for each in family]
+    with scheduler.loop.running(scheduler):
+        for each, future, _ in waits:
+            # asyncio passes most cancellations on by itself, and a second one would interrupt the cleanup.
+            if not each.done() and awaited_future(each) is future:
+                scheduler.abort(each, ON_REQUEST)
+                scheduler.loop.run_until_idle()
+    references = {reference.name: reference for _, _, reference in waits if reference is not None}
+    for name, reference in references.items():
+        if not reference.answer and all(waiter.done() for waiter in reference.waiters):  # no other task needs it
+            machine.outgoing.append(Withdrawal(name, False))
+    return "cancelled" if task.cancelled() else "finished" if task.done() else "cancelling"
