@@ -13,14 +13,18 @@ import sys
 import tempfile
 import traceback
 import warnings
+from typing import Annotated
 
 import typer
 
 from rayrdma.cli.actors import resume, status
 from rayrdma.cli.host import bench, compare, doctor
+from rayrdma.cli.inspection import calls, cancel, show, stop
 from rayrdma.cli.output import Interrupted, warn
 from rayrdma.inputs.text import check_utf8
 from rayrdma.model.errors import EnvironmentProblem, NotWritten, RayrdmaError, UsageError
+from rayrdma.replication.serde.tracebacks import is_traceback
+from rayrdma.version import VERSION
 
 from .codes import EXIT_CODES_HELP, INTERRUPTED
 from .graphs import scale, topology, tradeoff
@@ -29,11 +33,15 @@ from .searches import explore, impossibility, linearizable, mutants
 from .storage import accept_replay, backup, drop_coroutines, ls, restore
 from .streams import wrap_standard_streams
 
-COMMANDS = (
-    *(run, replay, play, explore, mutants, impossibility, linearizable),
-    *(table, topology, scale, tradeoff, bench, doctor, status, resume),
-    *(ls, backup, restore, accept_replay, drop_coroutines),
+ACTOR_COMMANDS = (
+    *(status, calls, cancel, show, stop, resume),
+    *(ls, backup, restore, accept_replay, drop_coroutines, doctor),
 )
+LABORATORY_COMMANDS = (
+    *(run, replay, play, explore, mutants, impossibility, linearizable),
+    *(table, topology, scale, tradeoff, bench),
+)
+COMMANDS = *ACTOR_COMMANDS, *LABORATORY_COMMANDS
 """The commands, in the order in which ``--help`` lists them."""
 
 # Typer bundles its own copy of Click and does not export Click's UsageError, so reach it through a subclass.
@@ -48,8 +56,23 @@ app = typer.Typer(
     pretty_exceptions_enable=False,
 )
 for command in COMMANDS:
-    app.command()(command)
+    app.command(rich_help_panel="Actors" if command in ACTOR_COMMANDS else "Laboratory")(command)
 app.command(hidden=True)(compare)  # hidden, because it needs packages that `make compare` installs
+
+
+def _print_version(is_requested: bool) -> None:
+    if is_requested:
+        print(f"rayrdma {VERSION}")
+        raise typer.Exit
+
+
+@app.callback()
+def _common_options(
+    version: Annotated[
+        bool, typer.Option("--version", callback=_print_version, is_eager=True, help="Show the version and exit.")
+    ] = False,
+) -> None:
+    pass
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -134,7 +157,7 @@ def _fail(code: int, error: object) -> int:
 
 
 def _format_notes(error: object) -> str:
-    return "".join(f"; {note}" for note in getattr(error, "__notes__", ()))
+    return "".join(f"; {note}" for note in getattr(error, "__notes__", ()) if not is_traceback(note))
 
 
 def _format_usage_error(error: Exception) -> str:

@@ -5,6 +5,7 @@ A *pool* hosts many small actors on one shared log and one set of replicas.
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Iterator
 from enum import StrEnum
@@ -16,7 +17,7 @@ from rich.console import Console
 
 from rayrdma.cli.codes import BLOCKED
 from rayrdma.cli.options import AsJson
-from rayrdma.cli.output import print_command_result
+from rayrdma.cli.output import print_command_result, printable
 from rayrdma.cli.runtime_env import RuntimeEnvFile, RuntimeEnvJson, WorkingDir, read_runtime_env
 from rayrdma.cli.storage import STORAGE_PATH_ENV
 from rayrdma.model.errors import EnvironmentProblem
@@ -135,6 +136,7 @@ def _print_statuses(named: bool, console: Console, found: list[Status]) -> None:
                 *_status_rows(status),
             ]
             name = status.name if status.name.isprintable() else repr(status.name)
+            facts = [(label, printable(text)) for label, text in facts]
             show_facts(console, name, (status.kind, ""), facts, width=max(len(fact) for fact, _ in facts) + 2)
 
 
@@ -173,6 +175,7 @@ def _status_rows(status: Status) -> Iterator[tuple[str, str]]:
     if (tasks := status.tasks).calls or tasks.background or tasks.failed:
         calls, background = sum(tasks.calls.values()), sum(tasks.background.values())
         yield "tasks", f"{calls:,} suspended calls, {background:,} background tasks, {tasks.failed:,} failed"
+        yield "", f"rayrdma calls {shlex.quote(status.name)} lists them"
     for wait, count in tasks.awaiting.items():
         yield "waiting", f"{wait} ({count:,})"
     for failure in tasks.failures:
