@@ -53,7 +53,7 @@ class Shop:
         self.orders[order_id] = order
         if needs_approval:
             self.decisions[order_id] = asyncio.Event()
-        self.workflows[order_id] = asyncio.create_task(self._fulfil(order))
+        self.workflows[order_id] = asyncio.create_task(self._fulfil(order), name=order_id)
         return order
 
     def decide(self, order_id: str, approved: bool) -> Order:
@@ -85,6 +85,10 @@ class Shop:
         except (httpx.HTTPError, rayrdma.EnvironmentProblem, RayError) as error:
             order.stage = Stage.FAILED
             order.error = f"{type(error).__name__}: {error}"
+        except asyncio.CancelledError:
+            order.error = f"cancelled while it was {order.stage}"
+            order.stage = Stage.FAILED
+            raise
         finally:
             del self.workflows[order.id]
 
