@@ -59,6 +59,11 @@ tests:
       - {series: 'ray_rayrdma_due_messages{object="stuck"}', values: 1x12}
       - {series: 'ray_rayrdma_failing_jobs{object="busy"}', values: 0 1 1 0 0 2 0 0 1 0 0 1 1}
       - {series: 'ray_rayrdma_failing_jobs{object="stuck"}', values: 0 1x12}
+      # Old failures raise no alert when another process reports them, but a new one does.
+      - {series: 'ray_rayrdma_failed_calls{object="busy", WorkerId="1"}', values: 3x5 stale}
+      - {series: 'ray_rayrdma_failed_calls{object="busy", WorkerId="2"}', values: _x7 3x5}
+      - {series: 'ray_rayrdma_failed_calls{object="stuck", WorkerId="1"}', values: 3x5 stale}
+      - {series: 'ray_rayrdma_failed_calls{object="stuck", WorkerId="2"}', values: _x7 4x5}
       - {series: 'ray_rayrdma_recent_fail_overs{object="busy"}', values: 0x5 6x6}
       # The leader dies again and again, and each of its successors starts a new series.
       - {series: 'ray_rayrdma_recent_fail_overs{object="stuck", WorkerId="1"}', values: 2 4 stale}
@@ -73,4 +78,5 @@ tests:
           - {labels: '{alertname="RayrdmaUnstoredCallsPileUp", object="stuck"}', value: 1}
           - {labels: '{alertname="RayrdmaMessagesWait", object="stuck"}', value: 1}
           - {labels: '{alertname="RayrdmaBackgroundJobFails", object="stuck"}', value: 1}
+          - {labels: '{alertname="RayrdmaWorkflowFailed", object="stuck"}', value: 1}
           - {labels: '{alertname="RayrdmaManyFailOvers", object="stuck"}', value: 1}

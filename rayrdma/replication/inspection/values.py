@@ -15,7 +15,7 @@ from typing import Any
 MAX_DEPTH = 6
 MAX_INTEGER_BITS = 4096
 CONTAINERS: tuple[Any, ...] = dict, list, tuple, set, frozenset, deque
-_BRACKETS = {dict: "{}", set: "{}", frozenset: "{}", tuple: "()"}
+_BRACKETS = {dict: ("{", "}"), set: ("{", "}"), frozenset: ("{", "}"), tuple: ("(", ")")}
 _TRUSTED = {
     "builtins": ("NoneType", "bool", "float", "complex", "range"),
     "datetime": ("date", "timedelta", "timezone"),
@@ -116,7 +116,7 @@ def _pieces(value: Any, max_chars: int, depth: int) -> Iterator[str]:
         return
     cls = type(value)
     base = container_type(value)
-    opening, closing = _BRACKETS.get(base, "[]") if base else ("", "")
+    opening, closing = _BRACKETS.get(base, ("[", "]")) if base else ("", "")
     if cls not in (dict, list, tuple):
         opening, closing = f"{cls.__name__}({opening}", f"{closing})"
     yield opening

@@ -18,7 +18,12 @@ from tests.actors.commands.workshop import BLOB, Shelf, Worker, Workshop, editio
 from tests.actors.leftovers import actors, wait_for, wait_until_gone
 from tests.cli.command import Command
 
-COVERED = {"status", "resume", "ls", "backup", "restore", "accept-replay", "drop-coroutines"}
+COVERED = {
+    *("status", "calls", "cancel", "show", "stop", "resume"),
+    *("ls", "backup", "restore", "accept-replay", "drop-coroutines"),
+}
+SERVERS = {"ui"}
+"""These do not end by themselves, and have their own tests."""
 WITHOUT_ACTORS = {
     *("run", "replay", "play", "explore", "mutants", "impossibility", "linearizable"),
     *("table", "topology", "scale", "tradeoff", "bench", "doctor"),
@@ -28,7 +33,7 @@ WORK = [BLOB, "blocking", "awaited", 42, "worked"]
 
 
 def test_every_command_is_covered_or_touches_no_users_actor():
-    assert {command.__name__.replace("_", "-") for command in COMMANDS} == COVERED | WITHOUT_ACTORS
+    assert {command.__name__.replace("_", "-") for command in COMMANDS} == COVERED | SERVERS | WITHOUT_ACTORS
 
 
 def test_status_lists_only_replicated_actors_whatever_their_names(world):
@@ -105,6 +110,9 @@ def test_every_command_works_with_every_feature(run, on_ray, tmp_path):
     assert "2 background tasks" in run("status").output
     for name in "workshop", "shelf":
         assert "2 scheduled" in run("status", name).output
+    for name in NAMES:
+        assert "self: " in run("show", name).output
+        assert ("2 waiting" if name == "workshop" else "no call") in run("calls", name).output
     assert names_in(run("ls", "--check", "--json")) == NAMES
     run("backup", "workshop", "workshop.backup", "--at", datetime.now().isoformat())
     run("backup", "shelf", "shelf.backup")
@@ -119,7 +127,6 @@ def test_every_command_works_with_every_feature(run, on_ray, tmp_path):
     run("drop-coroutines", "copy")
     run("resume")
     assert names_in(run("status", "--json", "--wait", "healthy", "--timeout", 60)) == NAMES | {"copy"}
-    assert run.used == COVERED
 
     for name, contents in ("workshop", [*WORK, "rung"]), ("copy", WORK), ("shelf", [BLOB]):
         actor = rayrdma.get_actor(name)
@@ -129,3 +136,11 @@ def test_every_command_works_with_every_feature(run, on_ray, tmp_path):
     assert rayrdma.Dict("dict")["blob"] == BLOB
     assert rayrdma.Queue(name="queue").get() == "job"
     assert (tmp_path / "lines").read_text() == "blocking\nawaited\n"
+
+    task = rayrdma.list_calls("workshop")[0]
+    assert "self = " in run("calls", "workshop", task.id, "--variables").output
+    assert "is cancelled" in run("cancel", "workshop", task.id).output
+    assert "its data remain" in run("stop", "workshop").output
+    run("stop", "copy", "--delete")
+    assert names_in(run("ls", "--json")) == NAMES
+    assert run.used == COVERED

@@ -90,7 +90,7 @@ def test_methods_are_called_by_name_and_answer() -> None:
 
 def test_an_exception_is_an_answer() -> None:
     machine = ActorMachine(Account())
-    with pytest.raises(ValueError, match=r"^can not put -1\nA replica raised it at .*, line \d+, in put: raise"):
+    with pytest.raises(ValueError, match=r"^can not put -1\nTraceback in the actor.*\n.*, line \d+, in put\n    raise"):
         call(machine, "put", -1)
     with pytest.raises(TypeError, match="missing 1 required positional argument: 'amount'"):
         call(machine, "put")
@@ -118,7 +118,7 @@ def test_an_exception_that_can_not_travel_is_told_by_its_text() -> None:
             error.lock = threading.Lock()  # type: ignore[attr-defined]
             raise error
 
-    with pytest.raises(MethodError, match=r"^TooLittle: 5 is more than 0$"):
+    with pytest.raises(MethodError, match=r"^TooLittle: 5 is more than 0\nTraceback"):
         call(ActorMachine(Guarded()), "take", 5)
 
 
@@ -295,7 +295,7 @@ class Odd:
 
 
 def test_an_exception_that_is_no_error_is_an_answer_too() -> None:
-    with pytest.raises(MethodError, match=r"^CancelledError: not now$"):
+    with pytest.raises(MethodError, match=r"^CancelledError: not now\nTraceback"):
         call(ActorMachine(Odd()), "cancel")
 
 

@@ -86,7 +86,7 @@ def test_it_is_used_as_a_ray_actor(on_ray: str, tally: Handle, monkeypatch: pyte
     assert ray.get(tally.give.remote((1, [2.5, None, b"x"], {"y"}))) == (1, [2.5, None, b"x"], {"y"})
     with pytest.raises(KeyError, match="nobody") as raised:
         ray.get(tally.drop.remote("nobody"))
-    assert re.fullmatch(rf"A replica raised it at {__file__}, line \d+, in drop: del self.*", *raised.value.__notes__)
+    assert re.search(rf'File "{__file__}", line \d+, in drop\n    del self', str(raised.value))
     with pytest.raises(KeyError) as raised:
         tally.drop(ray.put("nobody"))  # through Ray, which adds its own to what a method raises
     assert raised.value.args == ("nobody",)
