@@ -61,6 +61,7 @@ def calls(
 def cancel(
     actor: ActorName,
     call_id: Annotated[str, typer.Argument(metavar="ID", help=ID_HELP)],
+    force: Annotated[bool, typer.Option("--force", help="Also interrupt the cleanup of an earlier cancel.")] = False,
     as_json: AsJson = False,
     address: RayAddressOption = None,
     timeout: Timeout = 5.0,
@@ -69,8 +70,11 @@ def cancel(
     from rayrdma.actors.replicated.api.inspection import cancel_call  # imported late: imports Ray
 
     with _connected(address):
-        call = cancel_call(actor, call_id, timeout=timeout)
-    outcomes = {CANCELLED: "is cancelled", CANCELLING: f"is being cancelled, and now awaits {call.awaits}"}
+        call = cancel_call(actor, call_id, force=force, timeout=timeout)
+    outcomes = {
+        CANCELLED: "is cancelled",
+        CANCELLING: f"is being cancelled, and awaits {call.awaits}; --force interrupts that",
+    }
     line = f"{call_id} {outcomes.get(call.state, f'was not cancelled, and is {call.state}')}"
     print_command_result(call, as_json, _printer(lambda _: [line]))
     return 0 if call.state in outcomes else BLOCKED

@@ -150,6 +150,9 @@ class IdleTimeSkipper:
                 yield (due_ns - now_ns) / 1e9
         if isinstance(machine, CoroutineMachine):
             yield 0 if machine.tail.is_full else (machine.next_due_ns - now_ns) / 1e9
+            if (scheduler := machine.scheduler) is not None:
+                # The leader counts its checks until it reports a failure as uncollected, so none may be skipped.
+                yield 0 if scheduler.table.unfetched else (scheduler.table.named.next_expiry_ns - now_ns) / 1e9
         if isinstance(machine, Pool):
             ttls = [(record.ttl, record.used) for record in machine.records.values() if record.ttl]
         else:

@@ -300,7 +300,7 @@ class Method(Generic[T_co]):
                 this option.
             num_returns: how many ObjectRefs `remote` returns, as with Ray. None takes that from ``@ray.method``.
             call_id: the id of a call of an async method. Whoever repeats it gets the first call's result or error.
-                Only `cancel_call` cancels such a call; a timeout, a lost caller or a restore does not.
+                A timeout, a lost caller or a restore does not cancel such a call, but `cancel_call` does.
             keep_seconds: for how long the actor keeps the id and the result after the call's end. None means a day.
             **ray_options: the other options of a Ray actor's method. They have no effect.
         Raises:

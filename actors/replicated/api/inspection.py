@@ -25,7 +25,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import SHOW_CALLS, SHOW_STATE, TICK
 from rayrdma.replication.coroutines.named_calls import MAX_ID_CHARS
 from rayrdma.replication.coroutines.protocol import Tick, results_poll
-from rayrdma.replication.inspection.records import CallFrame, CallInfo
+from rayrdma.replication.inspection.records import CANCELLING, CallFrame, CallInfo
 from rayrdma.replication.inspection.state import StateView
 from rayrdma.replication.serde.calls import unpack
 from rayrdma.replication.state_machine.context import forbid_in_method
@@ -136,7 +136,7 @@ def call_result(actor: Handle | str, call_id: str, *, timeout: float | None = No
     return unpack(result)
 
 
-def cancel_call(actor: Handle | str, call_id: str, *, timeout: float = TIMEOUT_S) -> CallInfo:
+def cancel_call(actor: Handle | str, call_id: str, *, force: bool = False, timeout: float = TIMEOUT_S) -> CallInfo:
     """Cancel a waiting call or task, and the tasks, steps and ``.remote()`` calls that it awaits without a shield.
 
     The coroutine gets ``asyncio.CancelledError``, so its ``finally`` blocks run. Its earlier changes remain.
@@ -144,6 +144,7 @@ def cancel_call(actor: Handle | str, call_id: str, *, timeout: float = TIMEOUT_S
     Args:
         actor: the actor's handle, or the name of a running actor.
         call_id: an id from `list_calls`, or the name of a task.
+        force: whether to cancel it again if it is being cancelled, which interrupts its cleanup.
         timeout: the seconds to wait for each response.
     Returns:
         The call, with the state "cancelled"; or "cancelling" while its cleanup waits; or "finished" or "failed" if it
@@ -153,7 +154,7 @@ def cancel_call(actor: Handle | str, call_id: str, *, timeout: float = TIMEOUT_S
     """
     reader = _Reader(actor, timeout)
     call = reader.details(call_id, False)
-    if call.ended is not None:
+    if call.ended is not None or (call.state == CANCELLING and not force):
         return call
     try:
         state = reader.router.call(TICK, Tick(cancel_id=call.id).args, {}, timeout, False)

@@ -17,7 +17,7 @@ from rayrdma.replication.coroutines.protocol import (
     CallSuspended,
 )
 from rayrdma.replication.coroutines.scheduler import TOO_MANY_CALLS, Scheduler
-from rayrdma.replication.coroutines.waiting import awaited_future, awaited_reference, with_awaited_tasks
+from rayrdma.replication.coroutines.waiting import awaited_future, awaited_reference, is_awaited, with_awaited_tasks
 from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.replication.serde.values import dump
@@ -79,15 +79,18 @@ def cancel_by_id(machine: ActorMachine, scheduler: Scheduler, call_id: str) -> s
     task = task_with_id(scheduler, call_id)
     if task is None:
         return ""
-    family = with_awaited_tasks(task)
-    waits = [(each, awaited_future(each), awaited_reference(each)) for each in family]
-    with scheduler.loop.running(scheduler):
-        for each, future, _ in waits:
-            # asyncio passes most cancellations on by itself, and a second one would interrupt the cleanup.
-            if not each.done() and awaited_future(each) is future:
+    loop = scheduler.loop
+    _, *awaited = with_awaited_tasks(task)
+    # A task group cancels its tasks although its body does not await them, so any of these waits may end.
+    waits = [awaited_future(each) for _, each in sorted(loop.tasks.items()) if awaited_reference(each) is not None]
+    with loop.running(scheduler):
+        scheduler.abort(task, ON_REQUEST)
+        loop.run_until_idle()
+        for each in awaited:  # `asyncio.wait` passes no cancellation on
+            if not (each.done() or each.cancelling() or is_awaited(each)):
                 scheduler.abort(each, ON_REQUEST)
-                scheduler.loop.run_until_idle()
-    references = {reference.name: reference for _, _, reference in waits if reference is not None}
+                loop.run_until_idle()
+    references = {future.object_ref.name: future.object_ref for future in waits if future.cancelled()}
     for name, reference in references.items():
         if not reference.answer and all(waiter.done() for waiter in reference.waiters):  # no other task needs it
             machine.outgoing.append(Withdrawal(name, False))

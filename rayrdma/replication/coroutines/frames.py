@@ -2,11 +2,28 @@
 
 from __future__ import annotations
 
+import dis
 import gc
-from types import FrameType, FunctionType
+import sys
+from functools import lru_cache
+from itertools import pairwise
+from types import CodeType, FrameType, FunctionType
 from typing import Any
 
 from rayrdma.replication.frames.liveness import FRAME_ATTRIBUTES, is_live
+
+
+def may_hold_its_locals(frame: FrameType) -> bool:
+    """Return whether a frame may have kept ``locals()``. Up to Python 3.12, reading ``f_locals`` rewrites that dict."""
+    return sys.version_info < (3, 13) and _calls_locals(frame.f_code)
+
+
+@lru_cache(maxsize=1024)
+def _calls_locals(code: CodeType) -> bool:
+    if "vars" not in code.co_names:
+        return "locals" in code.co_names
+    pairs = pairwise(dis.get_instructions(code))
+    return any(name.argval in ("locals", "vars") and "CALL" in after.opname for name, after in pairs)
 
 
 def frame_content(owner: Any) -> list[Any]:
@@ -17,6 +34,8 @@ def frame_content(owner: Any) -> list[Any]:
     frame: FrameType | None = getattr(owner, FRAME_ATTRIBUTES[type(owner)])
     if frame is None:
         return []
+    if may_hold_its_locals(frame):
+        raise TypeError("a frame that calls locals() cannot be inspected")
     code, variables = frame.f_code, frame.f_locals
     plain = {name: variables[name] for name in code.co_varnames if name in variables and name not in code.co_cellvars}
     # Only the garbage collector's interface shows the value stack, which has the iterators of `for` loops.

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import math
 from heapq import heappop, heappush
+from types import FunctionType
 from typing import Any
 
 import msgspec
@@ -150,6 +151,8 @@ def fingerprint(args: Any, kwargs: dict[str, Any]) -> int:
 def _open_argument(part: Any) -> tuple[str, Any]:
     if type(part) is dict:  # the order of its keys does not count
         return "set", [dict, *part.items()]
+    if type(part) is FunctionType and "<" in part.__qualname__:  # a digest has only a function's name
+        raise TypeError(f"{part.__qualname__} is a lambda or a nested function")
     if isinstance(part, Reference):  # each ray.put gives the same value another name
         return "reference", [part.index, unpack(part.answer)]
     if str(type(part).__module__).startswith("rayrdma.") and hasattr(type(part), "_receiver"):

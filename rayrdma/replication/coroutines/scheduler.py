@@ -33,13 +33,18 @@ from rayrdma.replication.coroutines.protocol import (
     CallSuspended,
     Tick,
 )
+from rayrdma.replication.coroutines.waiting import is_awaited
 from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.event_loop.refusals import refusal_in
 from rayrdma.replication.event_loop.tasks import Task, close_coroutine, state_of
-from rayrdma.replication.serde.awaitables import is_waiter
-from rayrdma.replication.serde.calls import pack, pack_exception
+from rayrdma.replication.serde.calls import error_in, pack, pack_exception
 from rayrdma.replication.serde.inputs import dump_result, with_inputs
-from rayrdma.replication.serde.tracebacks import attach_traceback, error_text, format_traceback, shortened
+from rayrdma.replication.serde.tracebacks import (
+    KEPT_TRACEBACK,
+    error_text,
+    format_traceback,
+    shortened,
+)
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import enter_context, next_message_name, predates_steps
@@ -128,7 +133,8 @@ class Scheduler:
         result = self.table.take_result(ticket)
         if result is not None:
             self.finished -= 1  # nobody polls for it
-            self.table.unfetched.pop(ticket, None)
+            if ticket in self.table.unfetched:
+                self.table.settle_failures([ticket], ())
             self._machine.execution.other_results.remove(result)
         return result
 
@@ -186,11 +192,13 @@ class Scheduler:
         table.named.finish(ticket, result, self._machine.moment.time_ns)
         self.finished += 1
         followers = [*filter(table.deferred.__contains__, self._deferred_by_input.pop(f"{CALL_PREFIX}{ticket}", ()))]
+        if any(follower in table.replies for follower in followers):  # an actor always collects its reply
+            failure = None
         for follower in followers:
             del table.deferred[follower]
             self._finish(follower, result, failure)
-        if failure is not None and not followers:
-            table.add_failure(failure)
+        if failure is not None:  # `call_result` polls with the call's own ticket
+            table.unfetched[ticket] = failure
 
     def _finish(self, ticket: int, result: bytes, failure: FailedCall | None = None) -> None:
         machine = self._machine
@@ -387,10 +395,10 @@ class Scheduler:
         is_error = not isinstance(outcome, StopIteration | asyncio.CancelledError)
         if not isinstance(task.origin, CallOrigin):
             self.table.restarts.remove(task.number)
-            if is_error and not any(is_waiter(callback) for callback, _ in task._callbacks or ()):
+            if is_error and not is_awaited(task):
                 self.table.add_failure(self._failure(task, "raised", outcome))
             if is_error and self.loop.generators and not self.predates_steps():  # the task drops its traceback then
-                attach_traceback(outcome, format_traceback(outcome))
+                vars(outcome)[KEPT_TRACEBACK] = format_traceback(outcome)
             return
         record = task.origin.record
         del self.calls[record.ticket]
@@ -399,19 +407,21 @@ class Scheduler:
             if pending:
                 self.defer(record.ticket, result, pending)
             else:
-                self._finish(record.ticket, result, self._failure_of_call(task, outcome))
+                self._finish(record.ticket, result, self._failure_of_call(task, outcome, result))
         elif is_error:
             self.table.add_failure(self._failure(task, "by a message raised", outcome))
 
-    def _failure_of_call(self, task: Task, outcome: BaseException) -> FailedCall | None:
+    def _failure_of_call(self, task: Task, outcome: BaseException, result: bytes) -> FailedCall | None:
         """Return what to report of a call's end if no caller collects it."""
         if isinstance(outcome, StopIteration):
-            return None
+            return self._failure(task, f"has returned, but {error}") if (error := error_in(result)) else None
         if not isinstance(outcome, asyncio.CancelledError):
             return self._failure(task, "raised", outcome)
         record = call_record(task)
+        if record.caller != DIRECT and not record.cancelled_because:
+            return self._failure(task, "was cancelled by the actor's own code")
         # Only a .remote() call is meant to outlive its caller.
-        if record.caller == SENDER and record.cancelled_because not in ("", CALLER_GAVE_UP, ON_REQUEST):
+        if record.caller == SENDER and record.cancelled_because not in (CALLER_GAVE_UP, ON_REQUEST):
             return self._failure(task, f"was cancelled, because {record.cancelled_because}")
         return None
 

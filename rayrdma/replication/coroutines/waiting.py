@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from types import FrameType
+import gc
+from types import AsyncGeneratorType, FrameType
 from typing import Any
 
+from rayrdma.replication.coroutines.frames import may_hold_its_locals
 from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.frames.liveness import FRAME_ATTRIBUTES
+from rayrdma.replication.serde.awaitables import is_waiter
 from rayrdma.replication.serde.tracebacks import module_of
 
+_AWAITED = {"cr_frame": "cr_await", "gi_frame": "gi_yieldfrom", "ag_frame": "ag_await"}
 _TASK_VARIABLES = {"_wait": "fs", "wait_for": "fut", "TaskGroup.__aexit__": "self", "TaskGroup._aexit": "self"}
 """The functions of asyncio that wait for tasks through a future of their own, and the variable that has those."""
 
@@ -19,17 +23,26 @@ def stack_of(task: Task) -> list[FrameType]:
     owner: Any = task.coroutine
     while type(owner) in FRAME_ATTRIBUTES and (frame := getattr(owner, FRAME_ATTRIBUTES[type(owner)])) is not None:
         frames.append(frame)
-        owner = getattr(owner, "cr_await", None) or getattr(owner, "gi_yieldfrom", None)
+        owner = getattr(owner, _AWAITED[FRAME_ATTRIBUTES[type(owner)]])
+        if type(owner) not in FRAME_ATTRIBUTES:  # `async for` and `async with` await a wrapper of their generator
+            owner = next((each for each in gc.get_referents(owner) if type(each) is AsyncGeneratorType), None)
     return frames
 
 
 def variables_of(frame: FrameType) -> dict[str, Any]:
-    """Return the variables of a suspended frame."""
+    """Return the variables of a suspended frame, or none if reading them could change it."""
+    if may_hold_its_locals(frame):
+        return {}
     view = frame.f_locals
     variables = dict(view)
     if type(view) is dict:  # up to Python 3.12 it is a copy, which would keep the values alive
         view.clear()
     return variables
+
+
+def is_awaited(task: Task) -> bool:
+    """Return whether a coroutine waits for a task."""
+    return any(is_waiter(callback) for callback, _ in task._callbacks or ())
 
 
 def awaited_future(task: Task) -> Any:

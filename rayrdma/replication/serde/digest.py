@@ -41,6 +41,7 @@ from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_gen
 from rayrdma.replication.serde.python_versions import as_in_oldest_python, differs_between_pythons
 from rayrdma.replication.serde.registered import has_serializer
 from rayrdma.replication.serde.state_parts import kept_content, reduce_if_needed, reducer_for
+from rayrdma.replication.serde.tracebacks import KEPT_TRACEBACK
 from rayrdma.replication.serde.views import VIEW_TYPES, reduce_view
 
 MARSHAL_TYPES = frozenset({int, float, complex, str, bytes, bool, type(None)})
@@ -196,7 +197,7 @@ def decompose_part(part: Any, kept_cached: frozenset[str] = frozenset()) -> tupl
     if isinstance(part, BaseException):
         arguments = () if _is_own(kind) else arguments
         if type(state) is dict:
-            state = {name: value for name, value in state.items() if name != "__notes__"} or None
+            state = {name: value for name, value in state.items() if name not in ("__notes__", KEPT_TRACEBACK)} or None
     return "object", [
         _stable_name(kind),
         _stable_name(function),

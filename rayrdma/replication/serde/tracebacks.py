@@ -19,6 +19,8 @@ MAX_FRAMES = 100
 MAX_ERRORS = 20
 """How many errors of a chain or a group are shown."""
 MAX_CHARS = 20_000
+KEPT_TRACEBACK = "_rayrdma_traceback"
+"""The attribute in which an error keeps the text of a traceback that was dropped. Unlike a note, no method sees it."""
 OLDER_CODE_MARK = "rayrdma version"
 """Starts the last constant of code that an upgrade has replaced. Stored frames contain it."""
 
@@ -43,6 +45,7 @@ def format_traceback(error: BaseException) -> str:
 def attach_traceback(error: BaseException, traceback: str) -> None:
     """Give an error the result of `format_traceback` as a note, in place of the notes that this text includes."""
     with suppress(Exception):  # as in `format_traceback`
+        vars(error).pop(KEPT_TRACEBACK, None)
         kept = [note for note in _notes(error) if not is_traceback(note)]
         vars(error)["__notes__"] = [*kept, HEADING + traceback]  # `add_note` fails for a frozen dataclass
 
@@ -106,8 +109,10 @@ def _frames(error: BaseException) -> Iterator[str]:
             yield f"{place}\n    {source_line(frame, number or 0)}".rstrip()
         elif index == omitted.start:
             yield f"  [{len(omitted):,} more frames]"
-    for note in filter(is_traceback, _notes(error)):
-        yield note.removeprefix(HEADING)
+    if kept := vars(error).get(KEPT_TRACEBACK):  # it includes the notes
+        yield kept
+    else:
+        yield from (note.removeprefix(HEADING) for note in _notes(error) if is_traceback(note))
 
 
 def _sections(error: BaseException, seen: set[int]) -> Iterator[str]:

@@ -53,8 +53,32 @@ class Orders:
         if how == "group":
             async with asyncio.TaskGroup() as group:
                 return group.create_task(asyncio.wait_for(reference, 5000))
+        if how == "generator":
+            return [each async for each in self._results(reference)]
         wrappers = {"gather": asyncio.gather, "shield": asyncio.shield, "wait_for": lambda r: asyncio.wait_for(r, 5000)}
         return await wrappers.get(how, lambda r: r)(reference)
+
+    async def _results(self, reference):
+        yield await asyncio.wait([asyncio.ensure_future(reference)])
+
+    async def keep_locals(self, order):
+        parameters = locals()
+        await self.approved.wait()
+        return sorted(parameters)
+
+    async def clean_slowly(self):
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await self.approved.wait()
+
+    async def fail_beside_a_generator(self):
+        async for _ in self._results(asyncio.sleep(0)):
+            try:
+                await asyncio.create_task(self.place("bad"))
+            except KeyError as error:
+                self.cleaned.append(getattr(error, "__notes__", None))
+                raise
 
     async def forward(self, other, order, call_id):
         return await other.place.options(call_id=call_id).remote(order)

@@ -57,6 +57,8 @@ def test_a_refusal_does_not_use_the_id_up(simulated_cluster):
     place = orders.place.options(call_id="id")
     with pytest.raises(TypeError, match="missing a required argument"):
         place()
+    with pytest.raises(UsageError, match="is a lambda"):
+        place(lambda: 1)
     with pytest.raises(UsageError, match="needs an async method"):
         orders.approve.options(call_id="id")
     assert place("a") == RECEIPT

@@ -90,7 +90,7 @@ def test_looking_logs_nothing_and_shows_variables_only_on_request(simulated_clus
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("how", ["await", "gather", "wait_for", "wait", "group", "shield"])
+@pytest.mark.parametrize("how", ["await", "gather", "wait_for", "wait", "group", "generator", "shield"])
 def test_a_cancellation_reaches_what_a_call_awaits(simulated_cluster, how):
     front, back = create("front"), create("back")
     reference = front.deliver.remote(how, back)
@@ -155,3 +155,40 @@ def test_stopping_deletes_stored_data_only_on_request(simulated_cluster):
     stop_actor(unnamed.status().name)
     with pytest.raises(ray.exceptions.ActorDiedError):
         unnamed.history()
+
+
+def test_neither_a_look_nor_a_snapshot_changes_the_result_of_locals(simulated_cluster):
+    orders = create()
+    orders.keep_locals.options(call_id="id").remote("a")
+    describe_call(orders, "id", variables=True)
+    orders.status()
+    simulated_cluster.restart()
+    orders.approve()
+    assert rayrdma.call_result(orders, "id") == ["order", "self"]
+
+
+def test_only_force_interrupts_a_cleanup(simulated_cluster):
+    orders = create()
+    orders.clean_slowly.options(call_id="id").remote()
+    states = [cancel_call(orders, "id", force=force).state for force in (False, False, True)]
+    assert states == ["cancelling", "cancelling", "cancelled"]
+
+
+def test_a_dropped_traceback_reaches_the_caller_but_not_the_method(simulated_cluster):
+    orders = create()
+    orders.approve()
+    assert "in receipt" in report_of(orders.fail_beside_a_generator)
+    assert orders.history()[1] == ["bad", None]
+
+
+def test_an_error_that_call_result_waits_for_is_collected(simulated_cluster):
+    orders = create()
+    abandon(orders, "bad", "id")
+
+    def approve():
+        simulated_cluster.advance(1)
+        orders.approve()
+
+    simulated_cluster.run(lambda: report_of(lambda: rayrdma.call_result(orders, "id")), approve)
+    simulated_cluster.advance(7)
+    assert orders.status().tasks.failed == 0
