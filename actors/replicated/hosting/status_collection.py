@@ -23,6 +23,7 @@ from rayrdma.actors.replicated.spec.status import (
     MAX_LISTED_LEADERS,
     NOT_PARTICIPATING,
     Failure,
+    NodeStatus,
     ReplicaStatus,
     Status,
     tolerated_node_losses,
@@ -49,11 +50,18 @@ def collect_status(name: str, spec: ActorSpec, log_directory: LogDirectory, memb
     pids = {log_directory.membership.pid(process) or 0 for process in log_directory.membership.registered()}
     pids -= {replica.pid for replica in replicas}
     joined = tuple(sorted(pid for pid in pids if not is_process_dead(pid)))
-    reachable_memories = [
-        len(share.memories)
+    processes = {actor: reported[0].process for actor, reported in responses.items() if reported}
+    nodes = tuple(
+        NodeStatus(
+            id=share.machine,
+            address=node_addresses.get(share.machine, ""),
+            memories=len(share.memories),
+            reachable=not probe_port(share, STATUS_RESPONSE_TIMEOUT_S),
+            replicas=tuple(actor for actor, process in processes.items() if process in range(*share.ids)),
+        )
         for share in log_directory.segments.shares
-        if not probe_port(share, STATUS_RESPONSE_TIMEOUT_S)
-    ]
+    )
+    reachable_memories = [node.memories for node in nodes if node.reachable]
     usable_nodes = {share.machine for share in log_directory.segments.shares} & node_addresses.keys() - draining()
     all_hosting = None not in responses.values() and all(replica.process != NOT_PARTICIPATING for replica in replicas)
     has_leader = not spec.replicas or bool(joined) or any(replica.leads for replica in replicas)
@@ -92,6 +100,7 @@ def collect_status(name: str, spec: ActorSpec, log_directory: LogDirectory, memb
         failures=failures,
         transport=log_directory.segments.transport,
         transport_reason=log_directory.segments.shares[0].transport_reason or "the actor runs on one node",
+        nodes=nodes,
     )
 
 

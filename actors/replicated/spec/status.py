@@ -170,6 +170,26 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
     version: str = ""
 
 
+class NodeStatus(msgspec.Struct, frozen=True):
+    """The part of an actor that one node hosts.
+
+    Attributes:
+        id: Ray's id of the node.
+        address: the node's IP address; empty if Ray has lost the node.
+        memories: the number of log copies on the node.
+        reachable: whether the reporting process can reach those log copies.
+        replicas: the keys in `Status.replicas` of the replicas on the node. A replica that does not respond or is not
+            participating has no known node, and is not listed.
+    """
+
+    id: str
+    address: str
+    memories: int
+    reachable: bool
+    replicas: tuple[str, ...]
+
+
+@hashed_without("nodes")
 class Status(msgspec.Struct, frozen=True):
     """The status of a replicated actor.
 
@@ -195,6 +215,7 @@ class Status(msgspec.Struct, frozen=True):
         failures: the background jobs that are failing, in the actor's processes and in the calling process.
         transport: how the replicas reach the copies of the log: "shm", "tcp" or "verbs".
         transport_reason: why the actor uses that transport.
+        nodes: the log copies and replicas on each node, in the order of ``machines``.
     """
 
     name: str
@@ -215,6 +236,7 @@ class Status(msgspec.Struct, frozen=True):
     failures: tuple[Failure, ...] = ()
     transport: str = ""
     transport_reason: str = ""
+    nodes: tuple[NodeStatus, ...] = ()
 
     def with_local_failures(self, actor_id: str) -> Status:
         """Return this status with the actor's failures in the calling process added."""
