@@ -33,7 +33,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("inputs",),
     ("actors/process", "actors/ray_support", "simulator"),
     *((f"actors/replicated/{package}",) for package in FRAMEWORK),
-    ("actors/laboratory", "testing", "integrations"),
+    ("actors/laboratory", "testing", "integrations", "ui"),
     ("results",),
     ("experiment",),
     ("studies/scale", "studies/exploration", "studies/impossibility", "studies/mutation_score", "studies/topology"),
@@ -61,6 +61,7 @@ ONLY_IN = {
         "transports/verbs/handshake.py",
     ),
     "nacl": ("model/signatures.py", "transports/sealed.py"),
+    "aiohttp": ("ui/server.py",),
     "typer": ("cli/",),
     "optuna": ("integrations/optuna.py",),
 }

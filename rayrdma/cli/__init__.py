@@ -32,9 +32,10 @@ from .runs import play, replay, run, table
 from .searches import explore, impossibility, linearizable, mutants
 from .storage import accept_replay, backup, drop_coroutines, ls, restore
 from .streams import wrap_standard_streams
+from .web import ui
 
 ACTOR_COMMANDS = (
-    *(status, calls, cancel, show, stop, resume),
+    *(status, calls, cancel, show, stop, ui, resume),
     *(ls, backup, restore, accept_replay, drop_coroutines, doctor),
 )
 LABORATORY_COMMANDS = (
@@ -132,7 +133,7 @@ def _check_arguments(arguments: list[str]) -> None:
             warn(f"only the last {option} is used; pass it once, and separate the values with {separator!r}")
 
 
-_EXTRAS = dict.fromkeys(("matplotlib", "networkx", "pyarrow", "scipy"), "lab") | dict.fromkeys(
+_EXTRAS = dict.fromkeys(("aiohttp", "matplotlib", "networkx", "pyarrow", "scipy"), "lab") | dict.fromkeys(
     ("grpc", "google", "pysyncobj"), "compare"
 )
 """Maps each optional dependency's module name to the pip extra that installs it."""

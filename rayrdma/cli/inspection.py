@@ -16,7 +16,8 @@ from rayrdma.cli.actors import RayAddressOption
 from rayrdma.cli.codes import BLOCKED
 from rayrdma.cli.options import AsJson
 from rayrdma.cli.output import print_command_result, printable
-from rayrdma.replication.inspection.records import CANCELLED, CANCELLING, FAILED, WAITING, CallInfo
+from rayrdma.replication.inspection.display import format_duration, group_calls, without_colours
+from rayrdma.replication.inspection.records import CANCELLED, CANCELLING, CallInfo
 from rayrdma.replication.inspection.state import StateView
 
 T = TypeVar("T")
@@ -120,23 +121,12 @@ def _printer(lines: Callable[[T], Iterable[str]]) -> Callable[[Console, T], None
     return lambda _, found: print("\n".join(printable(line.rstrip()) for line in lines(found)))
 
 
-def _duration(seconds: float) -> str:
-    for unit, size in ("d", 86_400), ("h", 3_600), ("min", 60):
-        if seconds >= 2 * size:
-            return f"{seconds / size:.0f} {unit}"
-    return f"{max(0, seconds):.0f} s"
-
-
 def _listing(everything: bool, found: list[CallInfo]) -> Iterator[str]:
     if not found:
         yield "no call or task is waiting, has failed or is retained"
         return
     yield ", ".join(f"{count:,} {state}" for state, count in Counter(call.state for call in found).most_common())
-    groups: dict[tuple[str, ...], list[CallInfo]] = {}
-    for call in found:
-        groups.setdefault((call.state, call.function, call.location, call.version), []).append(call)
-    ranks = {FAILED: 0, CANCELLING: 1, WAITING: 2}
-    for group in sorted(groups.values(), key=lambda group: (ranks.get(group[0].state, len(ranks)), len(group))):
+    for group in group_calls(found):
         yield ""
         yield from _group(group, len(group) if everything else CALLS_PER_GROUP)
 
@@ -146,12 +136,12 @@ def _group(group: list[CallInfo], limit: int) -> Iterator[str]:
     place = f" at {first.location}" if first.location else ""
     version = f", code {first.version}" if first.version else ""
     yield f"{first.function or 'unknown'}: {len(group):,} {first.state}{place}{version}"
-    shown = group[:limit] if first.ended is None else group[::-1][:limit]  # the oldest waits, and the newest results
+    shown = group[:limit]
     labels = [printable(f"{call.id}  {call.name}".rstrip()) for call in shown]
     width = max(map(len, labels))
     for label, call in zip(labels, shown, strict=True):
-        age = "" if call.started is None else f"{_duration(time.time() - call.started)} old"
-        what = f"awaits {call.awaits}" if call.awaits else " ".join(_without_colours(call.error).split())
+        age = "" if call.started is None else f"{format_duration(time.time() - call.started)} old"
+        what = f"awaits {call.awaits}" if call.awaits else " ".join(without_colours(call.error).split())
         yield f"  {label:{width}}  {age:>11}  {what}"
     if len(group) > limit:
         yield f"  and {len(group) - limit:,} more; --all lists them"
@@ -176,12 +166,7 @@ def _details(call: CallInfo) -> Iterator[str]:
         yield from [f"    {frame.source}"] if frame.source else ()
         yield from (f"      {name} = {text}" for name, text in frame.variables.items())
     for text in filter(None, (call.traceback, call.error)):
-        yield from _without_colours(text).split("\n")
-
-
-def _without_colours(text: str) -> str:
-    """Remove the colour that Ray gives to a task's name in its error."""
-    return text.replace("\x1b[36m", "").replace("\x1b[39m", "")
+        yield from without_colours(text).split("\n")
 
 
 def _state(view: StateView) -> Iterator[str]:

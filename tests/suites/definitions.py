@@ -55,7 +55,9 @@ FRAMEWORK = (
     "actors/replicated",
     "rayrdma/__init__.py",
     "rayrdma/cli/actors.py",
+    "rayrdma/cli/inspection.py",
     "rayrdma/cli/storage.py",
+    "rayrdma/cli/web.py",
     "rayrdma/integrations",
     "rayrdma/legacy.py",
     "rayrdma/mypy_plugin.py",
@@ -64,9 +66,13 @@ FRAMEWORK = (
     "rayrdma/storage",
     "rayrdma/testing",
     "rayrdma/typed.py",
+    "rayrdma/ui",
     "rayrdma/version.py",
 )
 """The framework's code. The suites that always run test it, so the others count only the parts that they are about."""
+
+STATUS_PAGE = ("rayrdma/cli/web.py", "rayrdma/ui")
+"""The part of the framework that the suite ``browser`` is about."""
 
 LABORATORY_TESTS = (
     "tests/actors/laboratory",
@@ -137,7 +143,7 @@ def _files_with_live_tests() -> tuple[str, ...]:
     """Return the framework's files with tests that start real processes."""
     files = (file for file in (ROOT / "tests").rglob("test_*.py") if b"mark.live" in file.read_bytes())
     paths = sorted(file.relative_to(ROOT).as_posix() for file in files)
-    others = {*LABORATORY_TESTS, *END_TO_END_TESTS, "tests/guest", "tests/suites", "tests/verbs"}
+    others = {*LABORATORY_TESTS, *END_TO_END_TESTS, "tests/guest", "tests/suites", "tests/ui", "tests/verbs"}
     return tuple(path for path in paths if path in FRAMEWORK_TESTS_AMONG_THEM or not is_within(path, others))
 
 
@@ -346,8 +352,8 @@ _SUITES = (
     ),
     Suite(
         "browser",
-        programs=(("-m", "pytest", "--suite", "browser", "tests/results"),),
-        inputs=(*_ENVIRONMENT, "rayrdma/results", "tests/fuzz.py", "tests/results"),
+        programs=(("-m", "pytest", "--suite", "browser", "tests/results", "tests/ui"),),
+        inputs=(*_ENVIRONMENT, "rayrdma/results", "tests/fuzz.py", "tests/results", *STATUS_PAGE, "tests/ui"),
     ),
     Suite("verbs-all", programs=(("-m", "tests.guest", "test", "--all"),), on_request=True),
     Suite("verbs-actors", programs=(("-m", "tests.guest", "actors"),), on_request=True),

@@ -1,0 +1,92 @@
+"""Shows an actor's calls in groups, and one call with its stack or traceback."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Iterator
+
+from rayrdma.actors.replicated.api.inspection import RETAINED_CALLS
+from rayrdma.replication.inspection.display import format_duration, group_calls, without_colours
+from rayrdma.replication.inspection.records import CallFrame, CallInfo
+from rayrdma.ui.layout import MAX_ROWS, format_time, notice, omitted, section
+from rayrdma.ui.markup import Html, Query, facts, tag
+from rayrdma.ui.readings import Reading
+
+CALLS_PER_GROUP = 5
+
+
+def calls_section(query: Query, calls: Reading[list[CallInfo]], call: Reading[CallInfo]) -> Html:
+    """Return the list of calls, and beside it the open call if there is one."""
+    listing = section("Calls", notice(calls), *(() if calls.value is None else _listing(query, calls.value)))
+    if not query.call:
+        return tag("div", listing)
+    heading = tag("h2", query.call, query._replace(call="", variables="").link("close"))
+    details = () if call.value is None else _details(query, call.value)
+    return tag("div.columns", listing, tag("section", heading, notice(call), *details, id="call"))
+
+
+def _listing(query: Query, calls: list[CallInfo]) -> Iterator[str]:
+    states = Counter(call.state for call in calls)
+    summary = ", ".join(f"{count:,} {state}" for state, count in states.most_common())
+    if sum(call.expires is not None for call in calls) >= RETAINED_CALLS:
+        summary += " (older results are not listed)"
+    yield tag("p.muted", summary or "No call or task is waiting, has failed or is retained.")
+    groups = group_calls(
+        call
+        for call in calls
+        if query.matches(call.id, call.name, call.state, call.function, call.location, call.awaits, call.error)
+    )
+    if calls and not groups:
+        yield tag("p", "No listed call matches. ", _link(query, query.find, "Look it up as an id"))
+    limit = MAX_ROWS if query.more else CALLS_PER_GROUP
+    for group in groups:
+        first = group[0]
+        badge = tag(f"span.badge.{first.state}", f"{len(group):,} {first.state}")
+        place = ", ".join(filter(None, (first.location, first.version and f"code {first.version}")))
+        yield tag("h3", badge, first.function or "unknown", tag("span.muted", place))
+        yield tag("table.calls", *(_row(query, call) for call in group[:limit]))
+        yield omitted(query, len(group) - limit)
+
+
+def _link(query: Query, call_id: str, label: str) -> Html:
+    """Return a link to a call. A request for variables does not carry over to it."""
+    return query._replace(call=call_id, variables="").link(label)
+
+
+def _row(query: Query, call: CallInfo) -> Html:
+    return tag(
+        "tr.open" if call.id == query.call else "tr",
+        tag("td", _link(query, call.id, f"{call.id} {call.name}".rstrip())),
+        tag("td", f"awaits {call.awaits}" if call.awaits else without_colours(call.error)),
+        tag("td.muted", "" if call.started is None else f"{format_duration(time.time() - call.started)} old"),
+    )
+
+
+def _details(query: Query, call: CallInfo) -> Iterator[str]:
+    yield facts(
+        {
+            "state": tag(f"span.badge.{call.state}", call.state),
+            "function": call.function,
+            "name": call.name,
+            "started": format_time(call.started),
+            "ended": format_time(call.ended),
+            "expires": format_time(call.expires),
+            "code": call.version,
+            "awaits": call.awaits,
+            "result": call.result,
+        }
+    )
+    if call.stack:
+        variables, label = ("", "hide variables") if query.variables else ("1", "show variables")
+        toggle = query._replace(variables=variables).link(label)
+        yield tag("h3", "Stack", tag("span.muted", "most recent call last"), toggle)
+        yield from map(_frame, call.stack)
+    if call.traceback or call.error:
+        yield tag("h3", "Traceback" if call.traceback else "Error")
+        yield tag("pre", without_colours("\n".join(filter(None, (call.traceback, call.error)))))
+
+
+def _frame(frame: CallFrame) -> Html:
+    place = tag("span.muted", f" {frame.file}:{frame.line}")
+    return tag("div.frame", tag("b", frame.function), place, tag("pre", frame.source), facts(frame.variables))
