@@ -17,6 +17,7 @@ from tests.suites.definitions import (
     LABORATORY_TESTS,
     ROOT,
     SIMULATOR_TESTS,
+    STATUS_PAGE,
     SUITES,
     is_within,
     suite_of,
@@ -105,7 +106,7 @@ def test_every_test_is_collected_by_its_suite() -> None:
     assert SUITES["end-to-end"].paths == END_TO_END_TESTS
     collected = {
         "machines": SUITES["cluster"].paths,
-        "browser": ["tests/results"],
+        "browser": ["tests/results", "tests/ui"],
         "guests": ["tests/guest"],
         "verbs": ["tests/verbs", "tests/parity"],
     }
@@ -162,7 +163,8 @@ def test_every_use_of_rays_private_names_is_an_input_of_versions() -> None:
 @pytest.mark.parametrize("name", ["laboratory", "setup", "browser"])
 def test_a_change_to_the_framework_does_not_run_the_suite(name: str) -> None:
     built = (".c", ".h") if name == "setup" else ()  # that suite tests how the wheel builds them
-    assert [path for path in inputs_of(name) if is_within(path, FRAMEWORK) and not path.endswith(built)] == []
+    inputs = [path for path in inputs_of(name) if not (name == "browser" and is_within(path, STATUS_PAGE))]
+    assert [path for path in inputs if is_within(path, FRAMEWORK) and not path.endswith(built)] == []
 
 
 def test_the_names_that_rarely_run_code_imports_from_the_framework_exist() -> None:
