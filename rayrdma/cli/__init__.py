@@ -152,7 +152,7 @@ def _report_internal_error(error: BaseException) -> str:
 
 
 def _fail(code: int, error: object) -> int:
-    line = " ".join(str(error).split())
+    line = " ".join(str(error).split()).replace("\x1b", "\\x1b")  # it may quote a user's text
     sys.stderr.write(f"rayrdma: {line}{_format_notes(error)}\n")
     return code
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 import math
 from collections import Counter
 from collections.abc import Iterator
@@ -17,8 +16,6 @@ from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES
 from rayrdma.replication.executor.executor import Executor
 from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outbox_records import Message, Receipt, Receiver
 from rayrdma.storage.paths import storage_path_of
 from rayrdma.testing.world.kernel import Process
 from rayrdma.testing.world.world import World
@@ -26,11 +23,9 @@ from rayrdma.testing.world.world import World
 CATCH_UP_POLL_S, CATCH_UP_TIMEOUT_S = 0.05, 1.2 * MAX_FOLLOWER_POLL_S
 DIGEST_TIMEOUT_S = 0.001
 
-logger = logging.getLogger(__name__)
-
 
 class Replicas:
-    """Records every replica that starts, and logs each message that fails without a ``then=``.
+    """Records every replica that starts.
 
     Attributes:
         storage_paths: the storage paths of all actors so far, in the order of their first use.
@@ -42,7 +37,7 @@ class Replicas:
         self._all: list[tuple[Process, ReplicaSupervisor]] = []
         self.storage_paths: dict[str, None] = {}
         self.killed_at: dict[str, float] = {}
-        initialize, settle, logged = ReplicaSupervisor.__init__, Outbox._settle, set[tuple[int, str]]()
+        initialize = ReplicaSupervisor.__init__
 
         def record(replica: ReplicaSupervisor, *args: Any, **kwargs: Any) -> None:
             initialize(replica, *args, **kwargs)
@@ -52,15 +47,7 @@ class Replicas:
             if (storage := replica.spec.storage) is not None:
                 self.storage_paths[storage_path_of(storage.place)] = None
 
-        def log_failure(outbox: Outbox, receiver: Receiver, message: Message, receipt: Receipt, time: int) -> None:
-            settle(outbox, receiver, message, receipt, time)
-            called = f"{receiver.name or 'self'}.{message.method}"
-            if receipt.error and not message.needs_answer and (message.number, called) not in logged:
-                logged.add((message.number, called))  # runs in every replica, and also in a replay
-                logger.warning("the message or timer that called %s failed: %s", called, receipt.error)
-
         world.linker.patch(ReplicaSupervisor, "__init__", record)
-        world.linker.patch(Outbox, "_settle", log_failure)
 
     def __iter__(self) -> Iterator[tuple[Process, ReplicaSupervisor]]:
         """Iterate over the replicas that are alive, each with its process."""

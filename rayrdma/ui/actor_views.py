@@ -53,6 +53,7 @@ def actor_page(query: Query, reading: Statuses, calls: str = "") -> str:
         "code": status.version,
         "state": f"{status.size:,} bytes",
         "log": f"{status.applied:,} slots over {status.transport}",
+        "joined pids": ", ".join(map(str, status.joined)),
         "storage": status.storage or "none",
         "messages": f"{messages.due:,} in flight, {messages.timers:,} scheduled, {messages.failed:,} failed",
     }

@@ -222,7 +222,8 @@ def test_a_failed_timer_is_logged_once(pool, simulated_cluster, caplog):
     simulated_cluster.advance(10)
     simulated_cluster.restart()
     simulated_cluster.advance(10)
-    assert caplog.messages == ["the message or timer that called self.fail failed: KeyError: 'bug'"]
+    (message,) = caplog.messages
+    assert message.startswith("the message or timer that called self.fail failed: KeyError: 'bug'\nTraceback")
 
 
 @pytest.mark.sampled

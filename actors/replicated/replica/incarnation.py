@@ -265,7 +265,7 @@ class Incarnation:
         self.socket.ring()
         self._on_leader_change(self.omega.leader, had_leader)
         if had_leader and self.omega.leader == self.replica_id.process:
-            logger.warning("%r has failed over: the replica with pid %d leads it now", self._actor_name, os.getpid())
+            logger.warning("failover of %r: the replica with pid %d leads it now", self._actor_name, os.getpid())
 
     @cached_property
     def replica(self) -> Replica:

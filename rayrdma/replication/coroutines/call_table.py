@@ -91,6 +91,8 @@ class CallTable(msgspec.Struct, array_like=True):
         named: the calls with chosen ids.
         failed_calls: the latest of the ``failed`` ones.
         unfetched: by ticket, the failures that count as ``failed`` unless their callers fetch them soon (N4).
+        aborted: the numbers of the unfinished tasks that rayrdma has cancelled. ``Task.cancelling`` cannot tell,
+            because it stays above 0 after a failed task group.
     """
 
     limits: dict[str, int] = {}
@@ -105,6 +107,7 @@ class CallTable(msgspec.Struct, array_like=True):
     named: NamedCalls = msgspec.field(default_factory=NamedCalls)
     failed_calls: list[FailedCall] = []
     unfetched: dict[int, FailedCall] = {}
+    aborted: dict[int, None] = {}
 
     def copy(self) -> CallTable:
         """Return a copy that later commands do not change."""
@@ -115,6 +118,7 @@ class CallTable(msgspec.Struct, array_like=True):
             deferred=deferred,
             replies=self.replies.copy(),
             restarts=self.restarts.copy(),
+            aborted=self.aborted.copy(),
             named=self.named.copy(),
             unfetched=self.unfetched.copy(),
         )

@@ -128,10 +128,10 @@ def _task_content(task: Any, timers: list[Timer]) -> list[Any]:
     named = user_variables(task.context).items()
     values = ((name, settings_of(value) if type(value) is DecimalContext else value) for name, value in named)
     variables = sorted(values, key=itemgetter(0))
-    return [*flags, task.coroutine, task._fut_waiter, _callbacks(task), timers, attributes_of(task), *variables]
+    return [*flags, task.coroutine, task._fut_waiter, live_callbacks(task), timers, attributes_of(task), *variables]
 
 
-def _callbacks(future: Any) -> list[Any]:
+def live_callbacks(future: Any) -> list[Any]:
     """Return a future's callbacks, except that of a ``gather`` whose result nothing waits for."""
     pairs = ((callback, outer_future(callback)) for callback, _ in future._callbacks or ())
     return [callback for callback, outer in pairs if outer is None or has_callbacks(outer) or not is_waiter(callback)]
@@ -240,7 +240,7 @@ def _open_awaitable(part: Any) -> tuple[str, list[Any]]:
     if isinstance(part, asyncio.Future):
         if part.done():
             return "done", [part.number if isinstance(part, Task | FinishedTask) else 0, *outcome_of(part)]
-        return type(part).__name__, [_callbacks(part), *attributes_of(part).items()]
+        return type(part).__name__, [live_callbacks(part), *attributes_of(part).items()]
     # Both the link to the loop and an empty list of waiters are created on first use.
     state = part.__getstate__()
     if type(state) is not dict:

@@ -281,6 +281,7 @@ class Scheduler:
         has_caller = isinstance(task.origin, CallOrigin) and task.origin.record.caller != NOBODY
         if not (task.cancelling() or has_caller or reason == ON_REQUEST):
             self._report(task, f"was cancelled, because {reason}")
+        self.table.aborted[task.number] = None
         task.cancel()
 
     def _report(self, task: Task, what: str) -> None:
@@ -392,6 +393,7 @@ class Scheduler:
 
     def on_task_end(self, task: Task, outcome: BaseException) -> None:
         """Record a call's result, or the failure of a task that nobody waits for."""
+        self.table.aborted.pop(task.number, None)
         is_error = not isinstance(outcome, StopIteration | asyncio.CancelledError)
         if not isinstance(task.origin, CallOrigin):
             self.table.restarts.remove(task.number)

@@ -6,10 +6,12 @@ import gc
 from types import AsyncGeneratorType, FrameType
 from typing import Any
 
+from rayrdma.replication.coroutines.comparison import live_callbacks
 from rayrdma.replication.coroutines.frames import may_hold_its_locals
 from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.frames.liveness import FRAME_ATTRIBUTES
 from rayrdma.replication.serde.awaitables import is_waiter
+from rayrdma.replication.serde.references import Reference
 from rayrdma.replication.serde.tracebacks import module_of
 
 _AWAITED = {"cr_frame": "cr_await", "gi_frame": "gi_yieldfrom", "ag_frame": "ag_await"}
@@ -41,8 +43,8 @@ def variables_of(frame: FrameType) -> dict[str, Any]:
 
 
 def is_awaited(task: Task) -> bool:
-    """Return whether a coroutine waits for a task."""
-    return any(is_waiter(callback) for callback, _ in task._callbacks or ())
+    """Return whether a coroutine waits for a task. This uses only what a snapshot keeps, so all replicas agree."""
+    return any(map(is_waiter, live_callbacks(task)))
 
 
 def awaited_future(task: Task) -> Any:
@@ -52,7 +54,8 @@ def awaited_future(task: Task) -> Any:
 
 def awaited_reference(task: Task) -> Any:
     """Return the reference of the step or ``.remote()`` call that a task itself awaits, or None."""
-    return getattr(awaited_future(task), "object_ref", None)
+    reference = getattr(awaited_future(task), "object_ref", None)
+    return reference if isinstance(reference, Reference) else None
 
 
 def awaited_tasks(task: Task, stack: list[FrameType]) -> list[Task]:

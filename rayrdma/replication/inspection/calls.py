@@ -13,7 +13,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from rayrdma.model.regions import ENCODE
 from rayrdma.replication.carry_over.older_code import older_version
 from rayrdma.replication.coroutines.by_id import task_with_id
 from rayrdma.replication.coroutines.call_table import CallOrigin, FailedCall
@@ -23,11 +22,11 @@ from rayrdma.replication.coroutines.scheduler import Scheduler, given_name
 from rayrdma.replication.coroutines.waiting import awaited_reference, awaited_tasks, stack_of, variables_of
 from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.inspection.records import CANCELLED, CANCELLING, FAILED, FINISHED, WAITING, CallFrame, CallInfo
-from rayrdma.replication.inspection.state import MAX_ENTRIES, MAX_ENTRY_CHARS, MAX_VALUE_CHARS
+from rayrdma.replication.inspection.state import MAX_ENTRIES, MAX_ENTRY_CHARS, MAX_VALUE_CHARS, respond
 from rayrdma.replication.inspection.values import describe
 from rayrdma.replication.serde.calls import error_in, raised_in, traceback_in
 from rayrdma.replication.serde.tracebacks import module_of, shortened, source_line
-from rayrdma.replication.serde.values import dump, load, load_own
+from rayrdma.replication.serde.values import load_own
 
 MAX_SHOWN_RESULT_BYTES = 1 << 18
 MAX_SHOWN_WAITS = 3
@@ -35,8 +34,7 @@ MAX_SHOWN_WAITS = 3
 
 def read_calls(scheduler: Scheduler | None, arguments: bytes) -> bytes:
     """Execute `SHOW_CALLS`. The result is None for an actor without an event loop."""
-    (query, *args), _ = load(arguments)
-    return dump(ENCODE(None if scheduler is None else _QUERIES[query](scheduler, *args)), "the calls")
+    return respond(lambda query, *args: None if scheduler is None else _QUERIES[query](scheduler, *args), arguments)
 
 
 def _ids(scheduler: Scheduler, retained: int) -> list[str]:
@@ -137,7 +135,7 @@ class _Wait:
         task = self._task
         return CallInfo(
             self._scheduler.id_of(task),
-            CANCELLING if task.cancelling() else WAITING,
+            CANCELLING if task.number in self._scheduler.table.aborted else WAITING,
             task.label,
             given_name(task),
             None if task.began is None else task.began.time_ns / 1e9,

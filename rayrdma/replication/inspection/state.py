@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -41,13 +42,21 @@ class StateView(msgspec.Struct, frozen=True):
 
 def read_state(instance: Any, arguments: bytes) -> bytes:
     """Execute `SHOW_STATE`."""
-    (path,), _ = load(arguments)
+    return respond(partial(_show, instance), arguments)
+
+
+def respond(query: Callable[..., Any], arguments: bytes) -> bytes:
+    """Return the packed result or error of a query. No error may escape, because it would restart the replica."""
     try:
-        value = _follow(instance, path)
-    except UsageError as error:
+        return dump(ENCODE(query(*load(arguments)[0])), "the view")
+    except Exception as error:
         return pack_exception(error)
+
+
+def _show(instance: Any, path: str) -> StateView:
+    value = _follow(instance, path)
     entries = [_view(name, part, MAX_ENTRY_CHARS, []) for name, part in islice(_entries(value), MAX_ENTRIES)]
-    return dump(ENCODE(_view(path, value, MAX_ENTRY_CHARS if entries else MAX_VALUE_CHARS, entries)), "the view")
+    return _view(path, value, MAX_ENTRY_CHARS if entries else MAX_VALUE_CHARS, entries)
 
 
 def _view(name: str, value: Any, max_chars: int, entries: list[StateView]) -> StateView:

@@ -20,7 +20,7 @@ MAX_ERRORS = 20
 """How many errors of a chain or a group are shown."""
 MAX_CHARS = 20_000
 KEPT_TRACEBACK = "_rayrdma_traceback"
-"""The attribute in which an error keeps the text of a traceback that was dropped. Unlike a note, no method sees it."""
+"""The attribute in which an error keeps the text of a traceback that was dropped. A note would change its format."""
 OLDER_CODE_MARK = "rayrdma version"
 """Starts the last constant of code that an upgrade has replaced. Stored frames contain it."""
 

@@ -54,7 +54,6 @@ from rayrdma.replication.serde.inputs import FailedInput, dump_result
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES, mentions
 from rayrdma.replication.serde.references import Reference
 from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, MissingMember
-from rayrdma.replication.serde.tracebacks import shortened, with_traceback
 from rayrdma.replication.serde.values import (
     MSGPACK_TYPES,
     check_copyable,
@@ -310,6 +309,9 @@ class ActorMachine:
             result = self.outbox.receive(command, lambda message: self._execute_message(message, next(moments), is_own))
         elif isinstance(command, Collect):
             result = self.outbox.collect(command, moment.time_ns)
+            if self.execution.is_first and not self.execution.is_replay:
+                self.execution.failed_messages += self.outbox.new_failures
+            self.outbox.new_failures = ()
         elif isinstance(command, Forget):
             self.outbox.forget(command)
         else:
@@ -339,10 +341,8 @@ class ActorMachine:
             result = self.call(message.method, arguments, moment)
         if message.needs_answer:
             self.execution.other_results.append(result)
-        elif self.execution.is_first and not self.execution.is_replay and (raised := error_in(result)):
-            text = f"a message to {type(self.value).__name__}.{message.method} raised {shortened(raised)}"
-            self.execution.failed_messages.append(with_traceback(text, traceback_in(result)))
-        return Receipt(message.number, result if message.needs_answer else b"", error_in(result))
+            return Receipt(message.number, result, error_in(result))
+        return Receipt(message.number, error=error_in(result), traceback=traceback_in(result))
 
     def _record_cached_properties(self) -> None:
         """Record which ``cached_property`` values are set after a command. All replicas have those values."""

@@ -44,6 +44,7 @@ from msgspec.structs import replace
 
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.invariants import InvariantBroken
+from rayrdma.replication.serde.tracebacks import shortened, with_traceback
 from rayrdma.replication.state_machine.earlier_code import JOB_CODE, EarlierCode, NamesByCode
 from rayrdma.replication.state_machine.inbox import Inbox
 from rayrdma.replication.state_machine.outbox_records import (
@@ -105,6 +106,7 @@ class Outbox:
         pending_count: the total number of due messages, timers and calls.
         failed: the number of messages that raised an exception and had no ``then`` callback to receive it.
         failures: the error texts of the most recent of those failures.
+        new_failures: a message for the log about each that `collect` has found. Its caller removes them.
         change_count: a counter that grows whenever the dispatcher's work changes.
         replayed_cancellations: None, except while a rollback replays an earlier call. Then it holds that call's
             `removed_positions`, so that `cancel` returns what it returned originally, although the outbox has changed
@@ -117,6 +119,7 @@ class Outbox:
         self._sent_hash = state.sent
         self.failed = state.failed
         self.failures = state.failures
+        self.new_failures: tuple[str, ...] = ()
         self._inbox = Inbox(state.heard, state.pinned, state.idle)
         self.due = {receiver: deque(messages) for receiver, messages in state.due}
         self.timers = {timer.name: timer for timer in state.timers}
@@ -404,6 +407,8 @@ class Outbox:
         elif receipt.error:
             called = ".".join(filter(None, (receiver.name or "self", message.method)))
             self.failed += 1
+            report = f"the message or timer that called {called} failed: {shortened(receipt.error)}"
+            self.new_failures += (with_traceback(report, receipt.traceback),)
             text = f"{called}: {receipt.error[:300]}"
             self.failures = [*(other for other in self.failures if other != text), text][-MAX_RECENT_FAILURES:]
 

@@ -174,12 +174,14 @@ class Receipt(Record, frozen=True):
         answer: the packed result if the message `Message.needs_answer`, and otherwise empty.
         error: the text of the exception that the receiver raised; empty if it returned.
         holder: the receiver's exact address, if the call is suspended there. A `REPLY` then brings the result.
+        traceback: that of the error, if the sender gets no answer.
     """
 
     number: int
     answer: bytes = b""
     error: str = ""
     holder: Receiver | None = None
+    traceback: str = ""
 
 
 class FallDue(Record, frozen=True):

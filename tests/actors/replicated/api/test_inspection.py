@@ -54,7 +54,7 @@ def test_an_uncollected_failure_is_logged_once_listed_and_counted(simulated_clus
     ]
     assert "in receipt" in describe_call(orders, "order-4711").traceback
     assert (orders.status().tasks.failed, orders.status().messages.failed) == (2, 1)
-    expected = {"order-4711": 1, "orphan": 1, "a message to": 1, "raise KeyError(order)": 3, "has failed over": 1}
+    expected = {"order-4711": 1, "orphan": 1, "the message": 1, "raise KeyError(order)": 3, "failover of": 1}
     assert {text: caplog.text.count(text) for text in expected} == expected
 
 
@@ -192,3 +192,12 @@ def test_an_error_that_call_result_waits_for_is_collected(simulated_cluster):
     simulated_cluster.run(lambda: report_of(lambda: rayrdma.call_result(orders, "id")), approve)
     simulated_cluster.advance(7)
     assert orders.status().tasks.failed == 0
+
+
+def test_a_look_that_fails_leaves_the_replicas_alone(simulated_cluster, monkeypatch):
+    orders = create()
+    orders.start("a")
+    monkeypatch.setattr("rayrdma.replication.inspection.calls.stack_of", lambda task: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        list_calls(orders)
+    assert [replica.trouble for replica in orders.status().replicas.values()] == [""] * 3

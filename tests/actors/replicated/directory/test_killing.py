@@ -57,7 +57,7 @@ def test_an_actor_whose_calls_cannot_be_stored_keeps_running():
 def test_an_actor_that_is_stored_in_a_pool_is_refused():
     with SimulatedCluster():
         tally = Tally.options(name="tally", pool="pool").remote()
-        with pytest.raises(rayrdma.UsageError, match=r"delete it with stop\(\)$"):
+        with pytest.raises(rayrdma.UsageError, match=r"delete it with stop\(\) or rayrdma stop --delete$"):
             ray.kill(tally)
         assert tally.add() == 1
 

@@ -172,7 +172,7 @@ def test_a_restart_that_fails_is_shown_and_retried(
         assert result(cluster.joined.call("sell", pack([4]), False, TIMEOUT_S)) == 7
     wait_for(lambda: cluster.leads() and not cluster.failures(), "the replica to recover")
     assert cluster.sell(1) == 8
-    assert [record.getMessage().partition(":")[0] for record in caplog.records] == [
+    assert [message.partition(":")[0] for message in caplog.messages if not message.startswith("failover of ")] == [
         "replica failed",
         "replica start failed",
     ]
