@@ -102,7 +102,7 @@ def _losses_since(history, start):
     return history.faults_during(LOSSES, start, math.inf) if history.configuration.stored else []
 
 
-def _may_be_rolled_back(history, operation):
+def may_be_rolled_back(history, operation):
     return bool(history.configuration.flush_seconds and _losses_since(history, operation.start))
 
 
@@ -138,7 +138,7 @@ def check_durability(history):
         if operation.kind == "stale read":
             require(_losses_since(history, 0.0), "a stale read returned a state that never existed", operation)
             continue
-        require(_may_be_rolled_back(history, operation), "an acknowledged result is lost", operation)
+        require(may_be_rolled_back(history, operation), "an acknowledged result is lost", operation)
         if operation.kind != "read":
             lost_writes[operation.actors[0]].append(operation)
     for writes in lost_writes.values():
@@ -257,7 +257,7 @@ def _check_timer(history, name, call, started_at, delay, events, repeats):
         if history.faults_during(LOSSES, operation.start, math.inf) or name in history.moved:
             continue
         for witness in history.operations:
-            if witness.heads.get(name, (0,))[0] >= position and not _may_be_rolled_back(history, witness):
+            if witness.heads.get(name, (0,))[0] >= position and not may_be_rolled_back(history, witness):
                 due = operation.start + count * delay / CLOCK_PACE - _max_jump_at_failover(history, witness.end)
                 require(witness.end >= due - 0.01, "a timer fired early in elapsed time", operation, witness)
 
@@ -292,7 +292,7 @@ def check_suspended_calls(history):
         if operation.kind == "spawn" and ends == [("gave up",)]:
             was_full = history.faults_during(("full_shared_memory",), 0.0, math.inf)
             require(was_full, "a background task was cancelled without a cause", operation)
-        if isinstance(operation.error, rayrdma.CallCancelled) and not _may_be_rolled_back(history, operation):
+        if isinstance(operation.error, rayrdma.CallCancelled) and not may_be_rolled_back(history, operation):
             require(ends != [resumed], "a suspended call continued after its cancellation", operation)
 
 
@@ -311,7 +311,7 @@ def check_watches(history):
 def check_upgrades(history):
     """After ``upgrade`` has returned, the actor runs the new class."""
     for upgrade in history.of_kind("upgrade"):
-        if upgrade.succeeded and not _may_be_rolled_back(history, upgrade):
+        if upgrade.succeeded and not may_be_rolled_back(history, upgrade):
             require(upgrade.value.wanted == upgrade.value.running, "an upgrade had no effect", upgrade)
 
 
@@ -405,7 +405,7 @@ def check_leases(history):
             unreleased += 1
         elif release.value[1]:
             holds.append((acquire, release))
-            unreleased += _may_be_rolled_back(history, release)
+            unreleased += may_be_rolled_back(history, release)
         else:
             disturbed = history.disturbed(acquire.client, acquire.start, release.end)
             require(disturbed, "a live holder lost its lease", acquire, release)
@@ -440,7 +440,7 @@ def check_refusals(history):
 
 def _outcome_is_unknown(history, operation):
     """Return whether a call that did not return may still have consumed an item or a permit."""
-    if operation.end == math.inf or _may_be_rolled_back(history, operation):
+    if operation.end == math.inf or may_be_rolled_back(history, operation):
         return True
     if operation.error and _losses_since(history, operation.start):
         return True
@@ -460,10 +460,10 @@ def check_queue(history):
             maybe_done.add(operation.value)  # the block ended, but its completion was not acknowledged
     remaining, lost = Counter(history.remaining_items), []
     for put in history.of_kind("put"):
-        certain = [each for each in consumers[put.id] if not _may_be_rolled_back(history, each)]
+        certain = [each for each in consumers[put.id] if not may_be_rolled_back(history, each)]
         require(len(certain) + remaining[put.id] <= 1, "an item was delivered twice", put, *certain)
         accounted_for = consumers[put.id] or remaining[put.id] or put.id in maybe_done
-        if put.succeeded and not accounted_for and not _may_be_rolled_back(history, put):
+        if put.succeeded and not accounted_for and not may_be_rolled_back(history, put):
             lost.append(put)
     require(len(lost) <= unknown, "a queue item is lost", *lost)
 
@@ -474,7 +474,7 @@ def check_expiry(history):
         created, last_use = (history.operations[call] for call in expiry.value)
         lost = history.faults_during(LOSSES, created.start, expiry.end) and not history.configuration.stored
         idle = history.disturbed(expiry.client, last_use.start - TTL_S, expiry.end)
-        require(lost or idle or _may_be_rolled_back(history, created), "an actor in use expired", last_use, expiry)
+        require(lost or idle or may_be_rolled_back(history, created), "an actor in use expired", last_use, expiry)
 
 
 def check_names(history):
@@ -484,7 +484,7 @@ def check_names(history):
     """
     creators = {}
     for create in history.of_kind("create"):
-        if create.succeeded and not _may_be_rolled_back(history, create):
+        if create.succeeded and not may_be_rolled_back(history, create):
             first = creators.setdefault(create.actors, create)
             (first_id, first_is_alone), (actor_id, is_alone) = first.value, create.value
             lost = history.faults_during(LOSSES, first.start, max(first.end, create.end))
@@ -500,6 +500,17 @@ def check_errors(history):
             require(documented, f"{operation.kind} raised {type(error).__name__}", operation)
 
 
+def is_forced_cancellation(history, operation, text, is_blocker):
+    """Return whether the size limit, ``accept_state`` or an eviction explains the text of a `CallCancelled`."""
+    if "because the state would take" in text:
+        return bool(history.faults_during(("full_shared_memory",), 0.0, operation.end))
+    if "state diverged while the call waited" in text:
+        accepts = history.of_kind("accept state")
+        return any(each.actors == operation.actors and each.start <= operation.end for each in accepts)
+    is_needed = "needs the actor's state" in text and history.configuration.verified
+    return is_blocker and (is_needed or "no snapshot" in text)
+
+
 def _is_explained_by_faults(history, operation):
     error = operation.error
 
@@ -513,7 +524,7 @@ def _is_explained_by_faults(history, operation):
         return operation.actors[0] in history.closed_gates
     if type(error) is RuntimeError and operation.kind == "take":  # the item's lease has expired, or was never stored
         disturbed = history.disturbed(operation.client, operation.start, operation.end)
-        return disturbed or _may_be_rolled_back(history, operation)
+        return disturbed or may_be_rolled_back(history, operation)
     if reports_divergence(error) or "result was lost with the leader" in str(error):
         # The leader was lost with a call that awaited a follower's verification.
         return (
@@ -528,15 +539,9 @@ def _is_explained_by_faults(history, operation):
     if isinstance(error, StateTooLarge):
         return after("full_shared_memory")
     if isinstance(error, rayrdma.CallCancelled):
-        if "because the state would take" in str(error):
-            return after("full_shared_memory")
-        if "state diverged while the call waited" in str(error):
-            accepts = history.of_kind("accept state")
-            return any(each.actors == operation.actors and each.start <= operation.end for each in accepts)
         if "stopped polling" in str(error):
             return bool(history.faults_during(LEADER_LOSSES, operation.start - WAITER_RESTART_S, operation.end))
-        is_needed = "needs the actor's state" in str(error) and history.configuration.verified
-        return operation.kind == "hash_and_wait" and (is_needed or "no snapshot" in str(error))
+        return is_forced_cancellation(history, operation, str(error), operation.kind == "hash_and_wait")
     if isinstance(error, StateNotCopyable) or refuses_dropped_inputs(error):
         return names_a_blocker(error)
     if isinstance(error, rayrdma.UsageError) and "crashed its process twice" in str(error):

@@ -19,6 +19,7 @@ from tests.simulation.actors import LOGGED_SOURCES, Refused, ledger_class, varia
 from tests.simulation.configuration import POOL
 from tests.simulation.history import Upgrade, Watch, reports_divergence
 from tests.simulation.limits import ARRAY_BYTES, MAX_MEMBER_BYTES, MAX_OUTGROWN_BYTES
+from tests.simulation.named_actors import NamedMethods
 from tests.simulation.sequences import CallSequence
 from tests.simulation.step_actors import AsyncSteps, SyncSteps
 
@@ -134,6 +135,8 @@ class Client:
     def class_of(self, name, version):
         waits = self.configuration.waits(name)
         mixins = [AsyncSteps if waits else SyncSteps] if self.configuration.has_steps else []
+        if waits and self.configuration.has_named_calls:
+            mixins.append(NamedMethods)
         return ledger_class(version, waits, self.configuration.has_workflows, mixins)
 
     def new_ledger(self, **options):

@@ -78,6 +78,7 @@ class Configuration:
         has_workflows: whether `WAITING_LEDGER` runs workflows, while a client keeps upgrading it.
         has_blockers: whether some of that ledger's calls and tasks wait with a value that cannot be copied.
         has_steps: whether the stand-alone ledgers call steps.
+        has_named_calls: whether clients call `WAITING_LEDGER` with a ``call_id``, and inspect it.
     """
 
     nodes: int = 1
@@ -105,6 +106,7 @@ class Configuration:
     has_workflows: bool = False
     has_blockers: bool = False
     has_steps: bool = False
+    has_named_calls: bool = False
 
     @property
     def is_single_node(self):
@@ -189,7 +191,8 @@ def _completed(configuration, rng):
     if configuration.max_tail:
         has_workflows = configuration.calls_out and rng.random() < 0.8
         configuration = replace(configuration, has_workflows=has_workflows, has_blockers=rng.random() < 0.4)
-    return _with_steps(configuration, rng)
+    configuration = _with_steps(configuration, rng)
+    return replace(configuration, has_named_calls=bool(configuration.max_tail) and rng.random() < 0.6)
 
 
 def draw(seed):

@@ -26,6 +26,7 @@ from tests.simulation.firewall import install_firewall
 from tests.simulation.history import History
 from tests.simulation.leadership import check_leadership, record_challenges
 from tests.simulation.limits import apply_limits
+from tests.simulation.named_calls import Collector, Repeater, check_named_calls
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.outside_calls import Delegator, check_outside_calls, record_early_starts, record_starts
 from tests.simulation.primitive_clients import Holder, Tenant, Worker
@@ -73,6 +74,7 @@ class Run:
         expiring: the names of the actors with a ttl.
         replicas: the replicas that are alive, each with its process.
         upgrading: the ledgers that a caller is upgrading.
+        named_requests: the first request for each call id.
     """
 
     def __init__(self, seed, configuration, world):
@@ -81,6 +83,7 @@ class Run:
         self.nodes, self.clients, self.working = list(self.kernel.nodes), {}, []
         self.activity, self.prompt, self.progress, self.stopping = WaitQueue(), WaitQueue(), WaitQueue(), False
         self.awaited_step = WaitQueue()
+        self.named_requests = []
         self.created, self.contested, self.expiring, self.upgrading = {}, 0, [], set()
         primitives = [name for feature, name in (("leases", "semaphore"), ("queue", "queue")) if self._has(feature)]
         self.permanent_actors = [*dict(configuration.ledgers), *primitives]
@@ -117,6 +120,7 @@ class Run:
         roles += [Waiter] * 3 * bool(self.configuration.max_tail)
         roles += [Delegator] * 2 * self.configuration.calls_out
         roles += [Deployer] * self.configuration.has_workflows
+        roles += [Repeater] * 2 * self.configuration.has_named_calls
         for role in roles:
             self.start_client(role)
         nemesis = Nemesis(self)
@@ -124,16 +128,24 @@ class Run:
         self.stopping = True
         self.prompt.wake_all()
         self.finish(self.working, "a client")
+        self._collect_named_calls()
         self.finish([self.start_client(Auditor)], "the audit")
+        check_named_calls(self.history)
         for check in (*WORKFLOW_CHECKS, *CHECKS, check_leadership, check_outside_calls, *STEP_CHECKS):
             check(self.history)
         self._compare_replicas()
         if self._random.random() < RESTART_SHARE:
             nemesis.replace_all_processes()
+            self._collect_named_calls()
             self.finish([self.start_client(RestartAuditor)], "the audit after a restart")
+            check_named_calls(self.history)
             check_restart(self.history)
             check_step_repeats(self.history)
             check_log(self.history)
+
+    def _collect_named_calls(self):
+        if self.configuration.has_named_calls:
+            self.finish([self.start_client(Collector)], "repeating the named calls")
 
     def _compare_replicas(self):
         """Require that the followers have the leader's state. Callers would notice only after a further failover."""
@@ -147,7 +159,7 @@ class Run:
         client = role(self, f"{role.__name__.lower()} {len(self.clients)}")
         client.process = self.world.start_client(node or self._random.choice(self.nodes), client.name, client.main)
         self.clients[client.process] = client
-        if role in (Caller, Stepper, Streamer, Witness, Tenant, Holder, Worker, Waiter, Delegator, Deployer):
+        if role in (Caller, Stepper, Streamer, Witness, Tenant, Holder, Worker, Waiter, Delegator, Deployer, Repeater):
             self.working.append(client)
         return client
 

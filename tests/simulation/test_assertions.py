@@ -68,7 +68,18 @@ def failover(cluster):
     notes.add("after")
 
 
-SCENARIOS = {"calls": calls, "pool": partial(calls, pool="pool"), "failover": failover}
+class AsyncNotes(Notes):
+    async def add(self, item):
+        super().add(item)
+
+
+def repeat(cluster):
+    notes = rayrdma.replicated(AsyncNotes).options(name="notes").remote()
+    for _ in range(2):
+        notes.add.options(call_id="first")("call")
+
+
+SCENARIOS = {"calls": calls, "pool": partial(calls, pool="pool"), "failover": failover, "repeat": repeat}
 
 
 class Ended(BaseException):

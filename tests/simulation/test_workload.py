@@ -65,6 +65,20 @@ def test_steps_finish_across_upgrades_lost_workers_a_kill_and_a_restore():
     assert outcome.recoveries["a step loses its worker"]
 
 
+def test_named_calls_run_once_across_kills_and_restores():
+    configuration = Configuration(
+        stored=True,
+        faults=("kill", "power_loss"),
+        fault_count=4,
+        seconds=3.0,
+        max_tail=40,
+        economical=True,
+        has_named_calls=True,
+    )
+    if report := run_seed(0, configuration=configuration).report:
+        pytest.fail(report, pytrace=False)
+
+
 def test_the_fixed_seeds_use_every_feature():
     assert {feature for seed in SEEDS for feature in draw(seed).features} == {*CALLER_FEATURES, *INDEPENDENT_FEATURES}
     assert {source for seed in SEEDS for source in draw(seed).sources} == {*SOURCES}
