@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from itertools import islice
-from types import FrameType
+from types import FrameType, FunctionType
 from typing import Any
 
 from msgspec.structs import replace
@@ -19,7 +19,13 @@ from rayrdma.replication.coroutines.call_table import CallOrigin, FailedCall
 from rayrdma.replication.coroutines.named_calls import NamedCall
 from rayrdma.replication.coroutines.protocol import CallCancelled
 from rayrdma.replication.coroutines.scheduler import Scheduler, given_name
-from rayrdma.replication.coroutines.waiting import awaited_reference, awaited_tasks, stack_of, variables_of
+from rayrdma.replication.coroutines.waiting import (
+    awaited_future,
+    awaited_reference,
+    awaited_tasks,
+    stack_of,
+    variables_of,
+)
 from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.inspection.records import CANCELLED, CANCELLING, FAILED, FINISHED, WAITING, CallFrame, CallInfo
 from rayrdma.replication.inspection.state import MAX_ENTRIES, MAX_ENTRY_CHARS, MAX_VALUE_CHARS, respond
@@ -141,8 +147,15 @@ class _Wait:
             None if task.began is None else task.began.time_ns / 1e9,
             version=next(filter(None, (older_version(frame.f_code) for frame in self.stack)), ""),
             awaits=self._awaits[0] if len(self._awaits) == 1 else _counted(self._awaits),
-            location=f"{self.stack[-1].f_code.co_filename}:{self.stack[-1].f_lineno}" if self.stack else "",
+            location=_location(self.stack[-1]) if self.stack else "",
         )
+
+
+def _location(frame: FrameType) -> str:
+    """Return a frame's line, and its file from the top package on. Ray keeps a job's files below a very long path."""
+    path = frame.f_code.co_filename
+    depth = 1 + module_of(frame).count(".") + path.endswith("/__init__.py")
+    return f"{'/'.join(path.split('/')[-depth:])}:{frame.f_lineno}"
 
 
 def _counted(waits: list[str]) -> str:
@@ -158,7 +171,11 @@ def _describe_wait(task: Task, stack: list[FrameType]) -> str:
         return "max_concurrency"
     if not stack:
         return "its start"
-    return stack[-1].f_code.co_qualname if module_of(stack[-1]).startswith("asyncio.") else "a future"
+    if module_of(stack[-1]).startswith("asyncio."):
+        return stack[-1].f_code.co_qualname
+    callbacks = getattr(awaited_future(task), "_callbacks", None) or ()
+    is_shield = any(type(each) is FunctionType and each.__qualname__.startswith("shield.") for each, _ in callbacks)
+    return "a shielded task" if is_shield else "a future"
 
 
 def _frame(frame: FrameType, has_variables: bool) -> CallFrame:

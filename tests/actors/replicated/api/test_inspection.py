@@ -97,6 +97,8 @@ def test_a_cancellation_reaches_what_a_call_awaits(simulated_cluster, how):
     simulated_cluster.advance(1)
     call, *shielded = list_calls(front)
     assert [each.awaits for each in shielded or [call]] == ["back.place"]
+    assert (call.awaits == "a shielded task") == (how == "shield")
+    assert call.location.startswith("tests/actors/replicated/api/orders.py:")
     assert cancel_call(front, call.id).state == "cancelled"
     with pytest.raises(rayrdma.CallCancelled):
         ray.get(reference)
