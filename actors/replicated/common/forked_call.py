@@ -36,6 +36,8 @@ FREE_MEMORY_FACTOR = 4
 """A process forks only if this multiple of its private memory is free. Several replicas may fork at once, and each
 child copies the pages that it touches.
 """
+PROGRESS_CPU_S, CPU_LIMIT_FACTOR = 0.05, 5
+"""The CPU time that restarts a child's timeout, and the multiple of that timeout after which the child is spinning."""
 OUTPUT_DESCRIPTORS = 1, 2
 MAX_READ_BYTES = 1 << 30
 WAIT_POLL_S = 0.001
@@ -119,7 +121,7 @@ def _isolate(file: int, parent: int, timeout_s: float) -> None:
     warnings.showwarning = lambda *args, **kwargs: os._exit(0)
     for number in signal.SIGALRM, signal.SIGSEGV, signal.SIGTERM:
         signal.signal(number, signal.SIG_DFL)
-    signal.alarm(math.ceil(timeout_s))  # the function may wait for a lock that another thread held at the fork
+    _exit_when_stalled(timeout_s)
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:
@@ -137,6 +139,22 @@ def _isolate(file: int, parent: int, timeout_s: float) -> None:
     unusable, discarding = os.open(os.devnull, O_PATH), os.open(os.devnull, os.O_WRONLY)
     for descriptor in {*descriptors} - {file, unusable, discarding}:
         os.dup2(discarding if descriptor in OUTPUT_DESCRIPTORS else unusable, descriptor)
+
+
+def _exit_when_stalled(timeout_s: float) -> None:
+    """End the child once it has made no progress for some time. It may wait for a lock that another thread held.
+
+    A child that is only slow, as on a busy node, must continue, or its parent would repeat the work while calls wait.
+    """
+    extensions = iter(range(math.ceil(CPU_LIMIT_FACTOR * timeout_s / PROGRESS_CPU_S)))
+
+    def extend(*_: object) -> None:
+        if next(extensions, None) is not None:
+            signal.alarm(math.ceil(timeout_s))
+
+    extend()
+    signal.signal(signal.SIGPROF, extend)
+    signal.setitimer(signal.ITIMER_PROF, PROGRESS_CPU_S, PROGRESS_CPU_S)
 
 
 def _is_running(running: list[int]) -> bool:

@@ -115,3 +115,14 @@ call = fork_call(lambda: b"%d" % digest(weights), 10)
 assert call.result() == b"%d" % digest(weights)
 """
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+@pytest.mark.slow
+def test_a_child_that_makes_progress_outlasts_its_timeout():
+    def work():
+        deadline = time.monotonic() + 4
+        while time.monotonic() < deadline:
+            pass
+        return b"done"
+
+    assert fork_call(work, 3).result() == b"done"
