@@ -101,7 +101,7 @@ EXTRA_ROWS = {
     "5m": Row("Update one of 5,000,000 records", 5_000_000, seconds=LONG_S),
 }
 """The rows that run only if they are named."""
-HEADLINE_ROWS = "create", "50k", "500k", "getter", "first-5k", "reference", "busy"
+HEADLINE_ROWS = "create", "50k", "500k", "getter", "first-5k", "reference", "stored-50k", "busy"
 
 
 class Result(NamedTuple):

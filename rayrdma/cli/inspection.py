@@ -30,7 +30,7 @@ ID_HELP = "An id that rayrdma calls lists, or the name of a task."
 
 def calls(
     actor: ActorName,
-    call_id: Annotated[str | None, typer.Argument(metavar="[ID]", help=ID_HELP)] = None,
+    call_id: Annotated[str | None, typer.Argument(metavar="ID", help=ID_HELP)] = None,
     variables: Annotated[
         bool, typer.Option("--variables", help="With an ID, show the variables too. They may hold secrets.")
     ] = False,
