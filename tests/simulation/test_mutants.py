@@ -11,6 +11,8 @@ from tests.simulation.configuration import draw
 from tests.simulation.mutants import mutant
 from tests.simulation.mutants.__main__ import main
 from tests.simulation.mutants.mutant import MUTANTS, Mutant
+from tests.simulation.mutants.needs import NEEDS, cost
+from tests.simulation.mutants.search import SAMPLE_SEEDS, configuration_of, seeds_for
 from tests.simulation.runner import Outcome
 
 ONE_SEED_S = 1e-9
@@ -39,6 +41,21 @@ def test_a_mutant_applies_and_compiles(name):
 def test_a_snippet_must_occur_exactly_once(snippet):
     with pytest.raises(StaleMutant, match="must occur once"):
         Mutant("stale", ".", ((snippet, "\n"),)).patched_sources()
+
+
+def test_each_mutant_has_needs_that_some_seed_meets():
+    assert NEEDS.keys() == MUTANTS.keys()
+    sample = [configuration_of(seed) for seed in range(SAMPLE_SEEDS)]
+    assert [name for name, is_suitable in NEEDS.items() if not any(map(is_suitable, sample))] == []
+
+
+def test_the_search_skips_unsuitable_and_costly_seeds():
+    chosen = list(itertools.islice(seeds_for("cancelled_timer_fires", 100), 5))
+    drawn = {seed: configuration_of(seed) for seed in range(100, chosen[-1] + 1)}
+    suitable = [seed for seed in drawn if "timers" in drawn[seed].features]
+    cheapest_first = sorted(suitable, key=lambda seed: cost(drawn[seed]))
+    assert len(suitable) > 5
+    assert chosen == sorted(cheapest_first[:5])
 
 
 @pytest.mark.slow

@@ -27,7 +27,7 @@ def main(arguments=None):
         return 0
     for name in names:
         found = MUTANTS[name].search(options.seconds, options.first)
-        print(f"{name:42} seed {found.seed:3} {found.cpu_seconds:5.1f} s  {found.violation or 'SURVIVED'}", flush=True)
+        print(f"{name:42} seed {found.seed:5} {found.cpu_seconds:5.1f} s  {found.violation or 'SURVIVED'}", flush=True)
         for seed, violation in found.unrelated:
             print(f"    seed {seed} does not count: {violation}", flush=True)
         survivors += [] if found.violation else [name]

@@ -65,7 +65,7 @@ class Mutant:
             yield run
 
     def search(self, max_cpu_seconds, first_seed=0):
-        """Run consecutive seeds until one shows the symptom although the shipped code passes it, or the time is up.
+        """Run suitable seeds until one shows the symptom although the shipped code passes it, or the time is up.
 
         Raises:
             StaleMutant: the mutant does not apply, or it uses a name that does not exist.
@@ -73,7 +73,7 @@ class Mutant:
         seed, cpu_seconds, unrelated = first_seed - 1, 0.0, []
         with self.installed() as run:
             while cpu_seconds < max_cpu_seconds:
-                arguments = self.symptom, seed + 1, max_cpu_seconds - cpu_seconds
+                arguments = self.name, self.symptom, seed + 1, max_cpu_seconds - cpu_seconds
                 child = run("tests.simulation.mutants.search", *arguments, capture_output=True)
                 if child.returncode:
                     raise StaleMutant(f"{self.name} does not run:\n{child.stderr}")
