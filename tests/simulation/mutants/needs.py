@@ -43,6 +43,10 @@ def forgets_senders(configuration):
     return "inbox.MAX_IDLE_SENDERS" in dict(configuration.limits)
 
 
+def restores_named_calls(configuration):
+    return configuration.has_named_calls and not configuration.flush_seconds and has(configuration, "power_loss")
+
+
 NEEDS = {
     "abandoned_call_waits_for_ever": lambda c: has(c, "kill_waiting_client") and not c.stored,
     "blocking_read_overtakes_remote_calls": lambda c: has(c, "remote", "references") and not c.dense,
@@ -64,6 +68,8 @@ NEEDS = {
     ),
     "interrupted_get_loses_item": lambda c: has(c, "queue") and is_busy(c) and not has_losses(c),
     "log_time_jumps_with_wall_clock": lambda c: has(c, "clock", "timers", "ttl"),
+    "n2_restore_forgets_finished_calls": restores_named_calls,
+    "n2_snapshot_forgets_finished_calls": restores_named_calls,
     "o1_call_starts_before_it_is_stored": lambda c: c.calls_out and c.stored,
     "o3_new_leader_repeats_a_call": lambda c: c.calls_out and has(c, "kill"),
     "o4_blocking_starts_uncommitted_calls": lambda c: c.calls_out and has_stand_alone_ledger(c) and is_busy(c),
