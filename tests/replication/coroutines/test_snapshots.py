@@ -1,12 +1,14 @@
 """Rule W3: a replica that is restored at random points behaves like one that never is."""
 
 import random
+import sys
 
 import pytest
 
 from rayrdma.replication.coroutines import comparison, frames
 from rayrdma.replication.coroutines.protocol import CallSuspended
 from rayrdma.replication.frames import liveness
+from rayrdma.replication.frames.liveness import is_live
 from rayrdma.replication.serde.calls import error_class_name, error_in, unpack
 from tests.replication.coroutines import patterns
 from tests.replication.coroutines.driver import Driven
@@ -119,5 +121,10 @@ class Forever:
 @pytest.mark.parametrize("function", [keeps_nothing, reads_in_a_handler, reads_in_the_next_round, reads_through_locals])
 def test_only_a_variable_that_is_never_read_again_is_ignored(function):
     (coroutine := function(Forever())).send(None)
-    assert ("found" in frames.frame_content(coroutine)) == (function is not keeps_nothing)
+    assert is_live(coroutine.cr_code, coroutine.cr_frame.f_lasti, "found", 1) == (function is not keeps_nothing)
+    if function is reads_through_locals and sys.version_info < (3, 13):
+        with pytest.raises(TypeError, match="cannot be inspected"):
+            frames.frame_content(coroutine)
+    else:
+        assert ("found" in frames.frame_content(coroutine)) == (function is not keeps_nothing)
     coroutine.close()
