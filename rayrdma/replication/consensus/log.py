@@ -199,7 +199,8 @@ class Replica:
             self._end_term(leader)
             while self.state.applied < leader.required_slot:
                 await self.state.advanced.next()
-            if leader.prepared.done and self.after_lost_term is not None:
+            # Even a term that was never prepared may have outlasted a partition, and missed another claim.
+            if self.after_lost_term is not None:
                 await self.after_lost_term()
 
     async def establish_memories(self, leader: Leader) -> None:

@@ -93,8 +93,9 @@ def test_neither_a_leader_nor_a_follower_takes_over_after_it_was_cut_off(pool, s
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("pool", [None, "pool"])
-def test_a_claim_that_a_partition_has_hidden_does_not_depose_the_next_leader(pool):
-    with SimulatedCluster(nodes=3) as cluster:
+@pytest.mark.parametrize("seed", range(3))
+def test_a_claim_that_a_partition_has_hidden_does_not_depose_the_next_leader(pool, seed):
+    with SimulatedCluster(nodes=3, seed=seed) as cluster:
         actor = started(cluster, Plain, pool=pool)
         cluster.kill_leader(actor)
         keep_calling(cluster, actor, 7)
