@@ -9,7 +9,7 @@ STAMP := $(VENV)/installed-$(firstword $(shell pwd | cksum))
 # Without a C compiler, keep build isolation on, so that pip fetches a compiler into the build environment.
 ISOLATION := $(if $(shell command -v cc),--no-build-isolation)
 # The sources of the C extensions. A change to one of them triggers a reinstall.
-KERNELS := $(wildcard setup.py clusters/*.c rayrdma/simulator/batch/*.c rayrdma/transports/shm/*.[ch] \
+KERNELS := $(wildcard setup.py clusters/*.c rayrdma/laboratory/simulator/batch/*.c rayrdma/transports/shm/*.[ch] \
 	rayrdma/transports/*.[ch] rayrdma/transports/shm/words.py rayrdma/replication/serde/*.[ch])
 
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
@@ -114,7 +114,7 @@ lock: ## regenerate requirements.lock from pyproject.toml, keeping pins that are
 
 clean: ## remove .venv, builds and caches, but keep run folders
 	rm -rf $(VENV) build dist docs/_build *.egg-info .pytest_cache .hypothesis .mypy_cache .ruff_cache
-	rm -f clusters/*.so rayrdma/*/*.so rayrdma/*/*/*.so
+	find clusters rayrdma -name '*.so' -delete
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # uv installs the packages in ten seconds, whereas pip takes a minute and a half. If uv fails, for example because the

@@ -50,7 +50,7 @@ setup(
             depends=[PYTHON_ABI, str(SERDE / "blake2b.h")],
         ),
         kernels("rayrdma.replication.serde.set_kernel", SERDE / "set_kernel.c", depends=[PYTHON_ABI]),
-        kernels("rayrdma.simulator.batch._kernels", Path("rayrdma/simulator/batch/kernels.c")),
+        kernels("rayrdma.laboratory.simulator.batch._kernels", Path("rayrdma/laboratory/simulator/batch/kernels.c")),
         kernels("rayrdma.clusters._attack_kernels", Path("clusters/attack_kernels.c"), libraries=["m"]),
     ],
     options={"bdist_wheel": {"py_limited_api": "cp311"}},

@@ -19,8 +19,8 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 import rayrdma
 from rayrdma.actors.ray_support.cluster import ray_session
-from rayrdma.benchmarks.calls import DURABLE_DIRECTORY
 from rayrdma.clusters.capacity import bytes_available
+from rayrdma.laboratory.bench.calls import DURABLE_DIRECTORY
 from tests.machines.hosts import NOTICING, act, machines, run, tell
 
 MB = 10**6

@@ -2,7 +2,7 @@
 
 from statistics import median
 
-from rayrdma.benchmarks.verbs import _verbs_fixture, decisions
+from rayrdma.laboratory.bench.verbs import _verbs_fixture, decisions
 from tests.verbs.nodes import Node
 
 if __name__ == "__main__":

@@ -10,8 +10,8 @@ from matplotlib.figure import Figure as Plot
 from matplotlib.ticker import FuncFormatter, NullFormatter
 
 from benchmarks.tables import amount, label, spread, table
-from rayrdma.benchmarks.calls import GUARANTEES
-from rayrdma.benchmarks.figures import Figure
+from rayrdma.laboratory.bench.calls import GUARANTEES
+from rayrdma.laboratory.bench.figures import Figure
 
 WRITE, READ, THROUGHPUT = "a call, 1 caller", "a read, 1 caller", "a call, 100 callers"
 WAIT, LOST = "longest wait at a kill -9", "answered calls lost by kill -9"

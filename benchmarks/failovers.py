@@ -12,7 +12,7 @@ from benchmarks.tables import quartiles, table
 from rayrdma.actors.laboratory.call_benchmark import TimedCounter
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.actors.replicated.spec.limits import POOL_SHAPE
-from rayrdma.benchmarks.calls import DURABLE_DIRECTORY
+from rayrdma.laboratory.bench.calls import DURABLE_DIRECTORY
 from tests.actors.leftovers import wait_for
 from tests.actors.object_kills import settled
 

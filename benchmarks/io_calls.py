@@ -13,7 +13,7 @@ import ray
 import rayrdma
 from benchmarks import tables
 from rayrdma.actors.ray_support.cluster import ray_session
-from rayrdma.benchmarks.calls import DURABLE_DIRECTORY
+from rayrdma.laboratory.bench.calls import DURABLE_DIRECTORY
 
 ROWS = (1_000, 0), (50_000, 0), (500_000, 0), (0, 2_000)
 """The records and the waiting workflows of each row."""

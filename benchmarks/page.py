@@ -18,7 +18,7 @@ from pathlib import Path
 import msgspec
 
 from benchmarks import comparison, states
-from rayrdma.benchmarks.figures import Bench
+from rayrdma.laboratory.bench.figures import Bench
 from tests.machines.hosts import missing
 
 ROOT = Path(__file__).parents[1]
@@ -43,7 +43,7 @@ def measured_commit() -> str:
 
 def run_comparison() -> str:
     """Return the result of ``rayrdma compare`` as JSON."""
-    from rayrdma.benchmarks.compare import compare  # needs PySyncObj, which only make compare installs
+    from rayrdma.laboratory.bench.compare import compare  # needs PySyncObj, which only make compare installs
 
     return msgspec.json.encode(compare(lambda part, *_: print(f"  {part}", file=sys.stderr))).decode()
 

@@ -19,7 +19,7 @@ import rayrdma
 from benchmarks.tables import label, spread, table
 from rayrdma import Experiment, RunConfig, ScalingConfig
 from rayrdma.actors.laboratory.call_benchmark import TimedCounter
-from rayrdma.benchmarks.figures import Figure, figure
+from rayrdma.laboratory.bench.figures import Figure, figure
 from tests.machines.hosts import machines, run, tell
 
 SAMPLES, TURNS = 200, 5

@@ -20,7 +20,7 @@ import ray
 import rayrdma
 from benchmarks import tables
 from benchmarks.state_classes import PAGE_RECORDS, AsyncJobs, JobModels, Jobs
-from rayrdma.benchmarks.calls import DURABLE_DIRECTORY
+from rayrdma.laboratory.bench.calls import DURABLE_DIRECTORY
 from tests.ray_home import use_ray_home
 
 MB = 10**6

@@ -6,7 +6,7 @@ import re
 import statistics
 from collections.abc import Iterable, Sequence
 
-from rayrdma.benchmarks.figures import Figure
+from rayrdma.laboratory.bench.figures import Figure
 
 
 def amount(value: float) -> str:

@@ -15,7 +15,7 @@ import rayrdma
 from benchmarks import tables
 from benchmarks.pairs import timed
 from rayrdma.actors.ray_support.cluster import ray_session
-from rayrdma.benchmarks.calls import DURABLE_DIRECTORY
+from rayrdma.laboratory.bench.calls import DURABLE_DIRECTORY
 from tests.actors.leftovers import wait_for
 from tests.actors.object_kills import settled
 

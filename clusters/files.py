@@ -11,9 +11,9 @@ import msgspec
 
 from rayrdma.clusters.capacity import BYTES_PER_NODE, require_bytes
 from rayrdma.clusters.parsed_graph import ParsedGraph
-from rayrdma.inputs.text import read_bytes, read_text
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS
+from rayrdma.text_files import read_bytes, read_text
 
 from .edge_lists import read_adjacency_list, read_edge_list
 from .pajek import read_pajek

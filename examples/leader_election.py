@@ -7,12 +7,12 @@ counters in memory instead. Every process, including the leader, then polls the 
 """
 
 from rayrdma import Crash
-from rayrdma.checks.omega import Traffic, last_third, leaders, traffic
+from rayrdma.laboratory.checks.omega import Traffic, last_third, leaders, traffic
+from rayrdma.laboratory.simulator.kernel import Kernel
+from rayrdma.laboratory.simulator.run import observe
+from rayrdma.laboratory.simulator.schedule import Timely
 from rayrdma.model.graph import complete
 from rayrdma.protocols.omega import Omega, OmegaOverLossyLinks
-from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.run import observe
-from rayrdma.simulator.schedule import Timely
 
 N, TIMELY, EVENTS = 4, (1, 3), 60_000
 

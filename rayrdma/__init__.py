@@ -41,11 +41,11 @@ if TYPE_CHECKING:
     from rayrdma.actors.replicated.primitives.group import Group, Membership
     from rayrdma.actors.replicated.primitives.locks import Election, Lock, Semaphore
     from rayrdma.actors.replicated.primitives.queues import Queue
-    from rayrdma.checks.observation import Check, Observation, Violation
     from rayrdma.clusters.topology import Topology, make_topology
-    from rayrdma.experiment import Experiment, RunConfig, ScalingConfig, replay
-    from rayrdma.faults.behaviour import Behaviour, Facade
-    from rayrdma.faults.plan import (
+    from rayrdma.laboratory.checks.observation import Check, Observation, Violation
+    from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig, replay
+    from rayrdma.laboratory.faults.behaviour import Behaviour, Facade
+    from rayrdma.laboratory.faults.plan import (
         After,
         Byzantine,
         ClockSkew,
@@ -56,6 +56,7 @@ if TYPE_CHECKING:
         Pause,
         Restart,
     )
+    from rayrdma.laboratory.results.result import Result, Round
     from rayrdma.model.errors import EnvironmentProblem, ProtocolError, RayrdmaError, UsageError
     from rayrdma.model.outcomes import ACK, NAK
     from rayrdma.model.permissions import Permission, everyone, exclusive_write_to_caller, exclusive_writer, static
@@ -64,7 +65,6 @@ if TYPE_CHECKING:
     from rayrdma.model.quorums import majority
     from rayrdma.model.regions import Record, Region, Value
     from rayrdma.model.signatures import Signed
-    from rayrdma.results.result import Result, Round
 
 _MODULES = {
     "actors.replicated.api.errors": "CallCancelled HeadLost StateDiverged StateNotCopyable",
@@ -89,11 +89,11 @@ _MODULES = {
     "actors.replicated.api.messages": "cancel send",
     "actors.replicated.api.steps": "Step step",
     "actors.replicated.api.config": "init",
-    "checks.observation": "Check Observation Violation",
+    "laboratory.checks.observation": "Check Observation Violation",
     "clusters.topology": "Topology make_topology",
-    "experiment": "Experiment RunConfig ScalingConfig replay",
-    "faults.behaviour": "Behaviour Facade",
-    "faults.plan": "After Byzantine ClockSkew Crash LostCompletion MachineCrash Partition Pause Restart",
+    "laboratory.experiment": "Experiment RunConfig ScalingConfig replay",
+    "laboratory.faults.behaviour": "Behaviour Facade",
+    "laboratory.faults.plan": "After Byzantine ClockSkew Crash LostCompletion MachineCrash Partition Pause Restart",
     "model.errors": "EnvironmentProblem ProtocolError RayrdmaError UsageError",
     "model.outcomes": "ACK NAK",
     "model.permissions": "Permission everyone exclusive_write_to_caller exclusive_writer static",
@@ -103,7 +103,7 @@ _MODULES = {
     "model.regions": "Record Region Value",
     "model.signatures": "Signed",
     "actors.replicated.api.context": "now random",
-    "results.result": "Result Round",
+    "laboratory.results.result": "Result Round",
 }
 _MODULE = {name: module for module, names in _MODULES.items() for name in names.split()}
 
@@ -211,7 +211,7 @@ def __getattr__(name: str) -> Any:
         if not name.startswith("_"):
             module = import_module(f"{__name__}.{name}")
             # Importing experiment loads its dependencies, so that attributes such as rayrdma.model.process exist.
-            import_module(f"{__name__}.experiment")
+            import_module(f"{__name__}.laboratory.experiment")
             return module
     except ModuleNotFoundError as error:
         if error.name != f"{__name__}.{name}":

@@ -14,7 +14,7 @@ from types import ModuleType
 from typing import Any
 
 MOVED_MODULES = {
-    "actors.by_value": "actors.ray_support.by_value",
+    "actors.by_value": "actors.laboratory.by_value",
     "actors.cluster": "actors.ray_support.cluster",
     "actors.fork_server": "actors.ray_support.fork_server",
     "actors.head": "actors.ray_support.head",
@@ -34,6 +34,8 @@ MOVED_MODULES = {
     "actors.objects.connecting": "actors.replicated.replica.memory_connections",
     "actors.objects.courier": "actors.replicated.services.outbox_dispatcher",
     "actors.objects.dead_letters": "actors.replicated.primitives.dead_letters",
+    "actors.objects.directory.async_order": "actors.replicated.caller.async_order",
+    "actors.objects.directory.call_router": "actors.replicated.caller.call_router",
     "actors.objects.effects": "actors.replicated.code.ray_guard",
     "actors.objects.elsewhere": "actors.replicated.common.subprocess_call",
     "actors.objects.far_answers": "actors.replicated.caller.sessions.session_pool",
@@ -46,6 +48,7 @@ MOVED_MODULES = {
     "actors.objects.group": "actors.replicated.primitives.group",
     "actors.objects.group_registers": "actors.replicated.primitives.group_registers",
     "actors.objects.handle": "actors.replicated.api.handle",
+    "actors.objects.hosting.spec_store": "actors.replicated.spec.spec_store",
     "actors.objects.incarnation": "actors.replicated.replica.incarnation",
     "actors.objects.inside": "actors.replicated.directory.ray_client",
     "actors.objects.joined": "actors.replicated.api.joined",
@@ -78,6 +81,7 @@ MOVED_MODULES = {
     "actors.objects.ready_made": "actors.replicated.primitives.base",
     "actors.objects.remote_calls": "actors.replicated.caller.remote.sender",
     "actors.objects.renewals": "actors.replicated.primitives.lease_renewer",
+    "actors.objects.replica.status": "actors.replicated.spec.status",
     "actors.objects.replica_host": "actors.replicated.hosting.replica_actor",
     "actors.objects.replicated": "actors.replicated.api.decorator",
     "actors.objects.restoring": "actors.replicated.directory.recovery",
@@ -91,30 +95,29 @@ MOVED_MODULES = {
     "actors.objects.turns": "actors.replicated.caller.remote.channel",
     "actors.objects.upgrade_trial": "actors.replicated.code.upgrade_dry_run",
     "actors.objects.upgrading": "actors.replicated.api.upgrade",
-    "actors.objects.directory.call_router": "actors.replicated.caller.call_router",
-    "actors.objects.directory.async_order": "actors.replicated.caller.async_order",
-    "actors.objects.replica.status": "actors.replicated.spec.status",
-    "actors.objects.hosting.spec_store": "actors.replicated.spec.spec_store",
     "actors.omega": "actors.process.omega",
     "actors.ray_private": "actors.ray_support.ray_private",
+    "actors.ray_support.by_value": "actors.laboratory.by_value",
     "actors.robust_mutex": "actors.process.robust_mutex",
     "actors.sweeper": "actors.process.sweeper",
-    "bench": "benchmarks.bench",
-    "doctor": "studies.doctor",
-    "exhaustion": "studies.exploration.exhaustion",
-    "exploration": "studies.exploration.exploration",
-    "explorer_bench": "benchmarks.explorer",
-    "impossibility": "studies.impossibility.demonstration",
-    "mutation_score": "studies.mutation_score.score",
-    "reference": "inputs.reference",
+    "bench": "laboratory.bench.suite",
+    "benchmarks.bench": "laboratory.bench.suite",
+    "exhaustion": "laboratory.studies.exploration.exhaustion",
+    "experiment": "laboratory.experiment",
+    "exploration": "laboratory.studies.exploration.exploration",
+    "explorer_bench": "laboratory.bench.explorer",
+    "impossibility": "laboratory.studies.impossibility.demonstration",
+    "inputs.text": "text_files",
+    "mutation_score": "laboratory.studies.mutation_score.score",
+    "reference": "laboratory.inputs.reference",
     "replication.atomic": "replication.state_machine.atomic",
     "replication.class_state": "replication.serde.class_state",
     "replication.conversion": "replication.serde.conversion",
     "replication.copies": "replication.serde.values",
     "replication.digest": "replication.serde.digest",
     "replication.entries": "replication.consensus.entries",
-    "replication.executor.catch_up": "replication.executor.old_moves",
     "replication.epochs": "storage.journal",
+    "replication.executor.catch_up": "replication.executor.old_moves",
     "replication.leader": "replication.consensus.leader",
     "replication.log": "replication.consensus.log",
     "replication.log_clock": "replication.consensus.log_clock",
@@ -122,51 +125,48 @@ MOVED_MODULES = {
     "replication.mail": "replication.state_machine.outbox",
     "replication.member_record": "replication.pools.member_record",
     "replication.members": "replication.pools.members",
-    "replication.moving": "replication.harness.reconfiguration",
+    "replication.moving": "laboratory.log_harness.reconfiguration",
     "replication.packing": "replication.serde.calls",
     "replication.pickling": "replication.serde.pickling",
     "replication.pool": "replication.pools.pool_machine",
     "replication.pool_sessions": "replication.executor.pooled",
     "replication.reads": "replication.consensus.reads",
     "replication.rehearsal": "replication.executor.member_checks",
-    "replication.replicated_log": "replication.harness.replicated_log",
+    "replication.replicated_log": "laboratory.log_harness.replicated_log",
     "replication.requests": "replication.consensus.requests",
     "replication.roster": "replication.pools.member_table",
+    "replication.serde.frames": "replication.serde.pandas_objects",
     "replication.serving": "replication.consensus.serving",
     "replication.sessions": "replication.consensus.sessions",
     "replication.snapshots": "replication.consensus.snapshots",
     "replication.state": "replication.consensus.state",
     "replication.waits": "replication.consensus.waits",
-    "results.bounds": "studies.claims.bounds",
-    "results.cells": "studies.claims.cells",
-    "results.chart": "studies.claims.chart",
-    "results.delays": "studies.claims.delays",
-    "results.exploration": "studies.exploration.terminal",
-    "results.figures": "benchmarks.figures",
-    "results.findings": "studies.claims.findings",
-    "results.graph_bounds": "studies.claims.graph_bounds",
-    "results.impossibility": "studies.impossibility.demonstration",
-    "results.live": "studies.claims.live",
-    "results.mutation_score": "studies.mutation_score.score",
-    "results.page": "studies.claims.page",
-    "results.scalability": "studies.claims.scalability",
-    "results.scale": "studies.scale.result",
-    "results.table": "studies.claims.measure",
-    "results.topology": "studies.topology",
-    "results.tradeoff": "studies.tradeoff",
-    "results.tradeoff.columns": "studies.tradeoff.columns",
-    "results.tradeoff.drawing": "studies.tradeoff.drawing",
-    "results.tradeoff.page": "studies.tradeoff.page",
-    "results.tradeoff.points": "studies.tradeoff.points",
-    "results.tradeoff.terminal": "studies.tradeoff.terminal",
-    "scale": "studies.scale.run",
-    "scenario": "inputs.scenario",
-    "tradeoff": "studies.tradeoff.sweep",
+    "results.bounds": "laboratory.studies.claims.bounds",
+    "results.cells": "laboratory.studies.claims.cells",
+    "results.chart": "laboratory.studies.claims.chart",
+    "results.delays": "laboratory.studies.claims.delays",
+    "results.exploration": "laboratory.studies.exploration.terminal",
+    "results.figures": "laboratory.bench.figures",
+    "results.findings": "laboratory.studies.claims.findings",
+    "results.graph_bounds": "laboratory.studies.claims.graph_bounds",
+    "results.impossibility": "laboratory.studies.impossibility.demonstration",
+    "results.live": "laboratory.studies.claims.live",
+    "results.mutation_score": "laboratory.studies.mutation_score.score",
+    "results.page": "laboratory.studies.claims.page",
+    "results.scalability": "laboratory.studies.claims.scalability",
+    "results.scale": "laboratory.studies.scale.result",
+    "results.table": "laboratory.studies.claims.measure",
+    "results.topology": "laboratory.studies.topology",
+    "scale": "laboratory.studies.scale.run",
+    "scenario": "laboratory.inputs.scenario",
+    "studies.doctor": "doctor",
+    "tradeoff": "laboratory.studies.tradeoff.sweep",
+    "transports.frames": "transports.wire_format",
     "transports.storage": "storage.snapshot_folder",
     "transports.storage_files": "storage.files",
     "transports.storage_pieces": "storage.file_format",
     "transports.storage_places": "storage.paths",
-    "verbs_bench": "benchmarks.verbs",
+    "verbs_bench": "laboratory.bench.verbs",
 }
 """Maps the name that a module had in a release to its current name."""
 
@@ -175,6 +175,18 @@ MOVED_PACKAGES = {
     "actors.objects.direct": "actors.replicated.caller.remote",
     "actors.objects.refs": "actors.replicated.caller.refs",
     "actors.objects": "actors.replicated",
+    "benchmarks": "laboratory.bench",
+    "checks": "laboratory.checks",
+    "faults": "laboratory.faults",
+    "inputs": "laboratory.inputs",
+    "mutants": "laboratory.mutants",
+    "replication.event_loop": "replication.coroutines.event_loop",
+    "replication.frames": "replication.coroutines.frames",
+    "replication.harness": "laboratory.log_harness",
+    "results.tradeoff": "laboratory.studies.tradeoff",
+    "results": "laboratory.results",
+    "simulator": "laboratory.simulator",
+    "studies": "laboratory.studies",
 }
 """Maps a package of a release to the one that has its modules now, unless `MOVED_MODULES` does. The first fit wins."""
 
@@ -210,6 +222,11 @@ MOVED_NAMES = {
     "replication.mail:Receive": "replication.state_machine.outbox_records:Receive",
     "replication.mail:Receiver": "replication.state_machine.outbox_records:Receiver",
     "replication.mail:Timer": "replication.state_machine.outbox_records:Timer",
+    "results.result:versions": "installed:versions",
+    "results.terminal:REDIRECTED_WIDTH_COLUMNS": "terminal:REDIRECTED_WIDTH_COLUMNS",
+    "results.terminal:console": "terminal:console",
+    "results.terminal:grid": "terminal:grid",
+    "results.terminal:print_indented": "terminal:print_indented",
     "transports.storage_places:place_of": "storage.paths:actor_path_of",
 }
 """Maps ``module:name`` in a release to the current one, if the name has changed or has left its module's successor."""
@@ -230,15 +247,19 @@ def _successor(old_module: str) -> str | None:
 def _resolve(old_module: str, name: str) -> Any:
     """Return what a name in a module of an earlier release stands for now."""
     module, _, name = MOVED_NAMES.get(f"{old_module}:{name}", f"{_successor(old_module)}:{name}").partition(":")
-    if name == "__path__":  # an alias is not a package, even if the successor is
+    if name == "__path__":  # an alias must not lead to the successor's files, which would then be imported twice
         raise AttributeError(name)
-    return getattr(import_module(_PREFIX + module), name)
+    current = import_module(_PREFIX + module)
+    if name == "__all__" and not hasattr(current, name):  # ``import *`` would read the alias's empty namespace
+        return [each for each in vars(current) if not each.startswith("_")]
+    return getattr(current, name)
 
 
 class LegacyFinder:
     """Imports a module by its name in a release. It is both the finder on ``sys.meta_path`` and the loader.
 
-    The result is the current module, or an alias that forwards attribute reads if `MOVED_NAMES` lists the module.
+    The result is the current module. For a package, or a module that `MOVED_NAMES` lists, it is an alias that forwards
+    attribute reads.
     """
 
     def find_spec(
@@ -259,14 +280,14 @@ class LegacyFinder:
     def create_module(self, spec: ModuleSpec) -> ModuleType:
         """Return the current module or its alias. The import system then overwrites its ``__spec__``."""
         old_module = spec.name.removeprefix(_PREFIX)
-        # A moved package is an empty stand-in. Otherwise its old modules would become attributes of its successor.
-        if spec.submodule_search_locations is not None:
-            return ModuleType(spec.name)
-        if any(name.startswith(f"{old_module}:") for name in MOVED_NAMES):
+        module = import_module(f"{_PREFIX}{_successor(old_module)}")
+        # A moved package needs an alias. Otherwise its old modules would become attributes of its successor.
+        is_package = spec.submodule_search_locations is not None
+        if is_package or any(name.startswith(f"{old_module}:") for name in MOVED_NAMES):
             alias = ModuleType(spec.name)
             vars(alias)["__getattr__"] = partial(_resolve, old_module)
+            vars(alias)["__dir__"] = partial(dir, module)
             return alias
-        module = import_module(f"{_PREFIX}{_successor(old_module)}")
         spec.loader_state = module.__spec__
         return module
 

@@ -61,7 +61,7 @@ def pytest_collection_finish() -> None:
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
     terminalreporter.write_line(f"the same schedules and examples again: pytest --seed {config.option.seed}")
     if time.monotonic() - BEGAN > LONG and not in_a_guest(config):
-        from rayrdma.benchmarks.bench import simulator
+        from rayrdma.laboratory.bench.suite import simulator
 
         runs, *_ = simulator(seconds=1)
         terminalreporter.write_line(f"the simulator makes {runs.p50:,.0f} runs a second on this machine")
@@ -70,4 +70,4 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
 @pytest.fixture
 def without_frames(monkeypatch):
     """Behave as on a Python whose frames cannot be copied, so that only ordinary bases are taken (rule F5)."""
-    monkeypatch.setattr("rayrdma.replication.frames.layout.is_supported", lambda: False)
+    monkeypatch.setattr("rayrdma.replication.coroutines.frames.layout.is_supported", lambda: False)

@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from rayrdma.checks.model import delays, registers_hold_what_was_written
-from rayrdma.checks.observation import Observation, Violation
-from rayrdma.checks.registry import checks_for
+from rayrdma.laboratory.checks.model import delays, registers_hold_what_was_written
+from rayrdma.laboratory.checks.observation import Observation, Violation
+from rayrdma.laboratory.checks.registry import checks_for
 from rayrdma.model.operations import (
     CHANGE_PERMISSION,
     COMPARE_AND_SWAP,

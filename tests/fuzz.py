@@ -6,16 +6,16 @@ import random
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from rayrdma.checks.observation import Observation, Violation
-from rayrdma.checks.outcome import termination
-from rayrdma.checks.registry import check
-from rayrdma.faults.plan import After, Crash, Fault
+from rayrdma.laboratory.checks.observation import Observation, Violation
+from rayrdma.laboratory.checks.outcome import termination
+from rayrdma.laboratory.checks.registry import check
+from rayrdma.laboratory.faults.plan import After, Crash, Fault
+from rayrdma.laboratory.simulator.kernel import Kernel
+from rayrdma.laboratory.simulator.run import observe
+from rayrdma.laboratory.simulator.schedule import Adversary, Jitter, Schedule
 from rayrdma.model.graph import complete
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols import PROTOCOLS
-from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.run import observe
-from rayrdma.simulator.schedule import Adversary, Jitter, Schedule
 
 CRASH_TOLERANT = [
     protocol for protocol in PROTOCOLS.values() if not (protocol.byzantine or protocol.needs_graph or protocol.binary)

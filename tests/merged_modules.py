@@ -4,8 +4,8 @@ import sys
 from collections.abc import Iterable, Sequence
 from types import ModuleType, SimpleNamespace
 
-from rayrdma.mutants.diff import Edit
-from rayrdma.mutants.mutant import mutate
+from rayrdma.laboratory.mutants.diff import Edit
+from rayrdma.laboratory.mutants.mutant import mutate
 
 
 def merged(modules: Sequence[ModuleType]) -> SimpleNamespace:

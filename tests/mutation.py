@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from rayrdma.checks.observation import Violation
+from rayrdma.laboratory.checks.observation import Violation
+from rayrdma.laboratory.mutants import MUTANTS
+from rayrdma.laboratory.mutants.mutant import Mutant
 from rayrdma.model.protocol import Protocol
-from rayrdma.mutants import MUTANTS
-from rayrdma.mutants.mutant import Mutant
 
 
 def known(name: str) -> Mutant:

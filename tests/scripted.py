@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from rayrdma.simulator.schedule import OmegaOutput, Schedule
+from rayrdma.laboratory.simulator.schedule import OmegaOutput, Schedule
 
 MESSAGE = -1
 """What stands for the memory of a leg that is a message."""

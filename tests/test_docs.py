@@ -14,7 +14,7 @@ import rayrdma
 from rayrdma import Experiment, Protocol, RunConfig
 from rayrdma.cli import COMMANDS as OFFERED
 from rayrdma.cli import main
-from rayrdma.faults.plan import Crash
+from rayrdma.laboratory.faults.plan import Crash
 from rayrdma.protocols import PROTOCOLS
 from tests.cli.command import environment
 from tests.ray_home import ray_home

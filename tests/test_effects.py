@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from rayrdma.checks.observation import Observation
+from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.model.operations import CHANGE_PERMISSION, COMPARE_AND_SWAP, READ, READ_REGION, WRITE, Kind
 from rayrdma.model.outcomes import ACK, NAK
 from rayrdma.model.permissions import everyone, exclusive_write_to_caller, exclusive_writer

@@ -17,8 +17,8 @@ import rayrdma
 
 ROOT = Path(__file__).parents[1]
 REPLICATION = (
-    *("blobs", "event_loop", "serde", "frames", "carry_over", "consensus", "state_machine", "coroutines"),
-    *("inspection", "pools", "client", "executor", "lifecycle", "harness"),
+    *("blobs", "coroutines/event_loop", "serde", "coroutines/frames", "carry_over", "consensus", "state_machine"),
+    *("coroutines", "inspection", "pools", "client", "executor", "lifecycle"),
 )
 FRAMEWORK = (
     *("common", "determinism", "outside", "steps", "node", "code", "spec", "persistence", "caller/sessions"),
@@ -26,19 +26,26 @@ FRAMEWORK = (
 )
 LAYERS: tuple[tuple[str, ...], ...] = (
     ("model", "version", "legacy", "linux_constants", "process_state", "steady_clock"),
-    *((f"replication/{package}",) for package in REPLICATION[:-1]),
-    ("protocols", "replication/harness"),
-    ("faults", "inputs/text"),
-    ("transports", "storage", "checks", "clusters", "simulator/batch", "mutants"),
-    ("inputs",),
-    ("actors/process", "actors/ray_support", "simulator"),
+    ("installed", "terminal", "text_files"),
+    *((f"replication/{package}",) for package in REPLICATION),
+    ("protocols",),
+    ("transports", "storage", "clusters"),
+    ("actors/process", "actors/ray_support"),
     *((f"actors/replicated/{package}",) for package in FRAMEWORK),
-    ("actors/laboratory", "testing", "integrations", "ui"),
-    ("results",),
-    ("experiment",),
-    ("studies/scale", "studies/exploration", "studies/impossibility", "studies/mutation_score", "studies/topology"),
-    ("studies/tradeoff",),
-    ("studies/claims", "studies/doctor", "benchmarks"),
+    ("testing", "integrations", "ui", "doctor"),
+    # The whole laboratory lies above the framework.
+    ("laboratory/faults", "laboratory/log_harness"),
+    ("laboratory/checks", "laboratory/simulator/batch", "laboratory/mutants"),
+    ("laboratory/inputs",),
+    ("laboratory/simulator",),
+    ("actors/laboratory",),
+    ("laboratory/results",),
+    ("laboratory/experiment",),
+    tuple(
+        f"laboratory/studies/{name}" for name in ("scale", "exploration", "impossibility", "mutation_score", "topology")
+    ),
+    ("laboratory/studies/tradeoff",),
+    ("laboratory/studies/claims", "laboratory/bench"),
     ("cli", "pytest_plugin", "mypy_plugin", "typed"),
     ("__main__", "__init__"),
 )
@@ -115,6 +122,7 @@ def imported_packages(path: str) -> Iterator[tuple[str, int]]:
 def test_a_package_imports_only_the_layers_below() -> None:
     # A group can also run a protocol: `run` loads what that takes when it is called.
     allowed = {("actors/replicated/primitives/group.py", "actors/laboratory")}
+    allowed.add(("actors/process/live_process.py", "laboratory/faults"))  # for annotations only
     upwards = [
         f"{path}:{line}: {package} must not import {other}"
         for path in modules()
@@ -163,23 +171,23 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         "replication/blobs/pickles.py": {"io"},
         "replication/serde/state_parts.py": {"io", "threading"},  # to recognize files, conditions and threads
         # The actor's own event loop uses asyncio's tasks and locks, and none of its I/O.
-        **{f"replication/event_loop/{name}.py": {"asyncio"} for name in ("loop", "refusals", "tasks")},
+        **{f"replication/coroutines/event_loop/{name}.py": {"asyncio"} for name in ("loop", "refusals", "tasks")},
         **{f"replication/coroutines/{name}.py": {"asyncio"} for name in ("call_table", "comparison", "scheduler")},
         "replication/coroutines/later_uses.py": {"asyncio"},  # to recognize a sleep
         "replication/coroutines/dropping.py": {"asyncio"},  # to release locks and queues
-        **{f"replication/frames/{name}.py": {"asyncio"} for name in ("patch_releases", "stand_ins")},
+        **{f"replication/coroutines/frames/{name}.py": {"asyncio"} for name in ("patch_releases", "stand_ins")},
         "replication/coroutines/upgrade.py": {"asyncio"},  # to recognize a timeout
         "replication/coroutines/rounds.py": {"asyncio"},  # or a task group
         "replication/carry_over/migration.py": {"asyncio"},  # or a future
         "replication/coroutines/construction.py": {"asyncio"},
         **{f"replication/serde/{name}.py": {"asyncio"} for name in ("awaitables", "references")},
-        **{f"replication/frames/{name}.py": {"asyncio"} for name in ("loading", "pickler")},
+        **{f"replication/coroutines/frames/{name}.py": {"asyncio"} for name in ("loading", "pickler")},
         "replication/serde/python_versions.py": {"asyncio", "pathlib"},  # to recognize queues and paths
     }
     journal = "storage/journal", "storage/epochs.py", "storage/file_names.py", "storage/operations.py"
     journal += ("storage/stored_blobs.py",)
     for path in modules():
-        if path.startswith(("model/", "protocols/", "replication/", *journal)):
+        if path.startswith(("model/", "protocols/", "replication/", "laboratory/log_harness/", *journal)):
             used = {name.split(".", 1)[0] for name, _ in imports(path)}
             assert banned & used == allowed.get(path, set()), path
 
@@ -187,10 +195,10 @@ def test_what_the_simulator_runs_does_no_io() -> None:
 @pytest.mark.parametrize(
     ("module", "unneeded"),
     [
-        ("checks.observation", ("protocols",)),
-        ("actors.replicated.api.decorator", ("protocols", "checks", "simulator", "actors.laboratory")),
-        ("actors.replicated.primitives.locks", ("protocols", "checks", "simulator", "actors.laboratory")),
-        ("actors.replicated.primitives.group", ("protocols", "checks", "simulator", "actors.laboratory")),
+        ("laboratory.checks.observation", ("protocols",)),
+        ("actors.replicated.api.decorator", ("protocols", "laboratory", "actors.laboratory")),
+        ("actors.replicated.primitives.locks", ("protocols", "laboratory", "actors.laboratory")),
+        ("actors.replicated.primitives.group", ("protocols", "laboratory", "actors.laboratory")),
     ],
 )
 def test_who_uses_one_thing_does_not_load_the_others(module: str, unneeded: tuple[str, ...]) -> None:
@@ -222,14 +230,20 @@ def test_names_that_work_without_ray_do_not_import_it() -> None:
 def test_every_package_has_a_layer() -> None:
     there = {package_of_file(path) for path in modules() if not path.endswith("__init__.py")}
     assert "__init__" not in there, "give it a layer in LAYERS"
-    assert {"model", "protocols", "checks", "faults", "simulator", "transports", "actors/replicated/api"} <= there
+    assert {"model", "protocols", "laboratory/checks", "transports", "actors/replicated/api"} <= there
 
 
 def test_an_upward_import_is_seen() -> None:
-    assert ("experiment", 1) in _packages_of("from rayrdma.experiment import Experiment", "model/x.py")
-    assert ("experiment", 1) in _packages_of("from .. import experiment", "model/x.py")
-    assert ("studies/claims", 1) in _packages_of("import rayrdma.studies.claims.table", "results/x.py")
-    assert ("studies/claims", 2) in _packages_of("def f():\n    from ..claims import Table", "studies/scale/x.py")
+    assert ("laboratory/experiment", 1) in _packages_of(
+        "from rayrdma.laboratory.experiment import Experiment", "model/x.py"
+    )
+    assert ("laboratory/experiment", 1) in _packages_of("from ..laboratory import experiment", "model/x.py")
+    assert ("laboratory/studies/claims", 1) in _packages_of(
+        "import rayrdma.laboratory.studies.claims.table", "model/x.py"
+    )
+    assert ("laboratory/studies/claims", 2) in _packages_of(
+        "def f():\n    from ..claims import Table", "laboratory/studies/scale/x.py"
+    )
 
 
 def _packages_of(source: str, path: str) -> list[tuple[str, int]]:

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 
 import pytest
 
-from rayrdma.inputs.reference import LOGS
+from rayrdma.laboratory.inputs.reference import LOGS
+from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
+from rayrdma.laboratory.simulator.explore.hunt import Tally, hunt
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols import PROTOCOLS
-from rayrdma.replication.harness.replicated_log import ReplicatedLog
-from rayrdma.simulator.explore.hunt import Tally, hunt
 
 from .byzantine.sieges import SIEGES
 from .graphs.bounds import GRAPH_BOUNDS

@@ -83,6 +83,23 @@ def test_a_moved_package_leads_to_its_modules_and_to_no_others():
         import_module("rayrdma.actors.objects.refs.nothing")
 
 
+@pytest.mark.parametrize("old", [old for old in legacy.MOVED_PACKAGES if not old.startswith("actors.")])
+def test_a_moved_package_and_its_modules_offer_the_same_objects_under_their_old_names(old):
+    package = import_module(f"rayrdma.{legacy.MOVED_PACKAGES[old]}")
+    found = pkgutil.walk_packages(package.__path__, f"{package.__name__}.")
+    for name in [package.__name__, *(module.name for module in found if "._" not in module.name)]:
+        try:
+            current = import_module(name)
+        except ModuleNotFoundError:  # a contender of make compare, whose library is optional
+            assert old == "benchmarks"
+            continue
+        imported = {}
+        exec(f"from rayrdma.{old}{name.removeprefix(package.__name__)} import *", imported)
+        for attribute in getattr(current, "__all__", [each for each in vars(current) if not each.startswith("_")]):
+            value = getattr(current, attribute)
+            assert inspect.ismodule(value) or imported[attribute] is value
+
+
 def test_every_moved_name_leads_to_its_successor():
     for old, new in legacy.MOVED_NAMES.items():
         assert load(*f"rayrdma.{old}".split(":")) is load(*f"rayrdma.{new}".split(":"))

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from rayrdma import Experiment
-from rayrdma.inputs.text import read_text
 from rayrdma.model.errors import UsageError
+from rayrdma.text_files import read_text
 
 
 @pytest.mark.parametrize(

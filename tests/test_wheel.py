@@ -65,7 +65,7 @@ def test_the_wheel_holds_every_module(source: Path, wheel: Path):
 
 
 def test_the_wheel_holds_what_a_diagram_is_walked_with(wheel: Path):
-    assert {f"rayrdma/results/diagram/walk/walk.{kind}" for kind in ("css", "html", "js")} <= names(wheel)
+    assert {f"rayrdma/laboratory/results/diagram/walk/walk.{kind}" for kind in ("css", "html", "js")} <= names(wheel)
 
 
 def test_the_wheel_is_typed_and_licensed_and_brings_the_command(wheel: Path):
@@ -86,7 +86,7 @@ def check_installed(wheel: Path, folder: Path):
     succeed(sys.executable, "-m", "pip", "install", "--no-deps", "--no-index", "-t", installed, wheel, cwd=folder)
     before = sorted(installed.rglob("*"))
     program = """
-        import rayrdma.actors, rayrdma.clusters.attack_kernels, rayrdma.simulator.batch.kernels, rayrdma.transports.shm
+        import rayrdma.actors, rayrdma.clusters.attack_kernels, rayrdma.laboratory.simulator.batch.kernels, rayrdma.transports.shm
         print(rayrdma.actors.__file__, rayrdma.clusters.__file__)"""
     variables = {"PYTHONPATH": str(installed), "PYTHONDONTWRITEBYTECODE": "1"}
     printed = succeed(sys.executable, "-c", textwrap.dedent(program), cwd=folder, **variables)

@@ -27,10 +27,10 @@ from rayrdma.actors.laboratory.coordinator_actor import CoordinatorActor
 from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring, observe
 from rayrdma.actors.ray_support.cluster import ray_lost_error, ray_session
 from rayrdma.actors.ray_support.nodes import explain_lost_nodes, first_nodes
-from rayrdma.checks.observation import Observation
 from rayrdma.clusters.needs import Needs
-from rayrdma.faults.plan import After, ClockSkew, Fault, LostCompletion
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.faults.plan import After, ClockSkew, Fault, LostCompletion
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import ProtocolError, RayrdmaError, UsageError
 from rayrdma.transports.links import CARRIER
 

@@ -28,8 +28,8 @@ from rayrdma.actors.laboratory.participants import Participant, Participants, ge
 from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring
 from rayrdma.actors.process.sweeper import claim
 from rayrdma.actors.ray_support.cluster import Reaper
-from rayrdma.faults.network import Network
-from rayrdma.faults.plan import After, Fault, Restart
+from rayrdma.laboratory.faults.network import Network
+from rayrdma.laboratory.faults.plan import After, Fault, Restart
 from rayrdma.transports import SHARED_MEMORY
 
 REPORT_GRACE_S = 5.0

@@ -18,7 +18,7 @@ from pathlib import Path
 from rayrdma.actors.laboratory.loop import ProcessLoop
 from rayrdma.actors.laboratory.memory_connections import connect_to_segments
 from rayrdma.actors.laboratory.wiring import Wiring
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Value

@@ -11,7 +11,7 @@ import ray
 from ray.exceptions import RayActorError
 
 from rayrdma.actors.laboratory.participants import Participants, get_setup_results
-from rayrdma.faults.plan import After, Crash, Fault, Pause
+from rayrdma.laboratory.faults.plan import After, Crash, Fault, Pause
 from rayrdma.model.errors import UsageError
 
 

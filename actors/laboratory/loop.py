@@ -30,8 +30,8 @@ from rayrdma.actors.process.omega import (
     MemoryBoard,
     MessageBoard,
 )
-from rayrdma.faults.behaviour import CollusionPlan
-from rayrdma.faults.plan import After, Crash, Restart
+from rayrdma.laboratory.faults.behaviour import CollusionPlan
+from rayrdma.laboratory.faults.plan import After, Crash, Restart
 from rayrdma.model.signatures import Identity, Verifier
 from rayrdma.model.source_location import protocol_source_location
 from rayrdma.transports.connection import PENDING

@@ -27,15 +27,15 @@ from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.actors.process.live_process import CrashCountdown, kill_this_process
 from rayrdma.actors.process.omega import HEARTBEAT_PERIOD_S
 from rayrdma.actors.replicated.common import background_failures
-from rayrdma.faults.plan import After
+from rayrdma.laboratory.faults.plan import After
 from rayrdma.model.operations import OPERATION_NAMES
 from rayrdma.model.regions import Region
 from rayrdma.transports.connection import Connection
-from rayrdma.transports.frames import FrameRequest, frame_bytes
 from rayrdma.transports.ray_channel import ChannelServer, make_channel, unlink_semaphores
 from rayrdma.transports.service import MemoryService, as_bytes
 from rayrdma.transports.shm import Segment, ShmConnection
 from rayrdma.transports.tcp import TcpServer
+from rayrdma.transports.wire_format import FrameRequest, frame_bytes
 
 if TYPE_CHECKING:
     from rayrdma.transports.verbs.agent import VerbsMemory

@@ -21,10 +21,10 @@ from rayrdma.actors.laboratory.hosted_process import DevicePorts, MemoryConnecti
 from rayrdma.actors.laboratory.wiring import MemoryAddress, Wiring
 from rayrdma.model.regions import Region
 from rayrdma.transports.connection import Connection
-from rayrdma.transports.frames import FrameConnection, frame_bytes
 from rayrdma.transports.ray_channel import ChannelEnd, make_channel, this_actor
 from rayrdma.transports.shm import Segment, ShmConnection
 from rayrdma.transports.tcp import TcpEnd
+from rayrdma.transports.wire_format import FrameConnection, frame_bytes
 
 
 def connect(node: str, process: int, address: MemoryAddress, wiring: Wiring, ports: DevicePorts) -> MemoryConnections:

@@ -23,11 +23,11 @@ from rayrdma.actors.laboratory.memory_backends import choose_memory_transport
 from rayrdma.actors.laboratory.participant_actor import host_identity
 from rayrdma.actors.laboratory.process import ProcessActor
 from rayrdma.actors.laboratory.wiring import MemoryAddress, Wiring
-from rayrdma.faults.plan import After, Crash
+from rayrdma.laboratory.faults.plan import After, Crash
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
-from rayrdma.transports.frames import frame_bytes
 from rayrdma.transports.ray_channel import channel_bytes
 from rayrdma.transports.shm import Segment
+from rayrdma.transports.wire_format import frame_bytes
 
 ACTOR_SETUP_TIMEOUT_S = 120.0
 

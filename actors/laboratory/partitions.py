@@ -12,8 +12,8 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import Any
 
-from rayrdma.faults.network import Network
-from rayrdma.faults.plan import Fault
+from rayrdma.laboratory.faults.network import Network
+from rayrdma.laboratory.faults.plan import Fault
 from rayrdma.transports.connection import PENDING, Call, Connection, Pending
 from rayrdma.transports.links import Envelope, Inbox
 

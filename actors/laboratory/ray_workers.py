@@ -12,14 +12,14 @@ from typing import Any
 import ray
 from ray.exceptions import RayError, RayTaskError
 
-from rayrdma.actors.ray_support.by_value import dump, load
+from rayrdma.actors.laboratory.by_value import dump, load
 from rayrdma.actors.ray_support.cluster import ray_lost_error, ray_session
 from rayrdma.model.errors import RayrdmaError
 from rayrdma.model.protocol import Protocol
 
 
 class RayWorkers:
-    """A worker pool backed by Ray tasks, with the interface of the pools in ``rayrdma.simulator.explore.workers``.
+    """A worker pool backed by Ray tasks, with the interface of the pools in ``rayrdma.laboratory.simulator.explore.workers``.
 
     Attributes:
         count: the number of tasks to keep in flight.

@@ -17,7 +17,6 @@ from rayrdma.model.permissions import everyone
 from rayrdma.model.regions import Record, Region
 from rayrdma.transports.connection import PENDING
 from rayrdma.transports.direct import Direct, Plain
-from rayrdma.transports.frames import FrameConnection
 from rayrdma.transports.links import Inbox, Outbox
 from rayrdma.transports.ray_channel import (
     ChannelEnd,
@@ -28,6 +27,7 @@ from rayrdma.transports.ray_channel import (
 )
 from rayrdma.transports.service import MemoryService, as_bytes
 from rayrdma.transports.shm import Segment, ShmConnection
+from rayrdma.transports.wire_format import FrameConnection
 
 FRAME = b"x" * 64
 

@@ -10,11 +10,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from rayrdma.actors.laboratory.by_value import dump, load
 from rayrdma.actors.process.omega import heartbeat_region
-from rayrdma.actors.ray_support.by_value import dump, load
-from rayrdma.checks.observation import Observation
-from rayrdma.faults.plan import Restart
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.faults.plan import Restart
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.regions import Region, Value
 from rayrdma.model.trace import Decided, Event
 

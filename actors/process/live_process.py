@@ -15,12 +15,10 @@ import signal
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from operator import itemgetter
-from typing import Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 import msgspec
 
-from rayrdma.faults.behaviour import Behaviour
-from rayrdma.faults.plan import After, Restart
 from rayrdma.model.graph import Graph
 from rayrdma.model.operations import OPERATION_DELAYS, OPERATION_NAMES, READ_KINDS, WRITE, Operation
 from rayrdma.model.outcomes import ACK, Outcome
@@ -46,6 +44,10 @@ from rayrdma.model.waits import Change, Quorum, Sleep, Watch
 from rayrdma.transports.connection import PENDING, Connection
 from rayrdma.transports.links import Inbox, Outbox
 from rayrdma.transports.tcp import TCP
+
+if TYPE_CHECKING:  # only the laboratory injects faults, so a replica does not load them
+    from rayrdma.laboratory.faults.behaviour import Behaviour
+    from rayrdma.laboratory.faults.plan import After, Restart
 
 _encode_without_pieces = msgspec.msgpack.Encoder().encode
 

@@ -21,9 +21,9 @@ from rayrdma.cli.actors import resume, status
 from rayrdma.cli.host import bench, compare, doctor
 from rayrdma.cli.inspection import calls, cancel, show, stop
 from rayrdma.cli.output import Interrupted, warn
-from rayrdma.inputs.text import check_utf8
 from rayrdma.model.errors import EnvironmentProblem, NotWritten, RayrdmaError, UsageError
 from rayrdma.replication.serde.tracebacks import is_traceback
+from rayrdma.text_files import check_utf8
 from rayrdma.version import VERSION
 
 from .codes import EXIT_CODES_HELP, INTERRUPTED

@@ -22,7 +22,7 @@ from rayrdma.cli.runtime_env import RuntimeEnvFile, RuntimeEnvJson, WorkingDir, 
 from rayrdma.cli.storage import STORAGE_PATH_ENV
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.executor.commands import describe_copying
-from rayrdma.results.terminal import show_facts
+from rayrdma.terminal import show_facts
 
 if TYPE_CHECKING:
     from rayrdma.actors.replicated.spec.status import ReplicaStatus, Status

@@ -12,12 +12,12 @@ from rayrdma.cli.output import print_command_result, progress_reporter, warn_unu
 from rayrdma.clusters.capacity import format_byte_count
 from rayrdma.clusters.nic import NicCache
 from rayrdma.clusters.tolerance import analyse
-from rayrdma.inputs.scenario import check_choice
+from rayrdma.laboratory.inputs.scenario import check_choice
+from rayrdma.laboratory.studies.scale.result import show_scale
+from rayrdma.laboratory.studies.topology import show_tolerance
 from rayrdma.model.errors import UsageError
 from rayrdma.protocols.hybrid_ben_or import HybridBenOr
 from rayrdma.protocols.mm_paxos import MMPaxos
-from rayrdma.studies.scale.result import show_scale
-from rayrdma.studies.topology import show_tolerance
 
 from .codes import VIOLATED
 from .options import (
@@ -93,8 +93,11 @@ def scale(
     out: Out = Path("runs"),
 ) -> int:
     """Run Hybrid Ben-Or with 100,000 processes, sharded over Ray actors, or m&m Paxos with a million."""
-    from rayrdma.studies.scale.ballots import run_ballots, show_ballots  # imported late: loads compiled kernels
-    from rayrdma.studies.scale.run import ScaleConfig, run_scale
+    from rayrdma.laboratory.studies.scale.ballots import (  # imported late: loads compiled kernels
+        run_ballots,
+        show_ballots,
+    )
+    from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
 
     check_choice("protocol", protocol, (HybridBenOr.name, MMPaxos.name))
     warn_unused(engine, {"--address": address})
@@ -158,8 +161,8 @@ def tradeoff(
     out: Out = Path("runs"),
 ) -> int:
     """Plot the crashes that consensus tolerates against the connections per NIC and their modelled cost."""
-    from rayrdma.studies.tradeoff.sweep import sweep  # imported late: loads compiled kernels
-    from rayrdma.studies.tradeoff.terminal import show
+    from rayrdma.laboratory.studies.tradeoff.sweep import sweep  # imported late: loads compiled kernels
+    from rayrdma.laboratory.studies.tradeoff.terminal import show
 
     nic = NicCache(nic_cache_entries, nic_hit_ns, nic_miss_ns)
     sizes, connections = parse_integers("--processes", processes), parse_integers("--degrees", degrees)

@@ -9,12 +9,12 @@ from typing import Annotated
 import msgspec
 import typer
 
-from rayrdma.benchmarks.terminal import show_bench
 from rayrdma.cli.options import AsJson
 from rayrdma.cli.output import print_command_result, progress_reporter
-from rayrdma.inputs.scenario import check_choice
+from rayrdma.doctor import examine, show_findings
+from rayrdma.laboratory.bench.terminal import show_bench
+from rayrdma.laboratory.inputs.scenario import check_choice
 from rayrdma.model.errors import NotWritten
-from rayrdma.studies.doctor import examine, show_findings
 
 VERBS_REPORT = "rayrdma-verbs.json"
 
@@ -36,9 +36,9 @@ def bench(
     check_choice("transport", transport, ("any", "verbs"))
     if transport == "verbs":
         # Imported separately: the verbs benchmark does not need the compiled kernels.
-        from rayrdma.benchmarks.verbs import run_verbs_bench as run_bench
+        from rayrdma.laboratory.bench.verbs import run_verbs_bench as run_bench
     else:
-        from rayrdma.benchmarks.bench import run_bench  # imported late: loads compiled kernels
+        from rayrdma.laboratory.bench.suite import run_bench  # imported late: loads compiled kernels
     with progress_reporter(lines=not as_json) as progress:
         measured = run_bench(progress)
     print_command_result(measured, as_json, show_bench)
@@ -55,8 +55,8 @@ def bench(
 
 def compare(as_json: AsJson = False) -> int:
     """Benchmark replicated actors against plain actors, PySyncObj, and Redis, etcd, DBOS and Temporal if installed."""
-    from rayrdma.benchmarks.compare import compare as run_compare
-    from rayrdma.benchmarks.compare import show
+    from rayrdma.laboratory.bench.compare import compare as run_compare
+    from rayrdma.laboratory.bench.compare import show
 
     with progress_reporter(lines=True) as report:
         measured = run_compare(report)

@@ -14,9 +14,9 @@ from rich.console import Console, RenderableType
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
 from rayrdma.cli.codes import INTERRUPTED
-from rayrdma.inputs.scenario import ENGINES
+from rayrdma.laboratory.inputs.scenario import ENGINES
 from rayrdma.model.errors import RayrdmaError
-from rayrdma.results import terminal
+from rayrdma.terminal import console as stdout_console
 
 T = TypeVar("T")
 ReportProgress = Callable[[str, int, int], None]
@@ -129,4 +129,4 @@ def print_command_result(found: T, as_json: bool, show: Callable[[Console, T], N
         else:  # a notebook or a redirect_stdout() target accepts only text
             sys.stdout.write(encoded.decode())
     else:
-        show(terminal.console(), found)
+        show(stdout_console(), found)

@@ -11,24 +11,25 @@ from typing import Annotated, Any
 
 import typer
 
-from rayrdma import experiment
 from rayrdma.cli.output import print_command_result, progress_reporter, warn, warn_unused
 from rayrdma.clusters.topology import Topology
-from rayrdma.experiment import Experiment, RunConfig, ScalingConfig
-from rayrdma.faults.plan import parse_crashes, parse_partitions, parse_pauses
-from rayrdma.inputs.reference import parse_byzantine
-from rayrdma.inputs.scenario import check_choice
-from rayrdma.inputs.text import read_text
+from rayrdma.laboratory import experiment
+from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
+from rayrdma.laboratory.faults.plan import parse_crashes, parse_partitions, parse_pauses
+from rayrdma.laboratory.inputs.reference import parse_byzantine
+from rayrdma.laboratory.inputs.scenario import check_choice
+from rayrdma.laboratory.results.finding import record_finding
+from rayrdma.laboratory.results.recording import ResultNotWritten
+from rayrdma.laboratory.results.terminal import show_result
+from rayrdma.laboratory.results.transcript import format_case_result
+from rayrdma.laboratory.simulator.explore.hunt import Finding
+from rayrdma.laboratory.simulator.explore.play import read_play
+from rayrdma.laboratory.studies.claims.cells import ENGINES
+from rayrdma.laboratory.studies.claims.table import Table
+from rayrdma.laboratory.studies.claims.terminal import draw_table, show_table
 from rayrdma.model.errors import ProtocolError, UsageError
-from rayrdma.results import terminal
-from rayrdma.results.finding import record_finding
-from rayrdma.results.recording import ResultNotWritten
-from rayrdma.results.transcript import format_case_result
-from rayrdma.simulator.explore.hunt import Finding
-from rayrdma.simulator.explore.play import read_play
-from rayrdma.studies.claims.cells import ENGINES
-from rayrdma.studies.claims.table import Table
-from rayrdma.studies.claims.terminal import draw_table, show_table
+from rayrdma.terminal import console
+from rayrdma.text_files import read_text
 
 from .codes import VIOLATED
 from .options import Address, AsJson, Columns, Degree, GraphFile, Offsets, Out, Seed, Sizes, read_topology
@@ -127,7 +128,7 @@ def run(
     )
     with _verdict_first(as_json), progress_reporter(lines=False) as report:
         result = planned.run(lambda done, rounds: report("rounds", done, rounds))
-    print_command_result(result, as_json, terminal.show_result)
+    print_command_result(result, as_json, show_result)
     defaults = RunConfig()
     ray_options = {
         "--address": address,
@@ -156,8 +157,8 @@ def replay(
     with _verdict_first(as_json):
         result = experiment.replay(file, out if trace else None)
     if not as_json:
-        terminal.console().print(f"replayed {file}: the same trace, byte for byte", soft_wrap=True)
-    print_command_result(result, as_json, terminal.show_result)
+        console().print(f"replayed {file}: the same trace, byte for byte", soft_wrap=True)
+    print_command_result(result, as_json, show_result)
     return result.exit_code
 
 
@@ -178,7 +179,7 @@ def play(
         result = record_finding(finding, out)
     if result is None:
         raise ProtocolError(finding.wrong[0].what)
-    print_command_result(result, as_json, terminal.show_result)
+    print_command_result(result, as_json, show_result)
     return result.exit_code
 
 
@@ -195,7 +196,7 @@ def table(
     so_far: list[Table] = []
     with progress_reporter(lines=not as_json, above=lambda: draw_table(so_far[-1]) if so_far else "") as report:
         report("loading the simulator", 0, 1)
-        from rayrdma.studies.claims.measure import measure_table
+        from rayrdma.laboratory.studies.claims.measure import measure_table
 
         measured = measure_table(engine, out, report, so_far.append, thorough=thorough)
     print_command_result(measured, as_json, show_table)
@@ -208,7 +209,7 @@ def _verdict_first(as_json: bool) -> Iterator[None]:
     try:
         yield
     except ResultNotWritten as error:
-        print_command_result(error.result, as_json, terminal.show_result)
+        print_command_result(error.result, as_json, show_result)
         sys.stdout.flush()
         raise
 

@@ -9,24 +9,24 @@ from typing import Annotated
 import msgspec
 import typer
 
-from rayrdma.checks.history import read_history
-from rayrdma.checks.linearizability import check_linearizability
 from rayrdma.cli.output import print_command_result, progress_reporter, warn_unused
-from rayrdma.model.errors import UsageError
-from rayrdma.results.folder import full_path
-from rayrdma.simulator.explore.draw import EXPLORED_FAULT_KINDS
-from rayrdma.simulator.explore.exhaustive.system import Bounds
-from rayrdma.simulator.explore.search import UNLIMITED, Budget
-from rayrdma.studies.exploration import exploration
-from rayrdma.studies.exploration.exhaustion import explore_all
-from rayrdma.studies.exploration.terminal import (
+from rayrdma.laboratory.checks.history import read_history
+from rayrdma.laboratory.checks.linearizability import check_linearizability
+from rayrdma.laboratory.results.folder import full_path
+from rayrdma.laboratory.simulator.explore.draw import EXPLORED_FAULT_KINDS
+from rayrdma.laboratory.simulator.explore.exhaustive.system import Bounds
+from rayrdma.laboratory.simulator.explore.search import UNLIMITED, Budget
+from rayrdma.laboratory.studies.exploration import exploration
+from rayrdma.laboratory.studies.exploration.exhaustion import explore_all
+from rayrdma.laboratory.studies.exploration.terminal import (
     format_exhaustive_progress,
     format_search_progress,
     show_exhaustion,
     show_exploration,
 )
-from rayrdma.studies.impossibility.demonstration import EXAMPLES, demonstrate, show_impossibility
-from rayrdma.studies.mutation_score.score import score, show_score
+from rayrdma.laboratory.studies.impossibility.demonstration import EXAMPLES, demonstrate, show_impossibility
+from rayrdma.laboratory.studies.mutation_score.score import score, show_score
+from rayrdma.model.errors import UsageError
 
 from .codes import VIOLATED
 from .options import Address, AsJson, Out, Seed
@@ -167,7 +167,7 @@ def impossibility(
 
 
 def linearizable(
-    file: Annotated[Path, typer.Argument(help="A history, in the format of rayrdma.checks.history.")],
+    file: Annotated[Path, typer.Argument(help="A history, in the format of rayrdma.laboratory.checks.history.")],
     budget: Annotated[str, typer.Option(help="Search limit: a duration (60s) or a number of steps (10000).")] = "60s",
     as_json: AsJson = False,
 ) -> int:

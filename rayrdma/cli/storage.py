@@ -12,7 +12,7 @@ from rich.console import Console
 
 from rayrdma.cli.output import print_command_result
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.results.terminal import grid
+from rayrdma.terminal import grid
 
 from .options import AsJson
 

@@ -25,7 +25,7 @@ from rayrdma.model.regions import ENCODE, MALFORMED_DATA_ERRORS, Region
 
 from .connection import PENDING, Connection
 from .direct import Direct
-from .frames import ACKED, REFUSED, VALUE, FrameRequest, decode_request
+from .wire_format import ACKED, REFUSED, VALUE, FrameRequest, decode_request
 
 _MAX_SPIN_POLLS = 100
 _POLL_INTERVAL_S = 0.0002

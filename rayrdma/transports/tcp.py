@@ -28,10 +28,10 @@ from rayrdma.model.regions import ENCODE, MALFORMED_DATA_ERRORS, Record
 from rayrdma.steady_clock import monotonic
 
 from .endpoints import endpoint_of, family, host_and_port
-from .frames import decode_numbered
 from .local_socket import LocalSocketClient
 from .sealed import AcceptedWire, ConnectingWire, new_key, public
 from .service import FrameHandler
+from .wire_format import decode_numbered
 
 TCP = "tcp"
 RECONNECT_INTERVAL_S = 0.2

@@ -17,10 +17,10 @@ import statistics
 import threading
 
 from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.checks.observation import Observation
-from rayrdma.checks.registry import check
-from rayrdma.faults.plan import After, Crash
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.checks.registry import check
+from rayrdma.laboratory.faults.plan import After, Crash
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.quorums import majority
 from rayrdma.model.trace import Decided, Delivered, Responded
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos

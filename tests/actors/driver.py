@@ -3,7 +3,7 @@
 import sys
 
 from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.protocols import ProtectedMemoryPaxos
 
 scenario = Scenario(ProtectedMemoryPaxos, ("a", "b", "c"), 3, rounds=10**9, transport=sys.argv[1])

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from rayrdma.benchmarks.ports import free_port
+from rayrdma.laboratory.bench.ports import free_port
 from tests.actors.leftovers import wait_for
 
 RAY = str(Path(sys.executable).parent / "ray")

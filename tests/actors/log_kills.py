@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.results.quantities import percentile
+from rayrdma.laboratory.results.quantities import percentile
 from tests.replication.killed import IN_FLIGHT, Deaths
 
 SMALL, LARGE = 8, 512

@@ -22,7 +22,7 @@ import ray
 import rayrdma
 from rayrdma.actors.replicated.api.decorator import Handle
 from rayrdma.actors.replicated.spec.status import ReplicaStatus
-from rayrdma.results.quantities import percentile
+from rayrdma.laboratory.results.quantities import percentile
 from rayrdma.version import FORMAT
 from tests.actors.leftovers import wait_for
 

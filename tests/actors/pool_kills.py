@@ -17,7 +17,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
-from rayrdma.results.quantities import percentile
+from rayrdma.laboratory.results.quantities import percentile
 from tests.actors.bank import Account
 from tests.actors.leftovers import wait_for
 from tests.actors.object_kills import PAUSE, STOPPED, settled

@@ -17,12 +17,12 @@ from rich.console import Console
 
 from rayrdma.actors.laboratory import call_benchmark
 from rayrdma.actors.laboratory.call_benchmark import Contender, actor_contenders
-from rayrdma.benchmarks import calls
-from rayrdma.benchmarks.calls import measure_kill, time_calls
-from rayrdma.benchmarks.figures import Bench, Figure
-from rayrdma.benchmarks.servers import fields, message, read_number, servers
-from rayrdma.benchmarks.sqlite import sqlite
-from rayrdma.benchmarks.terminal import show_tables
+from rayrdma.laboratory.bench import calls
+from rayrdma.laboratory.bench.calls import measure_kill, time_calls
+from rayrdma.laboratory.bench.figures import Bench, Figure
+from rayrdma.laboratory.bench.servers import fields, message, read_number, servers
+from rayrdma.laboratory.bench.sqlite import sqlite
+from rayrdma.laboratory.bench.terminal import show_tables
 
 
 @pytest.fixture

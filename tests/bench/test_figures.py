@@ -4,15 +4,15 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from rayrdma.benchmarks.arena import DECISION_ROW_NAME, MEMORIES, MEMORY_SETS, ShmFixture
-from rayrdma.benchmarks.arrays import arrays
-from rayrdma.benchmarks.bench import shared_memory, simulator
-from rayrdma.benchmarks.carriers import direct_call
-from rayrdma.benchmarks.explorer import explorer
-from rayrdma.benchmarks.figures import Bench, Figure, against, figure
-from rayrdma.benchmarks.log import log
-from rayrdma.benchmarks.steps import awaited_calls, missing_peers, peer_versions, steps, time_in_turns
 from rayrdma.clusters.capacity import processors
+from rayrdma.laboratory.bench.arena import DECISION_ROW_NAME, MEMORIES, MEMORY_SETS, ShmFixture
+from rayrdma.laboratory.bench.arrays import arrays
+from rayrdma.laboratory.bench.carriers import direct_call
+from rayrdma.laboratory.bench.explorer import explorer
+from rayrdma.laboratory.bench.figures import Bench, Figure, against, figure
+from rayrdma.laboratory.bench.log import log
+from rayrdma.laboratory.bench.steps import awaited_calls, missing_peers, peer_versions, steps, time_in_turns
+from rayrdma.laboratory.bench.suite import shared_memory, simulator
 from rayrdma.protocols import PROTOCOLS
 
 

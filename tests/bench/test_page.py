@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from benchmarks import comparison, page, states, tables
-from rayrdma.benchmarks.figures import Bench, against, figure
+from rayrdma.laboratory.bench.figures import Bench, against, figure
 
 PAGES = "README.md", "docs/benchmarks.md"
 

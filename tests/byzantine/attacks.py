@@ -5,13 +5,13 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 
-from rayrdma.checks.outcome import termination
-from rayrdma.faults.behaviour import Behaviour
-from rayrdma.faults.plan import Byzantine, Fault
+from rayrdma.laboratory.checks.outcome import termination
+from rayrdma.laboratory.faults.behaviour import Behaviour
+from rayrdma.laboratory.faults.plan import Byzantine, Fault
+from rayrdma.laboratory.simulator.kernel import Kernel, World
+from rayrdma.laboratory.simulator.run import observe
+from rayrdma.laboratory.simulator.schedule import Adversary, Jitter, Schedule
 from rayrdma.model.protocol import Protocol
-from rayrdma.simulator.kernel import Kernel, World
-from rayrdma.simulator.run import observe
-from rayrdma.simulator.schedule import Adversary, Jitter, Schedule
 from tests.fuzz import Run
 
 EVENT_LIMIT = 200_000

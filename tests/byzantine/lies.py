@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from rayrdma.faults.behaviour import Behaviour
-from rayrdma.faults.byzantine.generic import CONFLICTING_VALUE
+from rayrdma.laboratory.faults.behaviour import Behaviour
+from rayrdma.laboratory.faults.byzantine.generic import CONFLICTING_VALUE
 from rayrdma.model.regions import Value
 from rayrdma.model.signatures import Signed
 from rayrdma.protocols.automaton import EVERYBODY, Input

@@ -5,16 +5,16 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass
 
-from rayrdma.faults.byzantine import attacks_on
-from rayrdma.faults.byzantine.tampering import backup_of
-from rayrdma.faults.plan import Crash
+from rayrdma.laboratory.faults.byzantine import attacks_on
+from rayrdma.laboratory.faults.byzantine.tampering import backup_of
+from rayrdma.laboratory.faults.plan import Crash
+from rayrdma.laboratory.simulator.kernel import World
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import ENCODE
 from rayrdma.model.signatures import MAX_CACHED_VERIFICATIONS
 from rayrdma.protocols import PBFT, CheapQuorum, FaB, FastAndRobust, PreferentialPaxos, RobustBackupPaxos
 from rayrdma.protocols.broadcast import MAX_MESSAGES_PER_ORIGIN, book_of, origin_budget_bytes
 from rayrdma.protocols.robust_backup import RobustBackup
-from rayrdma.simulator.kernel import World
 from tests.fuzz import Run
 
 from .attacks import attack, lawless

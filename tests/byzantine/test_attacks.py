@@ -11,12 +11,14 @@ from typing import Any
 
 import pytest
 
-from rayrdma.faults.behaviour import Behaviour
-from rayrdma.faults.byzantine import attacks_on
-from rayrdma.faults.byzantine.generic import CONFLICTING_VALUE, Silent
-from rayrdma.faults.byzantine.tampering import backup_of
-from rayrdma.faults.byzantine.voting import TwoProposals
-from rayrdma.faults.plan import Byzantine
+from rayrdma.laboratory.faults.behaviour import Behaviour
+from rayrdma.laboratory.faults.byzantine import attacks_on
+from rayrdma.laboratory.faults.byzantine.generic import CONFLICTING_VALUE, Silent
+from rayrdma.laboratory.faults.byzantine.tampering import backup_of
+from rayrdma.laboratory.faults.byzantine.voting import TwoProposals
+from rayrdma.laboratory.faults.plan import Byzantine
+from rayrdma.laboratory.simulator.kernel import World
+from rayrdma.laboratory.studies.claims.bounds import ForcedPBFT, PBFTPastItsBound
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import ENCODE
 from rayrdma.model.trace import Decided, Delivered, Noted, Refused, Responded
@@ -24,8 +26,6 @@ from rayrdma.protocols import FaB
 from rayrdma.protocols.paxos import Prepare
 from rayrdma.protocols.preferential_paxos import SetUp
 from rayrdma.protocols.transmission import Transmission
-from rayrdma.simulator.kernel import World
-from rayrdma.studies.claims.bounds import ForcedPBFT, PBFTPastItsBound
 from tests.fuzz import Run
 from tests.schedules import schedules
 

@@ -11,10 +11,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rayrdma import Experiment
-from rayrdma.faults.behaviour import Behaviour, CollusionPlan, Facade
-from rayrdma.faults.byzantine import BEHAVIOURS
-from rayrdma.faults.byzantine.generic import mutate, random_garbage
-from rayrdma.faults.plan import Byzantine
+from rayrdma.laboratory.faults.behaviour import Behaviour, CollusionPlan, Facade
+from rayrdma.laboratory.faults.byzantine import BEHAVIOURS
+from rayrdma.laboratory.faults.byzantine.generic import mutate, random_garbage
+from rayrdma.laboratory.faults.plan import Byzantine
+from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.errors import ProtocolError, UsageError
 from rayrdma.model.operations import WRITE
 from rayrdma.model.protocol import Protocol, read_message
@@ -25,7 +26,6 @@ from rayrdma.protocols.cheap_quorum import CheapQuorum
 from rayrdma.protocols.fast_and_robust import FastAndRobust
 from rayrdma.protocols.preferential_paxos import PreferentialPaxos
 from rayrdma.protocols.robust_backup import RobustBackupPaxos
-from rayrdma.simulator.schedule import Constant
 from tests.fuzz import run
 
 from .attacks import attack

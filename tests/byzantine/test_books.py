@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.faults.behaviour import Behaviour
-from rayrdma.faults.plan import Byzantine
+from rayrdma.laboratory.faults.behaviour import Behaviour
+from rayrdma.laboratory.faults.plan import Byzantine
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.regions import Record, Value
 from rayrdma.model.signatures import Signed

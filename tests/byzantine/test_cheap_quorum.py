@@ -7,10 +7,10 @@ from collections import Counter
 
 import pytest
 
-from rayrdma.faults.byzantine import attacks_on
+from rayrdma.laboratory.faults.byzantine import attacks_on
+from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.trace import Decided, Issued
 from rayrdma.protocols.cheap_quorum import LEADER, CheapQuorum
-from rayrdma.simulator.schedule import Constant
 from tests.fuzz import run
 
 from .attacks import attack, lawless

@@ -8,14 +8,14 @@ import re
 import pytest
 
 from rayrdma import Experiment, RunConfig
-from rayrdma.checks.registry import check
-from rayrdma.faults.byzantine import BEHAVIOURS, attacked_protocol_names
-from rayrdma.faults.plan import Byzantine
+from rayrdma.laboratory.checks.registry import check
+from rayrdma.laboratory.faults.byzantine import BEHAVIOURS, attacked_protocol_names
+from rayrdma.laboratory.faults.plan import Byzantine
+from rayrdma.laboratory.simulator.engine import create_kernel
+from rayrdma.laboratory.simulator.kernel import Kernel, World
+from rayrdma.laboratory.simulator.run import observe
 from rayrdma.model.errors import UsageError
 from rayrdma.protocols import NAMED
-from rayrdma.simulator.engine import create_kernel
-from rayrdma.simulator.kernel import Kernel, World
-from rayrdma.simulator.run import observe
 from tests.fuzz import schedule
 from tests.schedules import ROOT, schedules
 

@@ -9,12 +9,17 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from rayrdma import Behaviour, Experiment, RunConfig, experiment
+from rayrdma import Behaviour, Experiment, RunConfig
 from rayrdma.cli import runs
-from rayrdma.faults.byzantine import BEHAVIOURS
-from rayrdma.faults.byzantine.generic import GrabPermissions
-from rayrdma.faults.misfit import BehaviourMisfit
-from rayrdma.faults.plan import Byzantine
+from rayrdma.laboratory import experiment
+from rayrdma.laboratory.faults.byzantine import BEHAVIOURS
+from rayrdma.laboratory.faults.byzantine.generic import GrabPermissions
+from rayrdma.laboratory.faults.misfit import BehaviourMisfit
+from rayrdma.laboratory.faults.plan import Byzantine
+from rayrdma.laboratory.simulator.explore.play import read_play
+from rayrdma.laboratory.studies.exploration.exhaustion import explore_all
+from rayrdma.laboratory.studies.exploration.exploration import explore
+from rayrdma.laboratory.studies.exploration.terminal import show_exploration
 from rayrdma.model.errors import ProtocolError, UsageError
 from rayrdma.model.permissions import everyone
 from rayrdma.model.protocol import Protocol
@@ -22,10 +27,6 @@ from rayrdma.model.regions import Record, Region
 from rayrdma.model.signatures import Signed
 from rayrdma.protocols.pbft import PBFT, Proposal
 from rayrdma.protocols.views import VIEW_CHANGE, Certificate, Decided, Vote
-from rayrdma.simulator.explore.play import read_play
-from rayrdma.studies.exploration.exhaustion import explore_all
-from rayrdma.studies.exploration.exploration import explore
-from rayrdma.studies.exploration.terminal import show_exploration
 
 
 class OwnChange(Record, frozen=True):
@@ -51,7 +52,7 @@ class OwnChanges(PBFT):
 @pytest.fixture
 def failing_forgery(monkeypatch):
     """Make forged-quorum raise a TypeError in its first step, which every schedule reaches."""
-    monkeypatch.setattr("rayrdma.faults.byzantine.voting.Certificate", None)
+    monkeypatch.setattr("rayrdma.laboratory.faults.byzantine.voting.Certificate", None)
 
 
 class Broken(PBFT):
@@ -101,7 +102,7 @@ def test_a_search_skips_a_behaviour_that_raises_and_says_so_once():
 
 @pytest.mark.usefixtures("failing_forgery")
 def test_an_exhaustive_search_skips_it_and_continues_with_the_next(monkeypatch):
-    monkeypatch.setattr("rayrdma.simulator.explore.draw.attacks_on", lambda _: [BEHAVIOURS["forged-quorum"]])
+    monkeypatch.setattr("rayrdma.laboratory.simulator.explore.draw.attacks_on", lambda _: [BEHAVIOURS["forged-quorum"]])
     found = explore_all(OwnChanges, "50")
     assert (found.violations, found.systems) == (0, 1)
     assert found.states > 0

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from rayrdma import Byzantine, Experiment, RunConfig, UsageError
-from rayrdma.faults.byzantine import attacks_on
+from rayrdma.laboratory.faults.byzantine import attacks_on
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols import CheapQuorum, FastAndRobust, PreferentialPaxos, RobustBackupPaxos
 from tests.schedules import schedules

@@ -6,8 +6,8 @@ import random
 from collections.abc import Sequence
 from typing import Any
 
-from rayrdma.checks.history import FAIL, OK, UNKNOWN, History, HistoryOperation
-from rayrdma.checks.specifications import (
+from rayrdma.laboratory.checks.history import FAIL, OK, UNKNOWN, History, HistoryOperation
+from rayrdma.laboratory.checks.specifications import (
     APPEND,
     COMPARE_AND_SWAP,
     READ,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from rayrdma.checks.observation import Check, Observation, Violation
+from rayrdma.laboratory.checks.observation import Check, Observation, Violation
 from rayrdma.model.operations import CHANGE_PERMISSION, READ, READ_REGION, WRITE, Kind
 from rayrdma.model.outcomes import ACK
 from rayrdma.model.permissions import Permission

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import dataclasses
 
-from rayrdma.checks.model import MODEL
-from rayrdma.checks.observation import Observation, Violation
-from rayrdma.checks.outcome import OUTCOME
-from rayrdma.checks.protected_memory_paxos import PROTECTED_MEMORY_PAXOS
-from rayrdma.checks.registry import check, check_names, checks_for
+from rayrdma.laboratory.checks.model import MODEL
+from rayrdma.laboratory.checks.observation import Observation, Violation
+from rayrdma.laboratory.checks.outcome import OUTCOME
+from rayrdma.laboratory.checks.protected_memory_paxos import PROTECTED_MEMORY_PAXOS
+from rayrdma.laboratory.checks.registry import check, check_names, checks_for
 from rayrdma.protocols import ProtectedMemoryPaxos
 
 from .story import Plain, Story

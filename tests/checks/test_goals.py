@@ -6,15 +6,15 @@ from typing import Any
 
 import pytest
 
-from rayrdma.checks import goals
-from rayrdma.checks.goals import goals_met, goals_of
-from rayrdma.checks.observation import Observation
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.checks import goals
+from rayrdma.laboratory.checks.goals import goals_met, goals_of
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.laboratory.simulator.engine import simulate
 from rayrdma.model.operations import CHANGE_PERMISSION, WRITE, Kind
 from rayrdma.model.outcomes import ACK, NAK
 from rayrdma.model.trace import Crashed, Decided, Event, Issued, LeaderChanged, Refused, TookEffect
 from rayrdma.protocols import PROTOCOLS, BenOr, CheapQuorum, DiskPaxos, FastAndRobust, Paxos, ProtectedMemoryPaxos
-from rayrdma.simulator.engine import simulate
 
 
 def issued(process: int, memory: int, value: str = "v", kind: Kind = WRITE) -> Event:

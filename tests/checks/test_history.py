@@ -9,8 +9,8 @@ from typing import Any, ClassVar
 
 import pytest
 
-from rayrdma.checks.history import FAIL, OK, UNKNOWN, History, HistoryOperation, read_history, write_history
-from rayrdma.checks.specifications import READ, WRITE, CompareAndSwapRegister, Register, Specification
+from rayrdma.laboratory.checks.history import FAIL, OK, UNKNOWN, History, HistoryOperation, read_history, write_history
+from rayrdma.laboratory.checks.specifications import READ, WRITE, CompareAndSwapRegister, Register, Specification
 from rayrdma.model.errors import UsageError
 
 from .orders import drawn

@@ -6,13 +6,13 @@ from collections.abc import Callable
 
 import pytest
 
-from rayrdma.checks.aligned_paxos import ALIGNED_PAXOS
-from rayrdma.checks.disk_paxos import DISK_PAXOS
-from rayrdma.checks.fast_paxos import FAST_PAXOS
-from rayrdma.checks.model import MODEL
-from rayrdma.checks.observation import Check
-from rayrdma.checks.paxos import PAXOS
-from rayrdma.checks.protected_memory_paxos import PROTECTED_MEMORY_PAXOS, m1_single_writer
+from rayrdma.laboratory.checks.aligned_paxos import ALIGNED_PAXOS
+from rayrdma.laboratory.checks.disk_paxos import DISK_PAXOS
+from rayrdma.laboratory.checks.fast_paxos import FAST_PAXOS
+from rayrdma.laboratory.checks.model import MODEL
+from rayrdma.laboratory.checks.observation import Check
+from rayrdma.laboratory.checks.paxos import PAXOS
+from rayrdma.laboratory.checks.protected_memory_paxos import PROTECTED_MEMORY_PAXOS, m1_single_writer
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.permissions import everyone, exclusive_writer
 from rayrdma.protocols import AlignedPaxos, DiskPaxos, FastPaxos, Paxos, ProtectedMemoryPaxos

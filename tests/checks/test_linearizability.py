@@ -15,10 +15,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.checks import distinct, linearizability, search, specifications
-from rayrdma.checks.history import OK, UNKNOWN, History
-from rayrdma.checks.linearizability import MAX_SHOWN_ITEMS, HistoryVerdict, check_linearizability
-from rayrdma.checks.specifications import (
+from rayrdma.laboratory.checks import distinct, linearizability, search, specifications
+from rayrdma.laboratory.checks.history import OK, UNKNOWN, History
+from rayrdma.laboratory.checks.linearizability import MAX_SHOWN_ITEMS, HistoryVerdict, check_linearizability
+from rayrdma.laboratory.checks.specifications import (
     APPEND,
     COMPARE_AND_SET,
     COMPARE_AND_SWAP,
@@ -29,7 +29,7 @@ from rayrdma.checks.specifications import (
     Specification,
     Text,
 )
-from rayrdma.mutants.mutant import mutate
+from rayrdma.laboratory.mutants.mutant import mutate
 from tests.clusters.zoo import ZOO
 from tests.protocols.mixed import Script, graph
 from tests.protocols.mixed import history as of_registers

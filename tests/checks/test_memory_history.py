@@ -11,11 +11,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from rayrdma.checks.history import FAIL, OK, UNKNOWN, read_history, write_history
-from rayrdma.checks.linearizability import check_linearizability
-from rayrdma.checks.memory_history import memory_history
-from rayrdma.checks.observation import Observation
-from rayrdma.faults.plan import After, Crash, Fault
+from rayrdma.laboratory.checks.history import FAIL, OK, UNKNOWN, read_history, write_history
+from rayrdma.laboratory.checks.linearizability import check_linearizability
+from rayrdma.laboratory.checks.memory_history import memory_history
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.faults.plan import After, Crash, Fault
+from rayrdma.laboratory.simulator.kernel import Kernel
+from rayrdma.laboratory.simulator.run import observe
+from rayrdma.laboratory.simulator.schedule import Jitter
 from rayrdma.model.errors import NoSuchRegister
 from rayrdma.model.operations import READ, WRITE
 from rayrdma.model.permissions import everyone, exclusive_writer
@@ -23,9 +26,6 @@ from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Region, Value, view
 from rayrdma.model.trace import Event, Issued, Responded, TookEffect
 from rayrdma.protocols import HybridBenOr, ProtectedMemoryPaxos
-from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.run import observe
-from rayrdma.simulator.schedule import Jitter
 from tests.fuzz import run
 from tests.graphs.runs import ring, run_on
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from rayrdma.checks.broadcast import (
+from rayrdma.laboratory.checks.broadcast import (
     BROADCAST,
     i1_one_message_a_number,
     i2_numbers_without_a_gap,
@@ -15,15 +15,15 @@ from rayrdma.checks.broadcast import (
     i4_one_certificate_a_number,
     i5_all_deliver_the_same,
 )
-from rayrdma.checks.observation import Check, Observation
-from rayrdma.checks.preferential_paxos import (
+from rayrdma.laboratory.checks.observation import Check, Observation
+from rayrdma.laboratory.checks.preferential_paxos import (
     FAST_AND_ROBUST,
     p1_one_input_a_process,
     p2_adopted_is_among_the_best,
     p3_the_backup_keeps_what_was_decided,
     p4_decisions_of_both_are_equal,
 )
-from rayrdma.checks.robust_backup import (
+from rayrdma.laboratory.checks.robust_backup import (
     ROBUST_BACKUP,
     i6_no_correct_process_is_refused,
     i7_what_was_received_is_a_run_of_paxos,

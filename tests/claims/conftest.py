@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from rayrdma.studies.claims.measure import measure_table
-from rayrdma.studies.claims.table import Table
+from rayrdma.laboratory.studies.claims.measure import measure_table
+from rayrdma.laboratory.studies.claims.table import Table
 
 SCHEDULES = 30
 """Of a bound."""

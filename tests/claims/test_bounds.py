@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from rayrdma.results.result import BLOCKED, DECIDED, VIOLATED
-from rayrdma.studies.claims.bounds import AT, BOUNDS, PAST, Bound, ForcedPaxos, measure
-from rayrdma.studies.claims.delays import measure_delays
+from rayrdma.laboratory.results.result import BLOCKED, DECIDED, VIOLATED
+from rayrdma.laboratory.studies.claims.bounds import AT, BOUNDS, PAST, Bound, ForcedPaxos, measure
+from rayrdma.laboratory.studies.claims.delays import measure_delays
 
 MANY = range(40)
 """Seeds: two decide differently in few schedules."""

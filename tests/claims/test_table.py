@@ -10,16 +10,16 @@ from pathlib import Path
 import msgspec
 import pytest
 
-import rayrdma.studies.claims.measure as measure_module
+import rayrdma.laboratory.studies.claims.measure as measure_module
 from rayrdma import EnvironmentProblem, UsageError
-from rayrdma.studies.claims.bounds import BOUNDS, BoundMeasured
-from rayrdma.studies.claims.cells import NOT_CLAIMED, Cell, Measurements
-from rayrdma.studies.claims.delays import CLAIMED_DELAYS
-from rayrdma.studies.claims.graph_bounds import graph_bounds
-from rayrdma.studies.claims.live import Kill, Latency
-from rayrdma.studies.claims.measure import measure_table
-from rayrdma.studies.claims.page import render
-from rayrdma.studies.claims.table import Table, assemble
+from rayrdma.laboratory.studies.claims.bounds import BOUNDS, BoundMeasured
+from rayrdma.laboratory.studies.claims.cells import NOT_CLAIMED, Cell, Measurements
+from rayrdma.laboratory.studies.claims.delays import CLAIMED_DELAYS
+from rayrdma.laboratory.studies.claims.graph_bounds import graph_bounds
+from rayrdma.laboratory.studies.claims.live import Kill, Latency
+from rayrdma.laboratory.studies.claims.measure import measure_table
+from rayrdma.laboratory.studies.claims.page import render
+from rayrdma.laboratory.studies.claims.table import Table, assemble
 from tests.results.pages import Page
 
 from .conftest import SCHEDULES

@@ -8,8 +8,8 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from rayrdma.studies.claims.table import Table
-from rayrdma.studies.claims.terminal import show_table
+from rayrdma.laboratory.studies.claims.table import Table
+from rayrdma.laboratory.studies.claims.terminal import show_table
 
 
 def shown(table: Table, width: int) -> list[str]:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.simulator import watchdog
+from rayrdma.laboratory.simulator import watchdog
 from tests.cli.command import ROOT, Command
 
 USAGE = [

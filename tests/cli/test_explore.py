@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.simulator.explore.hunt import Tally
-from rayrdma.studies.exploration.exploration import Wrong, explore
+from rayrdma.laboratory.simulator.explore.hunt import Tally
+from rayrdma.laboratory.studies.exploration.exploration import Wrong, explore
 from tests.cli.command import Command
 
 BROKEN = """

@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.laboratory.simulator.explore.solo import hold_back
+from rayrdma.laboratory.studies.impossibility.demonstration import EXAMPLES, demonstrate
 from rayrdma.model.errors import ProtocolError, UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols.disk_paxos import DiskPaxos
 from rayrdma.protocols.naive import NAIVE
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
-from rayrdma.simulator.explore.solo import hold_back
-from rayrdma.studies.impossibility.demonstration import EXAMPLES, demonstrate
 from tests.cli.command import ROOT, Command
 
 OWN = f"{ROOT}/examples/own_protocol.py:CompareAndSwap"

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.checks.history import History, write_history
-from rayrdma.checks.specifications import APPEND, READ, WRITE, Register, Text
+from rayrdma.laboratory.checks.history import History, write_history
+from rayrdma.laboratory.checks.specifications import APPEND, READ, WRITE, Register, Text
 from tests.cli.command import Command
 
 

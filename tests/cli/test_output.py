@@ -15,7 +15,7 @@ import pytest
 
 from rayrdma.__main__ import main as start
 from rayrdma.cli.output import progress_reporter
-from rayrdma.experiment import Experiment
+from rayrdma.laboratory.experiment import Experiment
 from tests.cli.command import Command, Finished, environment
 
 RUN = "run paxos"
@@ -117,7 +117,7 @@ def test_a_log_is_told_how_far_the_work_is_though_nothing_new_begins(
 
 def test_what_compare_needs_is_named(rayrdma: Command, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in "compare", "raft":
-        monkeypatch.delitem(sys.modules, f"rayrdma.benchmarks.{module}", raising=False)
+        monkeypatch.delitem(sys.modules, f"rayrdma.laboratory.bench.{module}", raising=False)
     monkeypatch.setitem(sys.modules, "pysyncobj", None)
     finished = rayrdma("compare")
     remedy = "run pip install '.[compare]' in rayrdma's source directory"

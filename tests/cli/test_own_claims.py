@@ -10,7 +10,7 @@ from tests.cli.command import Command
 
 PAXOS = """
 from rayrdma import Process, Record
-from rayrdma.checks.paxos import a1_one_value_a_ballot, a3_acceptors_keep_promises
+from rayrdma.laboratory.checks.paxos import a1_one_value_a_ballot, a3_acceptors_keep_promises
 from rayrdma.protocols.paxos import PaxosTwoPhase, Prepare
 
 class Inheriting(PaxosTwoPhase):

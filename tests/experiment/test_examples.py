@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from rayrdma import Experiment, RunConfig, ScalingConfig
-from rayrdma.benchmarks.ports import free_port
-from rayrdma.studies.exploration.exploration import explore
+from rayrdma.laboratory.bench.ports import free_port
+from rayrdma.laboratory.studies.exploration.exploration import explore
 from tests.cli.command import ROOT, environment
 
 EXAMPLES = ROOT / "examples"

@@ -24,7 +24,7 @@ from rayrdma import (
     Value,
     replay,
 )
-from rayrdma.inputs.reference import reference_to, resolve
+from rayrdma.laboratory.inputs.reference import reference_to, resolve
 from rayrdma.protocols.paxos import Paxos
 
 

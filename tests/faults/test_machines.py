@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from rayrdma.actors.laboratory.partitions import LiveNetwork, PartitionedConnection
 from rayrdma.clusters.placement import Placement
-from rayrdma.experiment import Experiment, RunConfig, ScalingConfig, replay
-from rayrdma.faults.network import Network
-from rayrdma.faults.plan import (
+from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig, replay
+from rayrdma.laboratory.faults.network import Network
+from rayrdma.laboratory.faults.plan import (
     Crash,
     Fault,
     MachineCrash,
@@ -23,13 +23,13 @@ from rayrdma.faults.plan import (
     parse_crashes,
     parse_partitions,
 )
+from rayrdma.laboratory.results.result import Result
+from rayrdma.laboratory.simulator.kernel import Kernel
+from rayrdma.laboratory.simulator.schedule import Constant, PartitionedSchedule
 from rayrdma.model.errors import UsageError
 from rayrdma.model.outcomes import ACK
 from rayrdma.model.trace import TookEffect
 from rayrdma.protocols import ProtectedMemoryPaxos
-from rayrdma.results.result import Result
-from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.schedule import Constant, PartitionedSchedule
 from rayrdma.transports.connection import PENDING
 
 LEADER_APART = Partition((("node0",), ("node1", "node2")), 1, 60)

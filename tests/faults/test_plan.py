@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.faults.plan import (
+from rayrdma.laboratory.faults.plan import (
     OPERATIONS,
     After,
     ClockSkew,

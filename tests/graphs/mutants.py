@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from functools import cache
 from pathlib import Path
 
-from rayrdma.checks.observation import Violation
-from rayrdma.checks.outcome import termination
+from rayrdma.laboratory.checks.observation import Violation
+from rayrdma.laboratory.checks.outcome import termination
 from rayrdma.model.graph import Graph
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols.ben_or import BenOr

@@ -6,13 +6,13 @@ import random
 from collections.abc import Iterable, Sequence
 
 from rayrdma.clusters.topology import make_topology
-from rayrdma.faults.plan import After, Crash, Fault
+from rayrdma.laboratory.faults.plan import After, Crash, Fault
+from rayrdma.laboratory.simulator.kernel import Kernel
+from rayrdma.laboratory.simulator.run import observe
+from rayrdma.laboratory.simulator.schedule import Adversary, Jitter, Schedule
 from rayrdma.model.graph import Graph
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Value
-from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.run import observe
-from rayrdma.simulator.schedule import Adversary, Jitter, Schedule
 from tests.fuzz import Run
 
 EVENT_LIMIT = 500_000

@@ -8,17 +8,17 @@ from collections.abc import Iterable
 
 import pytest
 
-from rayrdma.checks.outcome import agreement
 from rayrdma.clusters.topology import make_topology
-from rayrdma.faults.behaviour import Behaviour
-from rayrdma.faults.byzantine.generic import Equivocate, SelectiveSilence, Silent
-from rayrdma.faults.plan import Byzantine
+from rayrdma.laboratory.checks.outcome import agreement
+from rayrdma.laboratory.faults.behaviour import Behaviour
+from rayrdma.laboratory.faults.byzantine.generic import Equivocate, SelectiveSilence, Silent
+from rayrdma.laboratory.faults.plan import Byzantine
+from rayrdma.laboratory.mutants.mutant import Mutant
+from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.graph import Graph, complete
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Value
-from rayrdma.mutants.mutant import Mutant
 from rayrdma.protocols.mm_broadcast import ATTEST, SAY, SENDER, Attested, MMBroadcast, Said
-from rayrdma.simulator.schedule import Constant
 from tests.fuzz import Run
 from tests.schedules import schedules
 

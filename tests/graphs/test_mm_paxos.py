@@ -7,7 +7,9 @@ import itertools
 
 import pytest
 
-from rayrdma.faults.plan import Crash
+from rayrdma.laboratory.faults.plan import Crash
+from rayrdma.laboratory.results.diagram.quorums import Trace
+from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.graph import Graph, complete
 from rayrdma.model.operations import READ_REGION, WRITE
 from rayrdma.model.permissions import everyone
@@ -15,8 +17,6 @@ from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Region, Value
 from rayrdma.model.trace import Issued, Responded, Sent, TookEffect
 from rayrdma.protocols import MMPaxos, MMPaxosOptimal
-from rayrdma.results.diagram.quorums import Trace
-from rayrdma.simulator.schedule import Constant
 from tests.protocols.mixed import RESILIENCE
 from tests.schedules import schedules
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rayrdma.checks.outcome import agreement
+from rayrdma.laboratory.checks.outcome import agreement
 from tests.mutation import SeededMutant
 
 from .mutants import MUTANTS

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from rayrdma.faults.plan import After, Crash
+from rayrdma.laboratory.faults.plan import After, Crash
+from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.graph import Graph, complete
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.permissions import everyone
@@ -13,7 +14,6 @@ from rayrdma.model.regions import Region, Value
 from rayrdma.model.trace import Issued, Noted
 from rayrdma.protocols import BenOr, HybridBenOr, HybridBenOrRegisters, MMPaxos
 from rayrdma.protocols.ben_or import DECIDED_IN
-from rayrdma.simulator.schedule import Constant
 from tests.clusters.zoo import ZOO
 from tests.schedules import schedules
 

@@ -16,10 +16,10 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from rayrdma.checks.history import History
-from rayrdma.checks.linearizability import check_linearizability
-from rayrdma.checks.specifications import Text
-from rayrdma.results.quantities import percentile
+from rayrdma.laboratory.checks.history import History
+from rayrdma.laboratory.checks.linearizability import check_linearizability
+from rayrdma.laboratory.checks.specifications import Text
+from rayrdma.laboratory.results.quantities import percentile
 from tests.machines.hosts import NOTICING, machines, run
 from tests.ray_home import use_ray_home
 

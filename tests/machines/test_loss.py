@@ -117,7 +117,7 @@ import ray
 from tests.machines.hosts import act, tell
 from rayrdma.actors.laboratory.shards import ShardActors
 from rayrdma.clusters.topology import make_topology
-from rayrdma.studies.scale.run import ScaleConfig, run_scale
+from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
 
 began = 0
 def call(shards, method, *arguments, call=ShardActors.call):

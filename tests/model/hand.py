@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any
 
+from rayrdma.laboratory.simulator.keys import identities
 from rayrdma.model.operations import Operation
 from rayrdma.model.permissions import everyone
 from rayrdma.model.process import Process
@@ -12,7 +13,6 @@ from rayrdma.model.regions import Record, Region
 from rayrdma.model.signatures import Signatures
 from rayrdma.model.tasks import Task
 from rayrdma.model.waits import Change, Sleep, Watch
-from rayrdma.simulator.keys import identities
 
 REGION = "r"
 

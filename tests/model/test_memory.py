@@ -7,8 +7,8 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.checks.model import replay
-from rayrdma.checks.observation import Observation
+from rayrdma.laboratory.checks.model import replay
+from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.model.memory import Memory
 from rayrdma.model.operations import CHANGE_PERMISSION, COMPARE_AND_SWAP, READ, READ_REGION, WRITE, Kind
 from rayrdma.model.permissions import Permission, everyone, exclusive_write_to_caller, exclusive_writer

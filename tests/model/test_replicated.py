@@ -8,7 +8,11 @@ from typing import Any
 
 import pytest
 
-from rayrdma.faults.plan import Crash, Fault
+from rayrdma.laboratory.faults.plan import Crash, Fault
+from rayrdma.laboratory.mutants.mutant import mutate
+from rayrdma.laboratory.simulator.kernel import Kernel
+from rayrdma.laboratory.simulator.run import observe
+from rayrdma.laboratory.simulator.schedule import Adversary, Constant, Schedule
 from rayrdma.model import replicated
 from rayrdma.model.outcomes import ACK, NAK
 from rayrdma.model.permissions import Permission, exclusive_write_to_caller, exclusive_writer
@@ -16,10 +20,6 @@ from rayrdma.model.protocol import Protocol
 from rayrdma.model.quorums import majority
 from rayrdma.model.regions import Region, Value
 from rayrdma.model.replicated import ReplicatedMemory
-from rayrdma.mutants.mutant import mutate
-from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.run import observe
-from rayrdma.simulator.schedule import Adversary, Constant, Schedule
 from tests.fuzz import random_crashes
 from tests.scripted import Scripted
 

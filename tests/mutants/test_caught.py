@@ -9,14 +9,14 @@ from itertools import chain, count
 
 import pytest
 
-from rayrdma.faults.plan import Crash
+from rayrdma.laboratory.faults.plan import Crash
+from rayrdma.laboratory.mutants import MUTANTS
+from rayrdma.laboratory.mutants.mutant import Mutant
+from rayrdma.laboratory.simulator.explore.draw import Shape
+from rayrdma.laboratory.simulator.explore.hunt import hunt
+from rayrdma.laboratory.studies.mutation_score.score import AllBut
 from rayrdma.model.errors import NotGivingWay
-from rayrdma.mutants import MUTANTS
-from rayrdma.mutants.mutant import Mutant
 from rayrdma.protocols import AlignedPaxos
-from rayrdma.simulator.explore.draw import Shape
-from rayrdma.simulator.explore.hunt import hunt
-from rayrdma.studies.mutation_score.score import AllBut
 from tests.fuzz import run
 from tests.mutation import known, reject_missing_names
 from tests.schedules import schedules

@@ -10,24 +10,25 @@ from pathlib import Path
 
 import pytest
 
-import rayrdma.mutants
-from rayrdma.inputs.reference import resolve
-from rayrdma.mutants import MUTANTS
-from rayrdma.mutants.diff import read_patches
-from rayrdma.mutants.mutant import Mutant, StaleMutant, mutate
+import rayrdma.laboratory.mutants
+from rayrdma.laboratory.inputs.reference import resolve
+from rayrdma.laboratory.mutants import MUTANTS
+from rayrdma.laboratory.mutants.diff import read_patches
+from rayrdma.laboratory.mutants.mutant import Mutant, StaleMutant, mutate
+from rayrdma.laboratory.simulator.explore.case import PROTOCOL_ERROR_CHECK
+from rayrdma.laboratory.simulator.explore.hunt import hunt
+from rayrdma.laboratory.studies.mutation_score.score import HARMLESS, MISSED, REFUTED, Score, Verdict
 from rayrdma.protocols import disk_paxos
-from rayrdma.simulator.explore.case import PROTOCOL_ERROR_CHECK
-from rayrdma.simulator.explore.hunt import hunt
-from rayrdma.studies.mutation_score.score import HARMLESS, MISSED, REFUTED, Score, Verdict
 from tests.mutation import reject_missing_names, rejecting_missing_names
 
 
 def names_of_checks() -> set[str]:
     """Those that stand in the text of the checks, and that of what the explorer adds."""
-    import rayrdma.checks
+    import rayrdma.laboratory.checks
 
     folder = [
-        import_module(f"rayrdma.checks.{module.name}") for module in pkgutil.iter_modules(rayrdma.checks.__path__)
+        import_module(f"rayrdma.laboratory.checks.{module.name}")
+        for module in pkgutil.iter_modules(rayrdma.laboratory.checks.__path__)
     ]
     texts = [inspect.getsource(module) for module in folder]
     shown = {name for mutant in MUTANTS for name in mutant.shows}
@@ -35,7 +36,7 @@ def names_of_checks() -> set[str]:
 
 
 def test_every_diff_is_part_of_the_whole() -> None:
-    (folder,) = map(Path, rayrdma.mutants.__path__)
+    (folder,) = map(Path, rayrdma.laboratory.mutants.__path__)
     named = Counter(patch.name for file in folder.glob("*.diff") for patch in read_patches(file))
     assert named == Counter(mutant.name for mutant in MUTANTS)
 

@@ -11,7 +11,6 @@ from typing import Any
 
 import ray
 
-from rayrdma.transports.frames import FrameConnection, frame_bytes
 from rayrdma.transports.ray_channel import (
     ChannelEnd,
     ChannelServer,
@@ -20,6 +19,7 @@ from rayrdma.transports.ray_channel import (
     unlink_semaphores,
 )
 from rayrdma.transports.shm import Segment
+from rayrdma.transports.wire_format import FrameConnection, frame_bytes
 
 from .live import SECONDS, LiveArm, LiveWorker, open_ledger, state, stop, until
 from .party import MEMORIES, PROCESSES, REGIONS, Party

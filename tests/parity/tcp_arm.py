@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from rayrdma.transports.frames import FrameConnection
 from rayrdma.transports.tcp import TcpEnd, TcpServer
+from rayrdma.transports.wire_format import FrameConnection
 
 from . import forked
 from .forked import ForkedWorker

@@ -16,9 +16,9 @@ from rayrdma.model.operations import CHANGE_PERMISSION, COMPARE_AND_SWAP, READ_R
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.permissions import Permission
 from rayrdma.transports.connection import PENDING, Connection
-from rayrdma.transports.frames import FrameConnection
 from rayrdma.transports.service import MemoryService
 from rayrdma.transports.shm import Segment, ShmConnection
+from rayrdma.transports.wire_format import FrameConnection
 
 from .party import PROCESSES, REGIONS, Op
 from .shm_arm import serve

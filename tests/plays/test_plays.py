@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.results.transcript import format_case_result
-from rayrdma.simulator.explore.play import read_play
+from rayrdma.laboratory.results.transcript import format_case_result
+from rayrdma.laboratory.simulator.explore.play import read_play
 
 BELOW = "\n# What happens:\n"
 PLAYS = sorted(Path(__file__).parent.glob("*.txt"))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass
 
-from rayrdma.faults.plan import Crash
+from rayrdma.laboratory.faults.plan import Crash
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.quorums import majority
 from rayrdma.protocols import (

@@ -9,11 +9,14 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, ClassVar
 
-from rayrdma.checks.history import History
-from rayrdma.checks.mixed import MIXED_REGISTERS
-from rayrdma.checks.observation import Observation
-from rayrdma.checks.specifications import READ, WRITE, Register
-from rayrdma.faults.plan import Fault
+from rayrdma.laboratory.checks.history import History
+from rayrdma.laboratory.checks.mixed import MIXED_REGISTERS
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.checks.specifications import READ, WRITE, Register
+from rayrdma.laboratory.faults.plan import Fault
+from rayrdma.laboratory.simulator.kernel import Kernel
+from rayrdma.laboratory.simulator.process import SimulatedProcess
+from rayrdma.laboratory.simulator.schedule import Adversary, Jitter, Schedule
 from rayrdma.model.graph import Graph
 from rayrdma.model.process import Process
 from rayrdma.model.protocol import Protocol
@@ -21,9 +24,6 @@ from rayrdma.model.regions import Record, Region, Value
 from rayrdma.model.trace import Noted
 from rayrdma.protocols.mixed_consensus import MixedConsensus
 from rayrdma.protocols.mixed_register import Content, MixedRegisters
-from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.process import SimulatedProcess
-from rayrdma.simulator.schedule import Adversary, Jitter, Schedule
 from tests.clusters.zoo import ZOO
 from tests.fuzz import Run
 from tests.graphs import runs

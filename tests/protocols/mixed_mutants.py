@@ -8,14 +8,14 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from rayrdma.checks.linearizability import check_linearizability
-from rayrdma.checks.mixed import c1_nobody_prefers_anything_else
-from rayrdma.checks.observation import Violation
-from rayrdma.checks.outcome import OUTCOME, termination
 from rayrdma.clusters.topology import make_topology
+from rayrdma.laboratory.checks.linearizability import check_linearizability
+from rayrdma.laboratory.checks.mixed import c1_nobody_prefers_anything_else
+from rayrdma.laboratory.checks.observation import Violation
+from rayrdma.laboratory.checks.outcome import OUTCOME, termination
+from rayrdma.laboratory.mutants.mutant import mutate
 from rayrdma.model.graph import Graph, complete
 from rayrdma.model.protocol import Protocol
-from rayrdma.mutants.mutant import mutate
 from rayrdma.protocols import mixed_register
 from rayrdma.protocols.mixed_consensus import MixedConsensus
 from tests.fuzz import Run

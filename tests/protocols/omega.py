@@ -5,16 +5,16 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 
-from rayrdma.checks.observation import Violation
-from rayrdma.checks.omega import OMEGA
-from rayrdma.faults.plan import Crash, Fault
+from rayrdma.laboratory.checks.observation import Violation
+from rayrdma.laboratory.checks.omega import OMEGA
+from rayrdma.laboratory.faults.plan import Crash, Fault
+from rayrdma.laboratory.simulator.kernel import Kernel
+from rayrdma.laboratory.simulator.run import observe
+from rayrdma.laboratory.simulator.schedule import Adversary, Schedule, Timely
 from rayrdma.model.graph import complete
 from rayrdma.model.process import Process
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols.omega import Accuse, Notify, Omega, OmegaOverLossyLinks, State, state_of
-from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.run import observe
-from rayrdma.simulator.schedule import Adversary, Schedule, Timely
 from tests.fuzz import Run
 
 OMEGAS: tuple[type[Omega], ...] = (Omega, OmegaOverLossyLinks)

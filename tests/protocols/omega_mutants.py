@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from rayrdma.checks.observation import Violation
+from rayrdma.laboratory.checks.observation import Violation
 from rayrdma.protocols.omega import Omega, State
 from tests.fuzz import Run
 from tests.mutation import SeededMutant

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from rayrdma import Process, Protocol, Record, Value, majority
-from rayrdma.checks.observation import Observation, Violation
+from rayrdma.laboratory.checks.observation import Observation, Violation
 from rayrdma.model.trace import Decided, Noted
 from rayrdma.protocols.dissemination import Decision, decide_and_tell, learn
 

@@ -9,13 +9,13 @@ import random
 
 import pytest
 
-from rayrdma.checks.registry import check
-from rayrdma.faults.plan import Fault, Pause
+from rayrdma.laboratory.checks.registry import check
+from rayrdma.laboratory.faults.plan import Fault, Pause
+from rayrdma.laboratory.simulator.kernel import Kernel, World
+from rayrdma.laboratory.simulator.run import observe
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.quorums import majority
 from rayrdma.protocols import AlignedPaxos
-from rayrdma.simulator.kernel import Kernel, World
-from rayrdma.simulator.run import observe
 from tests.fuzz import CRASH_TOLERANT, EVENT_LIMIT, random_crashes, schedule
 from tests.schedules import schedules
 

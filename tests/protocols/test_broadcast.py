@@ -8,9 +8,10 @@ from typing import Any, ClassVar
 
 import pytest
 
-from rayrdma.checks.broadcast import BROADCAST, COMMON_BROADCAST_CHECKS, deliveries, i5_all_deliver_the_same
-from rayrdma.faults.behaviour import Behaviour
-from rayrdma.faults.plan import Byzantine, Fault, Pause
+from rayrdma.laboratory.checks.broadcast import BROADCAST, COMMON_BROADCAST_CHECKS, deliveries, i5_all_deliver_the_same
+from rayrdma.laboratory.faults.behaviour import Behaviour
+from rayrdma.laboratory.faults.plan import Byzantine, Fault, Pause
+from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.process import Process
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Region, Value
@@ -25,7 +26,6 @@ from rayrdma.protocols.broadcast import (
     books,
     origin_budget_bytes,
 )
-from rayrdma.simulator.schedule import Constant
 from tests.byzantine.attacks import attack
 from tests.byzantine.lies import Forger, SaysTwoThings, ShowsTwoThings
 from tests.fuzz import Run, run

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from rayrdma.faults.plan import Crash
+from rayrdma.laboratory.faults.plan import Crash
+from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols import (
     PBFT,
@@ -23,7 +24,6 @@ from rayrdma.protocols import (
     RobustBackupPaxos,
 )
 from rayrdma.protocols.views import ViewProtocol
-from rayrdma.simulator.schedule import Constant
 from tests.fuzz import run
 
 DELAYS: dict[type[Protocol], int] = {

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import pytest
 
+from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.trace import Noted
 from rayrdma.protocols import HybridBenOr
 from rayrdma.protocols.ben_or import DECIDED_IN
 from rayrdma.protocols.mixed_consensus import MixedConsensus
-from rayrdma.simulator.schedule import Constant
 from tests.fuzz import Run
 from tests.graphs.runs import all_but
 from tests.mutation import SeededMutant

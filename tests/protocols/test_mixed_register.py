@@ -6,12 +6,12 @@ import random
 
 import pytest
 
-from rayrdma.checks.history import UNKNOWN
-from rayrdma.checks.linearizability import check_linearizability
-from rayrdma.checks.specifications import READ, WRITE
+from rayrdma.laboratory.checks.history import UNKNOWN
+from rayrdma.laboratory.checks.linearizability import check_linearizability
+from rayrdma.laboratory.checks.specifications import READ, WRITE
+from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.errors import UsageError
 from rayrdma.model.trace import Noted
-from rayrdma.simulator.schedule import Constant
 from tests.clusters.zoo import ZOO
 from tests.fuzz import Run
 from tests.graphs.runs import all_but

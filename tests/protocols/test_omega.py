@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from rayrdma.checks.omega import last_third, leaders, traffic
-from rayrdma.faults.plan import Crash, Pause
+from rayrdma.laboratory.checks.omega import last_third, leaders, traffic
+from rayrdma.laboratory.faults.plan import Crash, Pause
+from rayrdma.laboratory.simulator.kernel import Kernel
+from rayrdma.laboratory.simulator.schedule import Constant, Recorded, Recorder, Timely
 from rayrdma.model.errors import UsageError
 from rayrdma.model.graph import Graph
 from rayrdma.model.trace import Noted, Sent, encode_trace
 from rayrdma.protocols.omega import Omega, OmegaOverLossyLinks
-from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.schedule import Constant, Recorded, Recorder, Timely
 from tests.fuzz import Run
 from tests.mutation import SeededMutant
 from tests.schedules import schedules

@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
-from rayrdma.faults.behaviour import Behaviour, Facade
-from rayrdma.faults.byzantine.generic import GENERIC
-from rayrdma.faults.plan import Byzantine, Pause
+from rayrdma.laboratory.faults.behaviour import Behaviour, Facade
+from rayrdma.laboratory.faults.byzantine.generic import GENERIC
+from rayrdma.laboratory.faults.plan import Byzantine, Pause
+from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Record, Value
@@ -21,7 +22,6 @@ from rayrdma.protocols.dissemination import Decision
 from rayrdma.protocols.paxos import Accept, Accepted, Paxos, PaxosTwoPhase, Prepare
 from rayrdma.protocols.robust_backup import RobustBackup, RobustBackupPaxos
 from rayrdma.protocols.transmission import Peer, Transmission, Transmitter
-from rayrdma.simulator.schedule import Constant
 from tests.byzantine.attacks import all_decided, attack, lawless
 from tests.fuzz import run
 from tests.model.hand import HandProcess

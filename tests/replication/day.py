@@ -11,9 +11,9 @@ from contextlib import closing
 from pathlib import Path
 
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.benchmarks.followers import REPLICAS
-from rayrdma.benchmarks.log import SteppedReplica, temporary_log_directory
-from rayrdma.simulator.explore.workers import local_process_pool
+from rayrdma.laboratory.bench.followers import REPLICAS
+from rayrdma.laboratory.bench.log import SteppedReplica, temporary_log_directory
+from rayrdma.laboratory.simulator.explore.workers import local_process_pool
 
 WARM = 0.2
 """So much of the day is over before the memory is looked at for the first time."""

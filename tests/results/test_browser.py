@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from rayrdma import Experiment, RunConfig
-from rayrdma.results.diagram import page
-from rayrdma.simulator.explore.play import read_play
+from rayrdma.laboratory.results.diagram import page
+from rayrdma.laboratory.simulator.explore.play import read_play
 from tests.fuzz import Run, run
 from tests.results.browser import browsing, evaluate
 from tests.results.test_diagram import HOSTILE, hostile, live_log, take_over

@@ -11,19 +11,19 @@ import msgspec
 import pytest
 
 from rayrdma import Experiment, RunConfig
-from rayrdma.checks.observation import Observation
-from rayrdma.faults.plan import parse_crashes, parse_pauses
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.faults.plan import parse_crashes, parse_pauses
+from rayrdma.laboratory.results.diagram import page
+from rayrdma.laboratory.results.diagram.exchanges import messages_of
+from rayrdma.laboratory.results.diagram.layout import lay_out
+from rayrdma.laboratory.results.diagram.quorums import Trace
+from rayrdma.laboratory.results.diagram.shapes import Layout, Mark
+from rayrdma.laboratory.results.diagram.timeline import MAX_DRAWN_EVENTS, align_clocks, window
 from rayrdma.model.operations import CHANGE_PERMISSION
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.trace import Crashed, Decided, Delivered, Event, Issued, Noted, Refused, Responded, Sent, TookEffect
 from rayrdma.protocols import PROTOCOLS
 from rayrdma.protocols.protected_memory_paxos import SLOTS, ProtectedMemoryPaxos, Slot
-from rayrdma.results.diagram import page
-from rayrdma.results.diagram.exchanges import messages_of
-from rayrdma.results.diagram.layout import lay_out
-from rayrdma.results.diagram.quorums import Trace
-from rayrdma.results.diagram.shapes import Layout, Mark
-from rayrdma.results.diagram.timeline import MAX_DRAWN_EVENTS, align_clocks, window
 from tests.fuzz import Run, run
 from tests.scripted import Scripted
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from rayrdma import EnvironmentProblem
-from rayrdma.results.folder import RunFolder
+from rayrdma.laboratory.results.folder import RunFolder
 
 
 def test_names_of_one_second_do_not_collide(tmp_path: Path) -> None:

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.results.quantities import percentile, round_trips, seconds
+from rayrdma.laboratory.results.quantities import percentile, round_trips, seconds
 
 
 @pytest.mark.parametrize(

@@ -6,12 +6,12 @@ import re
 
 import pytest
 
+from rayrdma.laboratory.results.diagram import page
+from rayrdma.laboratory.results.diagram.quorums import Trace, disagreement
 from rayrdma.model.operations import CHANGE_PERMISSION
 from rayrdma.model.outcomes import ACK
 from rayrdma.model.trace import Decided, Delivered, Event, Issued, Responded
 from rayrdma.protocols import PROTOCOLS
-from rayrdma.results.diagram import page
-from rayrdma.results.diagram.quorums import Trace, disagreement
 from tests.fuzz import Run, run
 from tests.mutation import known
 from tests.results.test_diagram import laid_out

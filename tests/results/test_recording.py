@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from rayrdma import Experiment, RunConfig, replay
-from rayrdma.results.folder import RunFolder
+from rayrdma.laboratory.results.folder import RunFolder
 
 
 @pytest.mark.parametrize("whole", [1, 3])

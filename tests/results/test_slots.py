@@ -7,14 +7,14 @@ from dataclasses import replace
 
 import msgspec
 
+from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
+from rayrdma.laboratory.results.diagram import page
+from rayrdma.laboratory.results.diagram.layout import lay_out
+from rayrdma.laboratory.results.diagram.quorums import Trace
+from rayrdma.laboratory.results.diagram.slots import without_idle_reads
+from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.operations import READ_KINDS
 from rayrdma.model.trace import Decided, TookEffect
-from rayrdma.replication.harness.replicated_log import ReplicatedLog
-from rayrdma.results.diagram import page
-from rayrdma.results.diagram.layout import lay_out
-from rayrdma.results.diagram.quorums import Trace
-from rayrdma.results.diagram.slots import without_idle_reads
-from rayrdma.simulator.schedule import Constant
 from tests.fuzz import Run, run
 
 

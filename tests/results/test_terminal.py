@@ -7,7 +7,7 @@ import io
 from rich.console import Console
 
 from rayrdma import Crash, Experiment, RunConfig
-from rayrdma.results.terminal import show_result
+from rayrdma.laboratory.results.terminal import show_result
 
 
 def test_a_blocked_run_says_why() -> None:

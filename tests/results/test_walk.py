@@ -14,20 +14,20 @@ import msgspec
 import pytest
 
 from rayrdma import Experiment, RunConfig, ScalingConfig
-from rayrdma.experiment import replay
-from rayrdma.faults.plan import parse_crashes, parse_partitions, parse_pauses
-from rayrdma.inputs.reference import parse_byzantine
+from rayrdma.laboratory.experiment import replay
+from rayrdma.laboratory.faults.plan import parse_crashes, parse_partitions, parse_pauses
+from rayrdma.laboratory.inputs.reference import parse_byzantine
+from rayrdma.laboratory.results.diagram import page
+from rayrdma.laboratory.results.diagram.walk.state_table import SECTIONS
+from rayrdma.laboratory.results.diagram.walk.steps import Offer, Walk
+from rayrdma.laboratory.results.finding import record_finding
+from rayrdma.laboratory.results.result import Result
+from rayrdma.laboratory.simulator.explore.hunt import Finding
+from rayrdma.laboratory.simulator.explore.play import read_play
 from rayrdma.model.permissions import everyone
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Record, Region, Value
 from rayrdma.model.trace import Event
-from rayrdma.results.diagram import page
-from rayrdma.results.diagram.walk.state_table import SECTIONS
-from rayrdma.results.diagram.walk.steps import Offer, Walk
-from rayrdma.results.finding import record_finding
-from rayrdma.results.result import Result
-from rayrdma.simulator.explore.hunt import Finding
-from rayrdma.simulator.explore.play import read_play
 from tests.protocols.raft import Raft
 from tests.results.test_diagram import live_log, take_over
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import numpy as np
 
-from rayrdma.simulator.batch.population import Population
-from rayrdma.simulator.batch.rounds import BatchRun, LocalShards, ShardsLost, run_rounds
-from rayrdma.simulator.batch.shard import Setting, Shard
+from rayrdma.laboratory.simulator.batch.population import Population
+from rayrdma.laboratory.simulator.batch.rounds import BatchRun, LocalShards, ShardsLost, run_rounds
+from rayrdma.laboratory.simulator.batch.shard import Setting, Shard
 
 from .naive import Graph
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from rayrdma.simulator.batch.shard import ARRIVALS, COINS, Setting
+from rayrdma.laboratory.simulator.batch.shard import ARRIVALS, COINS, Setting
 
 
 @st.composite

@@ -1,6 +1,6 @@
 """The schedule by which the simulator takes the same course as a batch run: phase by phase, with the same draws.
 
-Time is cut into windows, a phase each. All legs are drawn as in `rayrdma.simulator.batch`:
+Time is cut into windows, a phase each. All legs are drawn as in `rayrdma.laboratory.simulator.batch`:
 
     0               decisions of the phase before arrive, before anybody acts in this one
     1               at each object, the compare-and-swap of the member that comes first takes effect
@@ -15,9 +15,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from rayrdma.laboratory.simulator.batch import kernels
+from rayrdma.laboratory.simulator.schedule import Schedule
 from rayrdma.model.graph import Graph
-from rayrdma.simulator.batch import kernels
-from rayrdma.simulator.schedule import Schedule
 
 FIRST, OTHERS, ANSWERS = 1, 2, 3
 

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
 
-from rayrdma.simulator.batch import kernels
+from rayrdma.laboratory.simulator.batch import kernels
 
 UNSURE = "?"
 Graph = Sequence[Sequence[int]]

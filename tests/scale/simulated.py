@@ -6,16 +6,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from rayrdma.checks.registry import check
-from rayrdma.faults.plan import Crash
+from rayrdma.laboratory.checks.registry import check
+from rayrdma.laboratory.faults.plan import Crash
+from rayrdma.laboratory.simulator.batch import kernels
+from rayrdma.laboratory.simulator.batch.shard import COMMON, SYNCHRONOUS, Setting
+from rayrdma.laboratory.simulator.kernel import Kernel
+from rayrdma.laboratory.simulator.run import observe
 from rayrdma.model.graph import Graph
 from rayrdma.model.trace import Noted, Sent, TookEffect
 from rayrdma.protocols.ben_or import DECIDED_IN, Phase, Proposal, Report, Vote
 from rayrdma.protocols.hybrid_ben_or import HybridBenOr
-from rayrdma.simulator.batch import kernels
-from rayrdma.simulator.batch.shard import COMMON, SYNCHRONOUS, Setting
-from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.run import observe
 
 from .lockstep import Lockstep
 

@@ -11,19 +11,19 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.checks.registry import check
 from rayrdma.clusters.topology import Topology, make_topology
-from rayrdma.faults.plan import Crash
+from rayrdma.laboratory.checks.registry import check
+from rayrdma.laboratory.faults.plan import Crash
+from rayrdma.laboratory.simulator.batch import kernels
+from rayrdma.laboratory.simulator.batch.ballots import decide, ordered_responses
+from rayrdma.laboratory.simulator.batch.population import Population
+from rayrdma.laboratory.simulator.batch.shard import toss
+from rayrdma.laboratory.simulator.kernel import Kernel
+from rayrdma.laboratory.simulator.run import observe
+from rayrdma.laboratory.simulator.schedule import LOST, Constant
 from rayrdma.model.trace import Decided, Delivered, Sent
 from rayrdma.protocols.mm_paxos import AcceptedBy, MMPaxos, Promised
 from rayrdma.protocols.paxos import Accept
-from rayrdma.simulator.batch import kernels
-from rayrdma.simulator.batch.ballots import decide, ordered_responses
-from rayrdma.simulator.batch.population import Population
-from rayrdma.simulator.batch.shard import toss
-from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.run import observe
-from rayrdma.simulator.schedule import LOST, Constant
 from tests.cli.command import Command
 from tests.cli.conftest import rayrdma
 

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rayrdma.clusters.topology import make_topology
-from rayrdma.simulator.batch.shard import ARRIVALS, ASYNCHRONOUS, COINS, COMMON, Setting
+from rayrdma.laboratory.simulator.batch.shard import ARRIVALS, ASYNCHRONOUS, COINS, COMMON, Setting
 
 from .batch import Batch, run_batch
 from .drawn import runs

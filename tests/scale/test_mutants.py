@@ -9,9 +9,9 @@ import numpy as np
 import numpy.typing as npt
 import pytest
 
-from rayrdma.simulator.batch import kernels
-from rayrdma.simulator.batch.population import Votes
-from rayrdma.simulator.batch.shard import ARRIVALS, COINS, Setting, Shard
+from rayrdma.laboratory.simulator.batch import kernels
+from rayrdma.laboratory.simulator.batch.population import Votes
+from rayrdma.laboratory.simulator.batch.shard import ARRIVALS, COINS, Setting, Shard
 
 from .batch import Batch, run_batch
 

@@ -14,10 +14,10 @@ import pytest
 from rich.console import Console
 
 from rayrdma.clusters.topology import Topology, make_topology
+from rayrdma.laboratory.simulator.batch.rounds import Stage
+from rayrdma.laboratory.studies.scale.result import Machine, ScaleResult, show_scale
+from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
 from rayrdma.model.errors import UsageError
-from rayrdma.simulator.batch.rounds import Stage
-from rayrdma.studies.scale.result import Machine, ScaleResult, show_scale
-from rayrdma.studies.scale.run import ScaleConfig, run_scale
 from tests.cli.command import ROOT, environment
 from tests.clusters.zoo import ZOO
 from tests.graphs.bounds import PAST, TOLERATED, worst_survivors

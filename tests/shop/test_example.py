@@ -5,7 +5,7 @@ import uuid
 
 import httpx
 
-from rayrdma.benchmarks.ports import free_port
+from rayrdma.laboratory.bench.ports import free_port
 from tests.commands import succeed
 from tests.shop.payments import payment_service
 from tests.shop.releases import Release, read_requests

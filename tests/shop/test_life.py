@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from rayrdma.benchmarks.ports import free_port
+from rayrdma.laboratory.bench.ports import free_port
 from tests import commands
 from tests.actors import heads
 from tests.actors.leftovers import processes, wait_for, wait_until_gone

@@ -11,15 +11,15 @@ import ray
 
 import rayrdma
 from rayrdma.actors.replicated.replica import wal_writer
-from rayrdma.mutants.diff import read_patches
+from rayrdma.laboratory.log_harness.reconfiguration import MovingLog
+from rayrdma.laboratory.log_harness.replicated_log import RegisterSessions, ReplicatedLog
+from rayrdma.laboratory.mutants.diff import read_patches
+from rayrdma.laboratory.simulator.explore.hunt import hunt
 from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.consensus.leader import Leader
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.sessions import Sessions
-from rayrdma.replication.harness.reconfiguration import MovingLog
-from rayrdma.replication.harness.replicated_log import RegisterSessions, ReplicatedLog
 from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.simulator.explore.hunt import hunt
 from rayrdma.storage.journal_writer import JournalWriter
 from rayrdma.testing import SimulatedCluster
 from tests.schedules import schedules

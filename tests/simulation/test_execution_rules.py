@@ -18,7 +18,7 @@ import ray
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.mutants.diff import read_patches
+from rayrdma.laboratory.mutants.diff import read_patches
 from rayrdma.replication.consensus import leader as consensus_leader
 from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from rayrdma.mutants.mutant import StaleMutant
+from rayrdma.laboratory.mutants.mutant import StaleMutant
 from tests.simulation.configuration import draw
 from tests.simulation.mutants import mutant
 from tests.simulation.mutants.__main__ import main

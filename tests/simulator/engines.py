@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from rayrdma.laboratory.simulator.kernel import Kernel, SimulatedProcess
 from rayrdma.model.operations import CHANGE_PERMISSION, READ, READ_REGION, WRITE, Operation
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.regions import Record
-from rayrdma.simulator.kernel import Kernel, SimulatedProcess
 
 
 class PermissionAtIssue(Kernel):

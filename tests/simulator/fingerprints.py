@@ -9,7 +9,7 @@ import hashlib
 import random
 from collections.abc import Iterator
 
-from rayrdma.faults.plan import Pause
+from rayrdma.laboratory.faults.plan import Pause
 from rayrdma.model.trace import encode_trace
 from rayrdma.protocols import PROTOCOLS
 from tests.fuzz import random_crashes, run

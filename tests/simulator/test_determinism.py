@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from rayrdma.laboratory.simulator.schedule import Adversary, Recorded, Recorder
 from rayrdma.model.trace import encode_trace
 from rayrdma.protocols import PROTOCOLS
-from rayrdma.simulator.schedule import Adversary, Recorded, Recorder
 from tests.fuzz import run
 
 from .fingerprints import SEEDS, fingerprints

@@ -6,13 +6,13 @@ import random
 
 import pytest
 
+from rayrdma.laboratory.simulator.kernel import Kernel
+from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.outcomes import ACK
 from rayrdma.model.permissions import Permission, exclusive_write_to_caller, exclusive_writer
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Region, Value
 from rayrdma.protocols import DiskPaxos, Paxos, ProtectedMemoryPaxos
-from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.schedule import Constant
 from tests.fuzz import Run, random_crashes, run
 
 from .engines import (

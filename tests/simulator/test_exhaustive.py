@@ -7,21 +7,21 @@ from typing import Any
 
 import pytest
 
-from rayrdma.faults.plan import Byzantine
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.faults.plan import Byzantine
+from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.laboratory.mutants.mutant import Mutant
+from rayrdma.laboratory.simulator.explore.draw import EXPLORED_FAULT_KINDS, Shape
+from rayrdma.laboratory.simulator.explore.exhaustive.exhaust import exhaust, rerun, scenarios_of
+from rayrdma.laboratory.simulator.explore.exhaustive.space import Path, Traversal
+from rayrdma.laboratory.simulator.explore.exhaustive.symmetry import Asymmetric
+from rayrdma.laboratory.simulator.explore.exhaustive.system import Bounds, StateGraph, SystemState
 from rayrdma.model.errors import UsageError
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.permissions import everyone
 from rayrdma.model.process import Process
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Region
-from rayrdma.mutants.mutant import Mutant
 from rayrdma.protocols import CheapQuorum, DiskPaxos, MMPaxos, Paxos, ProtectedMemoryPaxos
-from rayrdma.simulator.explore.draw import EXPLORED_FAULT_KINDS, Shape
-from rayrdma.simulator.explore.exhaustive.exhaust import exhaust, rerun, scenarios_of
-from rayrdma.simulator.explore.exhaustive.space import Path, Traversal
-from rayrdma.simulator.explore.exhaustive.symmetry import Asymmetric
-from rayrdma.simulator.explore.exhaustive.system import Bounds, StateGraph, SystemState
 from tests.mutation import known, mistakes_in
 
 ONCE, TWICE = Bounds(elections=1), Bounds(elections=2)

@@ -10,20 +10,20 @@ from typing import Any
 import msgspec
 import pytest
 
-from rayrdma.checks.goals import goals_of
-from rayrdma.faults.plan import Byzantine, ClockSkew, Crash, LostCompletion, Pause
-from rayrdma.inputs.reference import LOGS, resolve
+from rayrdma.laboratory.checks.goals import goals_of
+from rayrdma.laboratory.faults.plan import Byzantine, ClockSkew, Crash, LostCompletion, Pause
+from rayrdma.laboratory.inputs.reference import LOGS, resolve
+from rayrdma.laboratory.simulator import watchdog
+from rayrdma.laboratory.simulator.explore import hunt as hunting
+from rayrdma.laboratory.simulator.explore import search
+from rayrdma.laboratory.simulator.explore.draw import EXPLORED_FAULT_KINDS, STRATEGIES, Shape, draw, shapes_of
+from rayrdma.laboratory.simulator.explore.hunt import Finding, Tally, hunt
+from rayrdma.laboratory.simulator.explore.search import Budget, Search
+from rayrdma.laboratory.simulator.explore.shrink import shrink, size
+from rayrdma.laboratory.studies.exploration.exploration import explore
 from rayrdma.model.errors import NotGivingWay, ProtocolError, UsageError
 from rayrdma.model.protocol import Failures, Protocol
 from rayrdma.protocols import PROTOCOLS, DiskPaxos, Paxos, ProtectedMemoryPaxos
-from rayrdma.simulator import watchdog
-from rayrdma.simulator.explore import hunt as hunting
-from rayrdma.simulator.explore import search
-from rayrdma.simulator.explore.draw import EXPLORED_FAULT_KINDS, STRATEGIES, Shape, draw, shapes_of
-from rayrdma.simulator.explore.hunt import Finding, Tally, hunt
-from rayrdma.simulator.explore.search import Budget, Search
-from rayrdma.simulator.explore.shrink import shrink, size
-from rayrdma.studies.exploration.exploration import explore
 from tests.mutation import known, mistakes_in
 from tests.protocols.published import MISTAKES, Durable, Log
 from tests.protocols.raft import Raft, RaftFigure8

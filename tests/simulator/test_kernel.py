@@ -7,9 +7,13 @@ from typing import Any
 
 import pytest
 
-from rayrdma.checks.observation import Observation
-from rayrdma.faults.plan import After, ClockSkew, Crash, Fault, LostCompletion, Pause
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.faults.plan import After, ClockSkew, Crash, Fault, LostCompletion, Pause
+from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.laboratory.simulator import engine
+from rayrdma.laboratory.simulator.kernel import Kernel, World
+from rayrdma.laboratory.simulator.run import observe
+from rayrdma.laboratory.simulator.schedule import Constant, Schedule
 from rayrdma.model.errors import ValueTooLarge
 from rayrdma.model.outcomes import ACK, NAK
 from rayrdma.model.permissions import everyone, exclusive_write_to_caller, exclusive_writer
@@ -18,10 +22,6 @@ from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Record, Region, Value
 from rayrdma.model.trace import Crashed, Decided, Delivered, Issued, Paused, Responded, Resumed, Sent, TookEffect
 from rayrdma.protocols import DiskPaxos, Paxos, ProtectedMemoryPaxos
-from rayrdma.simulator import engine
-from rayrdma.simulator.kernel import Kernel, World
-from rayrdma.simulator.run import observe
-from rayrdma.simulator.schedule import Constant, Schedule
 from tests.fuzz import run
 from tests.scripted import Scripted
 

@@ -7,23 +7,23 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.experiment import replay
-from rayrdma.faults.plan import Crash, Restart
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.experiment import replay
+from rayrdma.laboratory.faults.plan import Crash, Restart
+from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.laboratory.results.finding import record_finding
+from rayrdma.laboratory.simulator.explore.case import Case
+from rayrdma.laboratory.simulator.explore.choosers import AdversarialPrefix, LateTimers, PartitionChooser, RandomWalk
+from rayrdma.laboratory.simulator.explore.draw import Draw, draw
+from rayrdma.laboratory.simulator.explore.hunt import hunt, reproduce_from_choices
+from rayrdma.laboratory.simulator.explore.pending import TIMER, describe_pending, route_of
+from rayrdma.laboratory.simulator.explore.shrink import shrink
+from rayrdma.laboratory.simulator.process import SimulatedProcess
+from rayrdma.laboratory.simulator.schedule import Jitter, OmegaOutput
+from rayrdma.laboratory.simulator.stepper import Chooser, Entry, choose_first
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.stable import Stable
 from rayrdma.model.trace import LeaderChanged, Restarted
 from rayrdma.protocols import PBFT, PROTOCOLS, AlignedPaxos, DiskPaxos, ProtectedMemoryPaxos
-from rayrdma.results.finding import record_finding
-from rayrdma.simulator.explore.case import Case
-from rayrdma.simulator.explore.choosers import AdversarialPrefix, LateTimers, PartitionChooser, RandomWalk
-from rayrdma.simulator.explore.draw import Draw, draw
-from rayrdma.simulator.explore.hunt import hunt, reproduce_from_choices
-from rayrdma.simulator.explore.pending import TIMER, describe_pending, route_of
-from rayrdma.simulator.explore.shrink import shrink
-from rayrdma.simulator.process import SimulatedProcess
-from rayrdma.simulator.schedule import Jitter, OmegaOutput
-from rayrdma.simulator.stepper import Chooser, Entry, choose_first
 from tests.protocols.published import Durable
 from tests.simulator.hidden import (
     TakesSilenceForDeath,

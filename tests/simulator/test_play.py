@@ -6,18 +6,18 @@ import time
 
 import pytest
 
-from rayrdma.faults.plan import Crash
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.faults.plan import Crash
+from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.laboratory.mutants import MUTANTS
+from rayrdma.laboratory.mutants.mutant import Mutant
+from rayrdma.laboratory.simulator.explore.case import Case
+from rayrdma.laboratory.simulator.explore.hunt import Finding, hunt
+from rayrdma.laboratory.simulator.explore.play import read_play, write_play
+from rayrdma.laboratory.simulator.explore.shrink import shrink
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Record, Value
 from rayrdma.model.trace import TookEffect
-from rayrdma.mutants import MUTANTS
-from rayrdma.mutants.mutant import Mutant
-from rayrdma.simulator.explore.case import Case
-from rayrdma.simulator.explore.hunt import Finding, hunt
-from rayrdma.simulator.explore.play import read_play, write_play
-from rayrdma.simulator.explore.shrink import shrink
 from tests.protocols.raft import Raft, RaftFigure8
 
 ENOUGH, SECONDS = 5_000, 0.5

@@ -2,11 +2,8 @@ from __future__ import annotations
 
 import pytest
 
-from rayrdma.model.errors import UsageError
-from rayrdma.model.trace import Delivered, Sent
-from rayrdma.protocols import Paxos, ProtectedMemoryPaxos
-from rayrdma.simulator.kernel import Kernel, World
-from rayrdma.simulator.schedule import (
+from rayrdma.laboratory.simulator.kernel import Kernel, World
+from rayrdma.laboratory.simulator.schedule import (
     LOST,
     Adversary,
     Jitter,
@@ -15,6 +12,9 @@ from rayrdma.simulator.schedule import (
     Schedule,
     Timely,
 )
+from rayrdma.model.errors import UsageError
+from rayrdma.model.trace import Delivered, Sent
+from rayrdma.protocols import Paxos, ProtectedMemoryPaxos
 from tests.fuzz import run
 
 

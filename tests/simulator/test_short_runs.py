@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from rayrdma import Protocol, Violation
-from rayrdma.checks.observation import notes
-from rayrdma.simulator.explore.draw import draw
-from rayrdma.simulator.explore.hunt import hunt
+from rayrdma.laboratory.checks.observation import notes
+from rayrdma.laboratory.simulator.explore.draw import draw
+from rayrdma.laboratory.simulator.explore.hunt import hunt
 
 SEEDS = range(100)
 

@@ -8,16 +8,23 @@ from typing import Any
 
 import pytest
 
-from rayrdma.checks.registry import check
-from rayrdma.faults.plan import Crash, Fault, Pause
+from rayrdma.laboratory.checks.registry import check
+from rayrdma.laboratory.faults.plan import Crash, Fault, Pause
+from rayrdma.laboratory.simulator.kernel import Kernel
+from rayrdma.laboratory.simulator.run import observe
+from rayrdma.laboratory.simulator.schedule import Adversary, Constant, OmegaOutput, Schedule
+from rayrdma.laboratory.simulator.stepper import (
+    Chooser,
+    ReplayChoices,
+    ReplayEventOrder,
+    ScriptedOmega,
+    Stepper,
+    choose_first,
+)
 from rayrdma.model.graph import complete
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.trace import Event, LeaderChanged, Resumed, encode_trace
 from rayrdma.protocols import PROTOCOLS, DiskPaxos, ProtectedMemoryPaxos
-from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.run import observe
-from rayrdma.simulator.schedule import Adversary, Constant, OmegaOutput, Schedule
-from rayrdma.simulator.stepper import Chooser, ReplayChoices, ReplayEventOrder, ScriptedOmega, Stepper, choose_first
 
 EVENT_LIMIT = 3_000
 ALL = pytest.mark.parametrize("protocol", PROTOCOLS.values(), ids=lambda protocol: protocol.name)

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import pytest
 
-from rayrdma.faults.byzantine.twins import Twins
-from rayrdma.faults.plan import Byzantine, Restart
+from rayrdma.laboratory.faults.byzantine.twins import Twins
+from rayrdma.laboratory.faults.plan import Byzantine, Restart
+from rayrdma.laboratory.simulator.explore.draw import EXPLORED_FAULT_KINDS, draw
+from rayrdma.laboratory.simulator.explore.hunt import hunt
+from rayrdma.laboratory.simulator.explore.play import read_play, write_play
+from rayrdma.laboratory.simulator.explore.views import CommonCase, ViewChooser, common_case
+from rayrdma.laboratory.studies.exploration.exploration import explore
 from rayrdma.model.trace import Restarted, Sent
 from rayrdma.protocols import PBFT, Paxos
 from rayrdma.protocols.pbft import COMMIT, Proposal, ViewChange
 from rayrdma.protocols.views import Vote
-from rayrdma.simulator.explore.draw import EXPLORED_FAULT_KINDS, draw
-from rayrdma.simulator.explore.hunt import hunt
-from rayrdma.simulator.explore.play import read_play, write_play
-from rayrdma.simulator.explore.views import CommonCase, ViewChooser, common_case
-from rayrdma.studies.exploration.exploration import explore
 from tests.protocols.published import Durable
 from tests.protocols.tendermint import Amnesia, OldPolka, Tendermint
 from tests.schedules import schedules

@@ -14,19 +14,19 @@ from typing import Any
 
 import pytest
 
-from rayrdma.checks.observation import Observation
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.laboratory.simulator import watchdog
+from rayrdma.laboratory.simulator.explore.case import Case
+from rayrdma.laboratory.simulator.explore.exhaustive.exhaust import exhaust
+from rayrdma.laboratory.simulator.explore.exhaustive.system import Bounds
+from rayrdma.laboratory.simulator.explore.hunt import hunt
+from rayrdma.laboratory.simulator.watchdog import Watchdog
+from rayrdma.laboratory.studies.exploration.exploration import explore
 from rayrdma.model.errors import NotGivingWay, ProtocolError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Record, Value
 from rayrdma.protocols import ProtectedMemoryPaxos
-from rayrdma.simulator import watchdog
-from rayrdma.simulator.explore.case import Case
-from rayrdma.simulator.explore.exhaustive.exhaust import exhaust
-from rayrdma.simulator.explore.exhaustive.system import Bounds
-from rayrdma.simulator.explore.hunt import hunt
-from rayrdma.simulator.watchdog import Watchdog
-from rayrdma.studies.exploration.exploration import explore
 
 
 class Own(Protocol):

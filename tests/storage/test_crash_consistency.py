@@ -17,8 +17,8 @@ from unittest.mock import patch
 
 import pytest
 
+from rayrdma.laboratory.mutants.mutant import mutate
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.mutants.mutant import mutate
 from rayrdma.storage import epochs, journal_reader, journal_writer
 from rayrdma.storage import folder as storage_folder
 from rayrdma.storage.file_names import provisional_marker_name

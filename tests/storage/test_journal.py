@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from rayrdma.mutants.diff import Patch, read_patches
+from rayrdma.laboratory.mutants.diff import Patch, read_patches
 from rayrdma.storage import epochs, file_names, journal_reader, journal_writer
 from rayrdma.storage.journal import Claim, JournalIncomplete, Moved
 from rayrdma.storage.operations import Append, Concurrently, Delete, Epochs, Get, List, Operation, Put, Read

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.mutants.diff import read_patches
+from rayrdma.laboratory.mutants.diff import read_patches
 from rayrdma.replication.blobs.blob import blob_in_heap
 from rayrdma.replication.blobs.bundle import by_name, new_bundle
 from rayrdma.storage import journal_reader, journal_writer, stored_blobs

@@ -137,8 +137,12 @@ def test_all_code_outside_the_framework_is_an_input_of_the_laboratory() -> None:
 
 
 def test_a_laboratory_test_that_imports_the_framework_counts_as_the_frameworks() -> None:
-    """`ABOUT_THE_LOG` covers the harness of the replicated log, and ``common`` has only general utilities."""
-    allowed = ["actors/replicated/common", "rayrdma/__init__.py", "rayrdma/replication/harness", "rayrdma/version.py"]
+    """``common`` is allowed, because it has only general utilities."""
+    allowed = [
+        "actors/replicated/common",
+        "rayrdma/__init__.py",
+        "rayrdma/version.py",
+    ]
     for path in python_files("tests"):
         if is_within(path, LABORATORY_TESTS) and path not in FRAMEWORK_TESTS_AMONG_THEM:
             used = {file for file in imported_files(path) if is_within(file, FRAMEWORK)}

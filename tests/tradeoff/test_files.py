@@ -13,11 +13,11 @@ import pyarrow.parquet
 import pytest
 
 from rayrdma.clusters.nic import NicCache
-from rayrdma.studies.tradeoff.columns import encode_columns, flat
-from rayrdma.studies.tradeoff.drawing import draw, encode
-from rayrdma.studies.tradeoff.page import render
-from rayrdma.studies.tradeoff.points import Point, Tradeoff
-from rayrdma.studies.tradeoff.sweep import sweep
+from rayrdma.laboratory.studies.tradeoff.columns import encode_columns, flat
+from rayrdma.laboratory.studies.tradeoff.drawing import draw, encode
+from rayrdma.laboratory.studies.tradeoff.page import render
+from rayrdma.laboratory.studies.tradeoff.points import Point, Tradeoff
+from rayrdma.laboratory.studies.tradeoff.sweep import sweep
 from tests.results.pages import Page
 
 pytestmark = pytest.mark.slow  # the sweep that the tests share takes several seconds

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from rayrdma import EnvironmentProblem, UsageError
 from rayrdma.clusters.nic import NicCache
 from rayrdma.clusters.topology import Topology, make_topology
-from rayrdma.studies.tradeoff.points import (
+from rayrdma.laboratory.studies.tradeoff.points import (
     MESSAGE_PASSING,
     RDMA_FULL,
     RDMA_SCALE,
@@ -22,7 +22,7 @@ from rayrdma.studies.tradeoff.points import (
     as_expected,
     percent,
 )
-from rayrdma.studies.tradeoff.sweep import analyse_graph, check_sweep, run_hbo, sweep
+from rayrdma.laboratory.studies.tradeoff.sweep import analyse_graph, check_sweep, run_hbo, sweep
 
 pytestmark = pytest.mark.slow  # the sweep that the tests share takes several seconds
 
@@ -166,7 +166,7 @@ def test_what_breaks_a_sweep_off_leaves_no_empty_folder(tmp_path: Path, monkeypa
     def full(*graph: object) -> Point:
         raise EnvironmentProblem("no room")
 
-    monkeypatch.setattr("rayrdma.studies.tradeoff.sweep.analyse_graph", full)
+    monkeypatch.setattr("rayrdma.laboratory.studies.tradeoff.sweep.analyse_graph", full)
     with pytest.raises(EnvironmentProblem, match="no room"):
         sweep((10,), (4,), storage=tmp_path)
     assert list((tmp_path / "tradeoff").iterdir()) == []

@@ -20,9 +20,9 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
-from rayrdma.checks.history import OK, History, HistoryOperation
-from rayrdma.checks.linearizability import check_linearizability
-from rayrdma.checks.specifications import Specification
+from rayrdma.laboratory.checks.history import OK, History, HistoryOperation
+from rayrdma.laboratory.checks.linearizability import check_linearizability
+from rayrdma.laboratory.checks.specifications import Specification
 from rayrdma.model.memory import Memory
 from rayrdma.model.operations import CHANGE_PERMISSION, COMPARE_AND_SWAP, READ, WRITE, Kind
 from rayrdma.model.outcomes import ACK, NAK

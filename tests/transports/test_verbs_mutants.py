@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from rayrdma.laboratory.mutants.diff import Edit, Patch, read_patches
+from rayrdma.laboratory.mutants.mutant import mutate
 from rayrdma.model.permissions import everyone, exclusive_writer
 from rayrdma.model.regions import Region
-from rayrdma.mutants.diff import Edit, Patch, read_patches
-from rayrdma.mutants.mutant import mutate
 from rayrdma.transports.verbs import layout
 
 from . import test_verbs_layout as tests

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from rayrdma.actors.process.live_process import LiveProcess
-from rayrdma.benchmarks.arena import lone_process
+from rayrdma.laboratory.bench.arena import lone_process
 from rayrdma.model.outcomes import ACK, NAK
 from rayrdma.model.permissions import exclusive_write_to_caller, exclusive_writer
 from rayrdma.model.regions import ENCODE, Region

@@ -17,9 +17,9 @@ from multiprocessing.connection import Client, Listener
 from typing import Any
 
 from rayrdma.actors.laboratory.wiring import Wiring
-from rayrdma.checks.observation import Observation
-from rayrdma.checks.registry import check
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.checks.registry import check
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.outcomes import ACK, NAK
 from rayrdma.model.permissions import everyone, exclusive_write_to_caller, exclusive_writer
 from rayrdma.model.regions import Region

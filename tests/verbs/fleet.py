@@ -23,8 +23,8 @@ from rayrdma.actors.laboratory.devices import shared_device, why_no_device
 from rayrdma.actors.laboratory.hosted_process import DevicePorts, MemoryConnections
 from rayrdma.actors.laboratory.loop import ProcessLoop
 from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring, observe
-from rayrdma.checks.observation import Observation
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.transports.verbs.agent import VerbsMemory
 from rayrdma.transports.verbs.connection import VerbsConnection
 from rayrdma.transports.verbs.handshake import Keys

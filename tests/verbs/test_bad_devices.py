@@ -172,7 +172,7 @@ def test_too_little_memory_may_be_locked(who: str) -> None:
 DIAGNOSIS = """
 import sys
 from pathlib import Path
-from rayrdma.studies import doctor
+from rayrdma.laboratory.studies import doctor
 from rayrdma.transports.verbs import pyverbs_link
 for folder in sys.argv[1:]:
     pyverbs_link.DEBIAN = Path(folder, "pyverbs")

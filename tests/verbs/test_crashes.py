@@ -12,10 +12,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from rayrdma.checks.observation import Observation
-from rayrdma.checks.registry import check
-from rayrdma.faults.plan import After, Crash
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.checks.registry import check
+from rayrdma.laboratory.faults.plan import After, Crash
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.outcomes import ACK, NAK
 from rayrdma.model.quorums import majority
 from rayrdma.model.regions import Value

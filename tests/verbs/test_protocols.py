@@ -6,10 +6,10 @@ from collections import Counter
 
 import pytest
 
-from rayrdma.checks.observation import Observation
-from rayrdma.checks.registry import check
 from rayrdma.clusters.topology import make_topology
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.checks.registry import check
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.graph import Graph, complete
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols import (

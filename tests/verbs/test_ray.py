@@ -13,7 +13,7 @@ import ray
 from rayrdma.actors.laboratory.coordinator_actor import CoordinatorHost
 from rayrdma.actors.laboratory.participants import Participant
 from rayrdma.actors.laboratory.wiring import Wiring
-from rayrdma.experiment import Experiment, RunConfig, ScalingConfig
+from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
 from rayrdma.transports.verbs.here import VARIABLE
 from tests.actors.leftovers import wait_for
 from tests.cli.command import Command

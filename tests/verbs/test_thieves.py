@@ -8,11 +8,11 @@ from typing import ClassVar
 import msgspec
 import pytest
 
-from rayrdma.checks.registry import check
-from rayrdma.faults.behaviour import Behaviour, Facade
-from rayrdma.faults.byzantine import BEHAVIOURS
-from rayrdma.faults.plan import Byzantine
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.checks.registry import check
+from rayrdma.laboratory.faults.behaviour import Behaviour, Facade
+from rayrdma.laboratory.faults.byzantine import BEHAVIOURS
+from rayrdma.laboratory.faults.plan import Byzantine
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.regions import Value
 from rayrdma.protocols import RobustBackupPaxos

@@ -11,10 +11,12 @@ from sys import _getframe
 from types import FrameType
 
 _RUNNERS = (
-    *(f"rayrdma.replication.{package}." for package in ("state_machine", "event_loop", "coroutines")),
+    *(f"rayrdma.replication.{package}." for package in ("state_machine", "coroutines")),
     "rayrdma.actors.replicated.code.constructor",
 )
 """The modules that call the user's methods and constructors."""
+_FRAMES = "rayrdma.replication.coroutines.frames."
+"""The package among those that only copies and inspects coroutines."""
 _TRANSPARENT = "rayrdma.actors.replicated.determinism.", "rayrdma.replication.serde.conversion"
 """The modules of rayrdma that pass a call on: these patches, and the conversion of a state in an upgrade."""
 _IMPORTS = "importlib", "_frozen_importlib", "_frozen_importlib_external", "zipimport"
@@ -38,7 +40,7 @@ class CallerRule(dict[str, int]):
 
     def __missing__(self, module: str) -> int:
         name = str(module)
-        if name.startswith(_RUNNERS):
+        if name.startswith(_RUNNERS) and not name.startswith(_FRAMES):
             role = _RUNNER
         else:
             role = _SKIP if name.startswith(_TRANSPARENT) else self._roles.get(name.partition(".")[0], _USER)

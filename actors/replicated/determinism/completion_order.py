@@ -8,7 +8,7 @@ from typing import Any
 
 from rayrdma.actors.replicated.determinism.in_place import redirect_code
 from rayrdma.actors.replicated.determinism.patches import Patch
-from rayrdma.replication.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 
 
 def as_completed_patches(tasks: ModuleType) -> Iterator[Patch]:

@@ -46,12 +46,12 @@ from rayrdma.model.operations import READ_REGION
 from rayrdma.model.regions import ENCODE, Region
 from rayrdma.replication.consensus.entries import NOTES, LogShape, MemorySet, SnapshotHeader
 from rayrdma.transports.direct import Direct
-from rayrdma.transports.frames import FrameRequest
 from rayrdma.transports.sealed import new_key
 from rayrdma.transports.service import FrameHandler, MemoryService, as_bytes
 from rayrdma.transports.shm import ShmConnection
 from rayrdma.transports.tcp import TcpServer
 from rayrdma.transports.verbs.files import peek
+from rayrdma.transports.wire_format import FrameRequest
 
 SWEEP_PAUSE_S = 4.0
 """The minimum time between this process's sweeps of blobs. They matter only on a node without a replica."""

@@ -20,7 +20,7 @@ from rayrdma.actors.replicated.outside.answers import NotReady, as_task_error, f
 from rayrdma.actors.replicated.outside.context import is_loading_for_ray, outside_method
 from rayrdma.actors.replicated.outside.shared_puts import put_once
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.serde.calls import error_in, unpack
 from rayrdma.replication.serde.references import INPUTS, PENDING, RAY_REDUCERS, SET_ASIDE, Reference
 from rayrdma.replication.state_machine.context import current_context, in_replicated_method

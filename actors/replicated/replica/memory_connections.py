@@ -25,9 +25,9 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Region
 from rayrdma.replication.consensus.entries import LOG
 from rayrdma.transports.connection import Connection
-from rayrdma.transports.frames import FrameConnection
 from rayrdma.transports.shm import ShmConnection
 from rayrdma.transports.tcp import TcpEnd
+from rayrdma.transports.wire_format import FrameConnection
 
 if TYPE_CHECKING:
     from rayrdma.transports.verbs.client import VerbsClient

@@ -24,10 +24,10 @@ from rayrdma.actors.replicated.spec.status import ALL_MEMBERS, MailStatus, Membe
 from rayrdma.replication.carry_over.older_code import frames_in, older_version
 from rayrdma.replication.consensus.interface import NO_STATE
 from rayrdma.replication.consensus.state import ReplicaState
+from rayrdma.replication.coroutines.event_loop.tasks import STEP_CODE, Task
+from rayrdma.replication.coroutines.frames.layout import code_of
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.event_loop.tasks import STEP_CODE, Task
-from rayrdma.replication.frames.layout import code_of
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.outbox import MAX_RECENT_FAILURES, Outbox

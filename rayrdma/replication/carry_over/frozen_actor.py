@@ -17,11 +17,11 @@ from typing import Any, NamedTuple, TypeAlias
 
 from rayrdma.replication.carry_over.class_version import ClassVersion, module_name
 from rayrdma.replication.carry_over.successors import CarriedCode, base_named, definition_named, module_named
-from rayrdma.replication.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.frames import layout
-from rayrdma.replication.frames.capture import WithLoop
-from rayrdma.replication.frames.definitions import Definitions
-from rayrdma.replication.frames.pickler import FramePickler
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.coroutines.frames import layout
+from rayrdma.replication.coroutines.frames.capture import WithLoop
+from rayrdma.replication.coroutines.frames.definitions import Definitions
+from rayrdma.replication.coroutines.frames.pickler import FramePickler
 from rayrdma.replication.serde.awaitables import AWAITABLE_TYPES, WithTasks, loading_into
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.conversion import MethodWriter, load_with_classes

@@ -8,7 +8,7 @@ from contextlib import _GeneratorContextManagerBase
 from types import CodeType, MethodType
 from typing import Any
 
-from rayrdma.replication.frames import layout
+from rayrdma.replication.coroutines.frames import layout
 from rayrdma.replication.serde.tracebacks import OLDER_CODE_MARK
 
 _WRAPPER_TYPE_NAMES = "coroutine_wrapper", "async_generator_asend", "async_generator_athrow"

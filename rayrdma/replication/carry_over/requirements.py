@@ -19,8 +19,8 @@ from rayrdma.replication.carry_over.frozen_actor import FrozenActor, Thawed
 from rayrdma.replication.carry_over.signatures import broken_call
 from rayrdma.replication.carry_over.successors import CarriedCode, Removed, base_named, definition_named
 from rayrdma.replication.carry_over.used_names import Arguments, Start, Use, uses_after, variables_in
-from rayrdma.replication.frames import layout
-from rayrdma.replication.frames.set_order import variable_names
+from rayrdma.replication.coroutines.frames import layout
+from rayrdma.replication.coroutines.frames.set_order import variable_names
 from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.paths import attributes_of
 

@@ -9,6 +9,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import CALL_ID, KEEP_SECONDS
 from rayrdma.replication.coroutines import call_table
 from rayrdma.replication.coroutines.call_table import NOBODY, CallRecord
+from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.named_calls import TASK_PREFIX, NamedCall, fingerprint, number_in
 from rayrdma.replication.coroutines.protocol import (
     ON_REQUEST,
@@ -18,7 +19,6 @@ from rayrdma.replication.coroutines.protocol import (
 )
 from rayrdma.replication.coroutines.scheduler import TOO_MANY_CALLS, Scheduler
 from rayrdma.replication.coroutines.waiting import awaited_future, awaited_reference, is_awaited, with_awaited_tasks
-from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine

@@ -25,11 +25,11 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from rayrdma.replication.coroutines.call_table import CallOrigin
-from rayrdma.replication.coroutines.frames import frame_content
-from rayrdma.replication.event_loop.loop import ReplicatedLoop, Timer
-from rayrdma.replication.event_loop.tasks import FinishedTask, Task
-from rayrdma.replication.frames.code_index import code_hash
-from rayrdma.replication.frames.liveness import FRAME_ATTRIBUTES
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop, Timer
+from rayrdma.replication.coroutines.event_loop.tasks import FinishedTask, Task
+from rayrdma.replication.coroutines.frames.code_index import code_hash
+from rayrdma.replication.coroutines.frames.contents import frame_content
+from rayrdma.replication.coroutines.frames.liveness import FRAME_ATTRIBUTES
 from rayrdma.replication.serde.awaitables import (
     PRIMITIVE_TYPES,
     attributes_of,

@@ -13,8 +13,8 @@ from typing import Any
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.coroutines.call_table import CallTable
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.coroutines.image import Image, record_loop, with_origins
-from rayrdma.replication.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.serde.awaitables import warn_if_variables_are_lost
 from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot

@@ -15,15 +15,15 @@ from msgspec.structs import replace
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import TICK, UPGRADE, Moment
 from rayrdma.replication.coroutines.endless import is_endless, waits_in_endless_loop
+from rayrdma.replication.coroutines.event_loop.origins import Origin
+from rayrdma.replication.coroutines.event_loop.tasks import Task
+from rayrdma.replication.coroutines.frames.code_index import definitions_in
+from rayrdma.replication.coroutines.frames.stand_ins import StandIn, StandIns
 from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.coroutines.protocol import Tick
 from rayrdma.replication.coroutines.restoring import RestoringMachine, check_attributes
 from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.coroutines.validation import can_restart
-from rayrdma.replication.event_loop.origins import Origin
-from rayrdma.replication.event_loop.tasks import Task
-from rayrdma.replication.frames.code_index import definitions_in
-from rayrdma.replication.frames.stand_ins import StandIn, StandIns
 from rayrdma.replication.serde.awaitables import loading_into
 from rayrdma.replication.serde.values import dump
 

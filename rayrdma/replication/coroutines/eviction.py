@@ -13,11 +13,11 @@ from typing import Any
 
 from rayrdma.replication.coroutines.call_table import CallOrigin
 from rayrdma.replication.coroutines.endless import is_endless
+from rayrdma.replication.coroutines.event_loop.origins import Origin
+from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.protocol import Tick
 from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.coroutines.validation import can_restart
-from rayrdma.replication.event_loop.origins import Origin
-from rayrdma.replication.event_loop.tasks import Task
 
 
 def plan_eviction(

@@ -14,11 +14,11 @@ from rayrdma.model.regions import Record
 from rayrdma.replication.blobs.records import record_decoder
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.coroutines.call_table import CallOrigin, CallRecord, CallTable
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.coroutines.event_loop.origins import Origin, TheActor
+from rayrdma.replication.coroutines.event_loop.tasks import Task, state_of
+from rayrdma.replication.coroutines.frames.loading import link
 from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.event_loop.origins import Origin, TheActor
-from rayrdma.replication.event_loop.tasks import Task, state_of
-from rayrdma.replication.frames.loading import link
 from rayrdma.replication.serde.awaitables import AWAITABLE_TYPES, WithTasks
 from rayrdma.replication.serde.digest import decompose_part, digest
 from rayrdma.replication.state_machine.actor_machine import ActorMachine

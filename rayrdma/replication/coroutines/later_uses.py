@@ -12,8 +12,8 @@ from itertools import pairwise
 from types import CodeType, CoroutineType, FrameType, FunctionType, MethodType
 from typing import Any
 
-from rayrdma.replication.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.frames.liveness import FRAME_ATTRIBUTES
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.coroutines.frames.liveness import FRAME_ATTRIBUTES
 from rayrdma.replication.serde.digest import MARSHAL_TYPES
 
 ASSIGNMENTS = ("STORE_ATTR",)

@@ -31,6 +31,7 @@ from rayrdma.replication.consensus.interface import (
     Moment,
 )
 from rayrdma.replication.coroutines.call_table import CallTable
+from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.eviction import plan_eviction
 from rayrdma.replication.coroutines.image import (
     Image,
@@ -41,7 +42,6 @@ from rayrdma.replication.coroutines.machine_bases import load_aside
 from rayrdma.replication.coroutines.machine_upgrades import UpgradeLayer
 from rayrdma.replication.coroutines.protocol import Tick
 from rayrdma.replication.coroutines.scheduler import new_loop
-from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.serde.awaitables import loading_into
 from rayrdma.replication.serde.load_check import checked_pickle
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot

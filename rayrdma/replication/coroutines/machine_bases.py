@@ -22,6 +22,10 @@ from rayrdma.replication.consensus.interface import (
 )
 from rayrdma.replication.coroutines.call_table import CallOrigin
 from rayrdma.replication.coroutines.comparison import is_quick_to_compare
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.coroutines.event_loop.tasks import Task
+from rayrdma.replication.coroutines.frames import layout
+from rayrdma.replication.coroutines.frames.capture import find_obstacles, frame_pieces
 from rayrdma.replication.coroutines.image import (
     Image,
     attribute_digests,
@@ -34,10 +38,6 @@ from rayrdma.replication.coroutines.image import (
 from rayrdma.replication.coroutines.machine_commands import CommandLayer
 from rayrdma.replication.coroutines.tail import Tail
 from rayrdma.replication.coroutines.validation import can_restart, still_differs, validate
-from rayrdma.replication.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.event_loop.tasks import Task
-from rayrdma.replication.frames import layout
-from rayrdma.replication.frames.capture import find_obstacles, frame_pieces
 from rayrdma.replication.serde.awaitables import loading_into
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.load_check import checked_pickle

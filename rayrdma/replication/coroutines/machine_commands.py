@@ -20,6 +20,8 @@ from rayrdma.replication.consensus.interface import (
 )
 from rayrdma.replication.coroutines.by_id import call_with_id, cancel_by_id
 from rayrdma.replication.coroutines.call_table import CallTable
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.image import (
     Image,
     LoopRecord,
@@ -29,8 +31,6 @@ from rayrdma.replication.coroutines.image import (
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallSuspended, read_tick
 from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
 from rayrdma.replication.coroutines.tail import Tail
-from rayrdma.replication.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.serde.calls import pack_exception, raised_in
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine

@@ -16,6 +16,9 @@ from rayrdma.replication.consensus.interface import (
     Moment,
 )
 from rayrdma.replication.coroutines.comparison import fingerprint, tasks_holding
+from rayrdma.replication.coroutines.event_loop.origins import Origin
+from rayrdma.replication.coroutines.event_loop.tasks import Task
+from rayrdma.replication.coroutines.frames import layout
 from rayrdma.replication.coroutines.image import (
     Image,
     attribute_digests,
@@ -34,9 +37,6 @@ from rayrdma.replication.coroutines.machine_bases import BaseLayer
 from rayrdma.replication.coroutines.resumption import OldChanges, check_same_changes, tasks_with_other_timers
 from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
 from rayrdma.replication.coroutines.upgrade import CannotRunAgain, CarryOver, Conversion
-from rayrdma.replication.event_loop.origins import Origin
-from rayrdma.replication.event_loop.tasks import Task
-from rayrdma.replication.frames import layout
 from rayrdma.replication.serde.awaitables import WithTasks
 from rayrdma.replication.serde.calls import error_in
 from rayrdma.replication.serde.collector import without_collections

@@ -12,11 +12,11 @@ from typing import NamedTuple
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines import tail
 from rayrdma.replication.coroutines.call_table import DIRECT, RESULT_OVERHEAD_BYTES, SENDER, CallRecord, FailedCall
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.protocol import NO_RESULTS, Tick, read_tickets
 from rayrdma.replication.coroutines.scheduler import Scheduler, call_record
-from rayrdma.replication.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.serde.tracebacks import with_traceback
 
 CHECK_INTERVAL_NS = 500_000_000

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.blobs.pickles import Unpickler
+from rayrdma.replication.coroutines.frames.patch_releases import missing_attributes
 from rayrdma.replication.coroutines.image import Image, read_image
 from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.frames.patch_releases import missing_attributes
 from rayrdma.replication.serde.awaitables import loading_into
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.state_machine.outbox import Outbox

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.comparison import tasks_holding
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop, Timer
 from rayrdma.replication.coroutines.image import attribute_digests
 from rayrdma.replication.coroutines.later_uses import (
     assignments_around_waits,
@@ -22,7 +23,6 @@ from rayrdma.replication.coroutines.later_uses import (
     attributes_used_after_waits,
     code_of_tasks,
 )
-from rayrdma.replication.event_loop.loop import ReplicatedLoop, Timer
 
 DELAY_TOLERANCE_S = 0.001
 """Delays are differences between readings of the clock, so equal ones may differ slightly."""

@@ -12,9 +12,9 @@ from collections import deque
 from types import CellType, CoroutineType
 from typing import Any
 
-from rayrdma.replication.frames.control_flow import reachable, successors_of
-from rayrdma.replication.frames.pickler import live_frame
-from rayrdma.replication.frames.set_order import variable_names
+from rayrdma.replication.coroutines.frames.control_flow import reachable, successors_of
+from rayrdma.replication.coroutines.frames.pickler import live_frame
+from rayrdma.replication.coroutines.frames.set_order import variable_names
 
 PAUSES = "sleep", "Event.wait", "Condition.wait"
 _MAY_TAKE_A_JOB = "SEND", "FOR_ITER", "STORE_FAST", "STORE_DEREF"

@@ -24,6 +24,9 @@ from rayrdma.replication.coroutines.call_table import (
     CallTable,
     FailedCall,
 )
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.coroutines.event_loop.refusals import refusal_in
+from rayrdma.replication.coroutines.event_loop.tasks import Task, close_coroutine, state_of
 from rayrdma.replication.coroutines.named_calls import CALL_PREFIX, MAX_ID_CHARS, TASK_PREFIX
 from rayrdma.replication.coroutines.protocol import (
     CALLER_GAVE_UP,
@@ -34,9 +37,6 @@ from rayrdma.replication.coroutines.protocol import (
     Tick,
 )
 from rayrdma.replication.coroutines.waiting import is_awaited
-from rayrdma.replication.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.event_loop.refusals import refusal_in
-from rayrdma.replication.event_loop.tasks import Task, close_coroutine, state_of
 from rayrdma.replication.serde.calls import error_in, pack, pack_exception
 from rayrdma.replication.serde.inputs import dump_result, with_inputs
 from rayrdma.replication.serde.tracebacks import (

@@ -26,13 +26,13 @@ from rayrdma.replication.carry_over.older_code import frames_in
 from rayrdma.replication.carry_over.requirements import Requirements
 from rayrdma.replication.carry_over.successors import Removed
 from rayrdma.replication.coroutines.endless import never_returns
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.coroutines.event_loop.origins import Origin
+from rayrdma.replication.coroutines.event_loop.tasks import Task, close_coroutine
+from rayrdma.replication.coroutines.frames import layout
+from rayrdma.replication.coroutines.frames.capture import find_obstacles
 from rayrdma.replication.coroutines.rounds import is_between_rounds
 from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.event_loop.origins import Origin
-from rayrdma.replication.event_loop.tasks import Task, close_coroutine
-from rayrdma.replication.frames import layout
-from rayrdma.replication.frames.capture import find_obstacles
 from rayrdma.replication.serde.conversion import uses_migrate
 from rayrdma.replication.serde.linked import fill_links
 

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.comparison import Fingerprint, fingerprint
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.coroutines.event_loop.origins import Origin
+from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.image import Image, parked, with_origins
 from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.event_loop.origins import Origin
-from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.state import portable_pieces
 

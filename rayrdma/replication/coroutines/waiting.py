@@ -7,9 +7,9 @@ from types import AsyncGeneratorType, FrameType
 from typing import Any
 
 from rayrdma.replication.coroutines.comparison import live_callbacks
-from rayrdma.replication.coroutines.frames import may_hold_its_locals
-from rayrdma.replication.event_loop.tasks import Task
-from rayrdma.replication.frames.liveness import FRAME_ATTRIBUTES
+from rayrdma.replication.coroutines.event_loop.tasks import Task
+from rayrdma.replication.coroutines.frames.contents import may_hold_its_locals
+from rayrdma.replication.coroutines.frames.liveness import FRAME_ATTRIBUTES
 from rayrdma.replication.serde.awaitables import is_waiter
 from rayrdma.replication.serde.references import Reference
 from rayrdma.replication.serde.tracebacks import module_of

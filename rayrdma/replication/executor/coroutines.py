@@ -14,12 +14,12 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
 from rayrdma.replication.consensus.interface import CALL_RESULTS, TICK, Call, Moment
 from rayrdma.replication.consensus.sessions import OWN_SESSION
+from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.planner import STATE_NEEDED, Planner
 from rayrdma.replication.coroutines.protocol import CallSuspended, StateNotCopyable, Tick, read_tick
 from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.executor.auditor import SUSPECT_SEPARATOR, Host
 from rayrdma.replication.executor.commands import Actors, MethodInfo, Replaced, refusal
 from rayrdma.replication.executor.follower import LOST_RESULT

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from rayrdma.replication.carry_over.older_code import older_version
 from rayrdma.replication.coroutines.by_id import task_with_id
 from rayrdma.replication.coroutines.call_table import CallOrigin, FailedCall
+from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.named_calls import NamedCall
 from rayrdma.replication.coroutines.protocol import CallCancelled
 from rayrdma.replication.coroutines.scheduler import Scheduler, given_name
@@ -26,7 +27,6 @@ from rayrdma.replication.coroutines.waiting import (
     stack_of,
     variables_of,
 )
-from rayrdma.replication.event_loop.tasks import Task
 from rayrdma.replication.inspection.records import CANCELLED, CANCELLING, FAILED, FINISHED, WAITING, CallFrame, CallInfo
 from rayrdma.replication.inspection.state import MAX_ENTRIES, MAX_ENTRY_CHARS, MAX_VALUE_CHARS, respond
 from rayrdma.replication.inspection.values import describe

@@ -14,9 +14,9 @@ from contextvars import Context, ContextVar
 from functools import partial
 from typing import Any
 
-from rayrdma.replication.event_loop.loop import ReplicatedLoop, Timer
-from rayrdma.replication.event_loop.origins import Origin
-from rayrdma.replication.event_loop.tasks import FinishedTask, Task, state_of
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop, Timer
+from rayrdma.replication.coroutines.event_loop.origins import Origin
+from rayrdma.replication.coroutines.event_loop.tasks import FinishedTask, Task, state_of
 from rayrdma.replication.serde.references import Reference
 from rayrdma.replication.serde.refusals import CannotKeep, warn_safely
 

@@ -17,7 +17,7 @@ from typing import Any
 from weakref import WeakSet
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.event_loop.origins import name_of
+from rayrdma.replication.coroutines.event_loop.origins import name_of
 from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.finalizers import disarm
 from rayrdma.replication.serde.pickling import CloudPickler

@@ -36,8 +36,8 @@ from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.decimal_settings import DECIMAL_ATTRIBUTE
 from rayrdma.replication.serde.digest_kernel import digest_parts
 from rayrdma.replication.serde.early_pickles import imitates_release
-from rayrdma.replication.serde.frames import is_pandas
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
+from rayrdma.replication.serde.pandas_objects import is_pandas
 from rayrdma.replication.serde.python_versions import as_in_oldest_python, differs_between_pythons
 from rayrdma.replication.serde.registered import has_serializer
 from rayrdma.replication.serde.state_parts import kept_content, reduce_if_needed, reducer_for

@@ -18,7 +18,7 @@ from typing import Any
 from zlib import crc32
 
 from rayrdma.replication.blobs.blob import PrivateMapping
-from rayrdma.replication.serde.frames import arrays_inside
+from rayrdma.replication.serde.pandas_objects import arrays_inside
 
 MAX_COMPARED_ARRAYS = 256
 """Up to this many arrays that leave most of their block unused are checked for common elements, pair by pair."""

@@ -28,7 +28,6 @@ from rayrdma.replication.serde.extra_attributes import (
     with_attributes,
 )
 from rayrdma.replication.serde.finalizers import DISARMED_CLASSES, reduce_disarmed
-from rayrdma.replication.serde.frames import is_frame, is_pandas
 from rayrdma.replication.serde.linked import Flattened
 from rayrdma.replication.serde.outside_resources import (
     check_finalizer,
@@ -36,6 +35,7 @@ from rayrdma.replication.serde.outside_resources import (
     deletes_files_when_collected,
     refuse_owner,
 )
+from rayrdma.replication.serde.pandas_objects import is_frame, is_pandas
 from rayrdma.replication.serde.paths import path_to
 from rayrdma.replication.serde.pickling import CloudPickler, Pickler, is_ordinary
 from rayrdma.replication.serde.plain_data import is_of_library

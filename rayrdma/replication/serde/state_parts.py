@@ -13,10 +13,10 @@ from io import TextIOWrapper
 from types import FunctionType
 from typing import Any
 
-from rayrdma.replication.event_loop.origins import name_of
+from rayrdma.replication.coroutines.event_loop.origins import name_of
 from rayrdma.replication.serde.awaitables import awaitable_reducer, new_future
 from rayrdma.replication.serde.early_pickles import imitates_release
-from rayrdma.replication.serde.frames import is_pandas, pandas_content
+from rayrdma.replication.serde.pandas_objects import is_pandas, pandas_content
 from rayrdma.replication.serde.python_versions import as_in_oldest_python
 from rayrdma.replication.serde.references import ray_reducer
 from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail

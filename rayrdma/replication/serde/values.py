@@ -23,8 +23,8 @@ from rayrdma.replication.blobs.pickles import Unpickler
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.definitions import is_importable, used_globals
 from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.frames import is_pandas
 from rayrdma.replication.serde.old_pickles import load_repairing
+from rayrdma.replication.serde.pandas_objects import is_pandas
 from rayrdma.replication.serde.paths import named_parts
 from rayrdma.replication.serde.payloads import mentions
 from rayrdma.replication.serde.pickling import Pickler, Reducers, dumps, load_keeping_classes, recreate_exception

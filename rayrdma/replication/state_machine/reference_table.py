@@ -12,7 +12,8 @@ from rayrdma.replication.serde.linked import inner_parts
 from rayrdma.replication.serde.references import Reference
 
 _STATE_MODULES = tuple(
-    f"rayrdma.replication.{name}" for name in ("event_loop", "frames", "serde", "coroutines.call_table")
+    f"rayrdma.replication.{name}"
+    for name in ("serde", "coroutines.event_loop", "coroutines.frames", "coroutines.call_table")
 )
 """The parts of rayrdma whose objects can hold a user's values."""
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rayrdma.replication.consensus.entries import StepInput, StepInputs
 from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.event_loop.tasks import Discarded
+from rayrdma.replication.coroutines.event_loop.tasks import Discarded
 
 MAX_INPUT_BYTES = 32 << 20
 """The weight of a command's inputs beyond which it drops them, and is replicated by state."""

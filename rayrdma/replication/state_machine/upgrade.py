@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.serde.awaitables import loading_into
 from rayrdma.replication.serde.conversion import SerializedInstance
 from rayrdma.replication.serde.decimal_settings import keep_settings, kept_settings

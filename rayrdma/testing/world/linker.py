@@ -24,7 +24,7 @@ LINKED_PACKAGES = (
     *("rayrdma.replication", "rayrdma.storage", "rayrdma.transports.shm"),
 )
 LINKED_MODULES = (
-    *(f"rayrdma.transports.{name}" for name in ("frames", "ownership", "sealed", "service", "tcp")),
+    *(f"rayrdma.transports.{name}" for name in ("ownership", "sealed", "service", "tcp", "wire_format")),
     *(f"rayrdma.transports.{name}" for name in ("local_socket", "message_stream", "shared_space")),
     "rayrdma.clusters.needs",
 )

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 import pytest
 
 from rayrdma import After, Behaviour, Byzantine, Crash, Experiment, Facade, Record, RunConfig, ScalingConfig
-from rayrdma.faults.byzantine import BEHAVIOURS
+from rayrdma.laboratory.faults.byzantine import BEHAVIOURS
 from rayrdma.protocols.fast_and_robust import FastAndRobust
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("on_ray")]

@@ -13,7 +13,7 @@ import pytest
 import ray
 
 from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.protocols import ProtectedMemoryPaxos
 from tests.actors.leftovers import actors, processes, runs, wait_for, wait_until_gone

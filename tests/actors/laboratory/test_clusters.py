@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import yaml
 
-from rayrdma.benchmarks.ports import free_port
+from rayrdma.laboratory.bench.ports import free_port
 from tests.actors import monitoring
 from tests.actors.heads import RAY, authenticate, head, node
 from tests.actors.leftovers import processes, wait_for

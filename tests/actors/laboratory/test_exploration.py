@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from rayrdma.laboratory.simulator.explore.hunt import Tally
+from rayrdma.laboratory.studies.exploration.exploration import Exploration, explore
 from rayrdma.model.errors import NotGivingWay
-from rayrdma.simulator.explore.hunt import Tally
-from rayrdma.studies.exploration.exploration import Exploration, explore
 from tests.cli.test_explore import BROKEN
 
 pytestmark = pytest.mark.live

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.checks.registry import check
 from rayrdma.clusters.topology import Topology, make_topology
-from rayrdma.experiment import Experiment, RunConfig, ScalingConfig
-from rayrdma.faults.plan import After, Crash
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.checks.registry import check
+from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
+from rayrdma.laboratory.faults.plan import After, Crash
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols import BenOr, HybridBenOr, HybridBenOrCommonCoin, HybridBenOrRegisters, MMPaxos
 from tests.graphs.test_protocols import Trespasser

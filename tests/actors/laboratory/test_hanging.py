@@ -7,7 +7,7 @@ import itertools
 import pytest
 
 from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.regions import Value
 from rayrdma.protocols import ProtectedMemoryPaxos
 

@@ -9,11 +9,11 @@ import threading
 import pytest
 
 from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.checks.observation import Observation
-from rayrdma.checks.registry import check
-from rayrdma.experiment import Experiment, RunConfig
-from rayrdma.faults.plan import After, Crash, Pause
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.checks.registry import check
+from rayrdma.laboratory.experiment import Experiment, RunConfig
+from rayrdma.laboratory.faults.plan import After, Crash, Pause
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import UsageError
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.trace import Responded

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from rayrdma.cli import main
-from rayrdma.experiment import Experiment, RunConfig
+from rayrdma.laboratory.experiment import Experiment, RunConfig
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.protocols import ProtectedMemoryPaxos
 from tests.needs import require_user_namespaces

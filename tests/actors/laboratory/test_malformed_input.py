@@ -17,10 +17,10 @@ from rayrdma.actors.process.omega import MessageBoard
 from rayrdma.model.operations import COMPARE_AND_SWAP, READ, READ_RANGE, READ_REGION, WRITE
 from rayrdma.model.permissions import everyone, exclusive_write_to_caller, exclusive_writer
 from rayrdma.model.regions import ENCODE, Record, Region
-from rayrdma.transports.frames import REFUSED, VALUE, decode_reply
 from rayrdma.transports.links import Inbox, Outbox
 from rayrdma.transports.service import MemoryService, as_bytes
 from rayrdma.transports.shm import Segment, ShmConnection
+from rayrdma.transports.wire_format import REFUSED, VALUE, decode_reply
 
 N = 3
 REGIONS = [

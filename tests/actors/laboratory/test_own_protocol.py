@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import rayrdma
-from rayrdma.actors.ray_support.by_value import dump, load
-from rayrdma.experiment import Experiment, RunConfig, ScalingConfig
+from rayrdma.actors.laboratory.by_value import dump, load
+from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
 from rayrdma.model.errors import UsageError
 from rayrdma.protocols import ProtectedMemoryPaxos
 

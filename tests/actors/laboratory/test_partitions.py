@@ -6,8 +6,8 @@ import pytest
 import ray
 
 from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.experiment import Experiment, RunConfig
-from rayrdma.faults.plan import MachineCrash, Partition
+from rayrdma.laboratory.experiment import Experiment, RunConfig
+from rayrdma.laboratory.faults.plan import MachineCrash, Partition
 from rayrdma.model.errors import UsageError
 
 pytestmark = pytest.mark.live

@@ -11,8 +11,8 @@ from collections import Counter
 import pytest
 
 from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.checks.registry import check
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.checks.registry import check
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols import DiskPaxos, FastAndRobust, Paxos, ProtectedMemoryPaxos
 from rayrdma.protocols.fast_paxos import FastPaxos

@@ -15,16 +15,16 @@ from rich.console import Console
 from rayrdma.actors.laboratory.hosted_process import MemoryConnections
 from rayrdma.actors.laboratory.loop import ProcessLoop
 from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring, observe
-from rayrdma.faults.byzantine import BEHAVIOURS
-from rayrdma.faults.plan import Byzantine
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.faults.byzantine import BEHAVIOURS
+from rayrdma.laboratory.faults.plan import Byzantine
+from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.laboratory.results.recording import Recording
+from rayrdma.laboratory.results.terminal import show_result
 from rayrdma.model.memory import Memory
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.permissions import exclusive_writer
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Region, Value
-from rayrdma.results.recording import Recording
-from rayrdma.results.terminal import show_result
 from rayrdma.transports.connection import PENDING, Call
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from rayrdma.experiment import Experiment, RunConfig
-from rayrdma.faults.plan import Restart
+from rayrdma.laboratory.experiment import Experiment, RunConfig
+from rayrdma.laboratory.faults.plan import Restart
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Record, Value
 

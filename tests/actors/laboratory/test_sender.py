@@ -8,14 +8,14 @@ from dataclasses import replace
 
 from rayrdma.actors.laboratory.loop import ProcessLoop
 from rayrdma.actors.laboratory.wiring import Wiring
-from rayrdma.faults.behaviour import Behaviour
-from rayrdma.faults.byzantine.generic import Noise
-from rayrdma.faults.plan import Byzantine
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.faults.behaviour import Behaviour
+from rayrdma.laboratory.faults.byzantine.generic import Noise
+from rayrdma.laboratory.faults.plan import Byzantine
+from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.laboratory.simulator.kernel import Kernel
+from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Value
-from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.schedule import Constant
 
 
 class Listening(Protocol):

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.checks.registry import check
-from rayrdma.faults.plan import After, Crash, Pause
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.checks.registry import check
+from rayrdma.laboratory.faults.plan import After, Crash, Pause
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import UsageError
 from rayrdma.protocols import Paxos, ProtectedMemoryPaxos
 

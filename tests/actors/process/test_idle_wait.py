@@ -12,11 +12,11 @@ import pytest
 from rayrdma.actors.laboratory.hosted_process import MemoryConnections
 from rayrdma.actors.laboratory.loop import IDLE_SLEEP_S, ProcessLoop
 from rayrdma.actors.laboratory.wiring import Wiring
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Value
-from rayrdma.transports.frames import FrameConnection
 from rayrdma.transports.tcp import TcpEnd
+from rayrdma.transports.wire_format import FrameConnection
 
 MILLISECONDS = 30
 

@@ -9,12 +9,14 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from rayrdma.faults.network import Network
-from rayrdma.faults.plan import Crash, Partition, Pause
+from rayrdma.laboratory.faults.network import Network
+from rayrdma.laboratory.faults.plan import Crash, Partition, Pause
+from rayrdma.laboratory.mutants.diff import read_patches
+from rayrdma.laboratory.mutants.mutant import mutate
+from rayrdma.laboratory.simulator.kernel import Kernel
+from rayrdma.laboratory.simulator.schedule import Constant, PartitionedSchedule
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import ENCODE
-from rayrdma.mutants.diff import read_patches
-from rayrdma.mutants.mutant import mutate
 from rayrdma.replication.consensus import log_clock
 from rayrdma.replication.consensus.entries import Batch, Command, Expire, LogShape, MemorySet, Open, read_batch
 from rayrdma.replication.consensus.expiry import CHECK_TTL
@@ -27,8 +29,6 @@ from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, Ses
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import lease_seconds_left, now, random
-from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.schedule import Constant, PartitionedSchedule
 
 SECOND = 10**9
 HOUR, DAY = 3600, 86400

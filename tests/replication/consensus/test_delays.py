@@ -7,16 +7,16 @@ from collections import defaultdict
 import pytest
 
 from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.checks.observation import Observation
-from rayrdma.checks.registry import check
-from rayrdma.faults.plan import After, Crash
-from rayrdma.inputs.scenario import Scenario
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.checks.registry import check
+from rayrdma.laboratory.faults.plan import After, Crash
+from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.laboratory.log_harness.replicated_log import Client, ReplicatedLog
+from rayrdma.laboratory.simulator.engine import simulate
 from rayrdma.model.operations import CHANGE_PERMISSION, READ, READ_RANGE, READ_REGION, WRITE, WRITE_RANGE
 from rayrdma.model.regions import Value
 from rayrdma.model.trace import Issued, Noted
 from rayrdma.replication.consensus.entries import LOG, LogShape
-from rayrdma.replication.harness.replicated_log import Client, ReplicatedLog
-from rayrdma.simulator.engine import simulate
 
 MESSAGES = 2
 """Delays of a request and its answer."""

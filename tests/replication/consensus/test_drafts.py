@@ -7,14 +7,14 @@ from unittest.mock import Mock
 
 import pytest
 
+from rayrdma.laboratory.mutants.diff import read_patches
+from rayrdma.laboratory.simulator.kernel import Kernel
+from rayrdma.laboratory.simulator.schedule import Jitter
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import ENCODE
-from rayrdma.mutants.diff import read_patches
 from rayrdma.replication.consensus.entries import NOTES, Chunk, LogShape, snapshot_region
 from rayrdma.replication.consensus.snapshots import Snapshots
-from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.schedule import Jitter
 from tests.mutation import rejecting_missing_names
 from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install

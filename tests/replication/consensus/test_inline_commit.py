@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from rayrdma.actors.replicated.caller.sessions.connections import decode_reply
-from rayrdma.benchmarks.log import ADD, GET, SteppedReplica, temporary_log_directory
+from rayrdma.laboratory.bench.log import ADD, GET, SteppedReplica, temporary_log_directory
 from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.serving import ClientRequest
 from rayrdma.replication.serde.calls import unpack

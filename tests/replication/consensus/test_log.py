@@ -9,7 +9,9 @@ from typing import Any, ClassVar
 
 import pytest
 
-from rayrdma.faults.plan import Crash, Pause
+from rayrdma.laboratory.faults.plan import Crash, Pause
+from rayrdma.laboratory.simulator.kernel import Kernel
+from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Region, Value
@@ -22,8 +24,6 @@ from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import now
-from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.schedule import Constant
 
 
 class Asked(Protocol):

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from rayrdma.actors.replicated.caller.sessions.connections import decode_reply
-from rayrdma.benchmarks.log import ADD, SteppedReplica, temporary_log_directory
+from rayrdma.laboratory.bench.log import ADD, SteppedReplica, temporary_log_directory
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.serving import ClientRequest

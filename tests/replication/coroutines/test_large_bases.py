@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.mutants.diff import read_patches
+from rayrdma.laboratory.mutants.diff import read_patches
 from rayrdma.replication.coroutines import machine, tail
 from rayrdma.replication.coroutines.planner import DRAIN_NS, Planner
 from tests.mutation import rejecting_missing_names

@@ -5,10 +5,10 @@ import sys
 
 import pytest
 
-from rayrdma.replication.coroutines import comparison, frames
+from rayrdma.replication.coroutines import comparison
+from rayrdma.replication.coroutines.frames import contents, liveness
+from rayrdma.replication.coroutines.frames.liveness import is_live
 from rayrdma.replication.coroutines.protocol import CallSuspended
-from rayrdma.replication.frames import liveness
-from rayrdma.replication.frames.liveness import is_live
 from rayrdma.replication.serde.calls import error_class_name, error_in, unpack
 from tests.replication.coroutines import patterns
 from tests.replication.coroutines.driver import Driven
@@ -69,7 +69,7 @@ def without_aliases(monkeypatch):
 
 def without_value_stack(monkeypatch):
     def content(owner):
-        return [each for each in frames.frame_content(owner) if "iterator" not in type(each).__name__]
+        return [each for each in contents.frame_content(owner) if "iterator" not in type(each).__name__]
 
     monkeypatch.setattr(comparison, "frame_content", content)
 
@@ -124,7 +124,7 @@ def test_only_a_variable_that_is_never_read_again_is_ignored(function):
     assert is_live(coroutine.cr_code, coroutine.cr_frame.f_lasti, "found", 1) == (function is not keeps_nothing)
     if function is reads_through_locals and sys.version_info < (3, 13):
         with pytest.raises(TypeError, match="cannot be inspected"):
-            frames.frame_content(coroutine)
+            contents.frame_content(coroutine)
     else:
-        assert ("found" in frames.frame_content(coroutine)) == (function is not keeps_nothing)
+        assert ("found" in contents.frame_content(coroutine)) == (function is not keeps_nothing)
     coroutine.close()

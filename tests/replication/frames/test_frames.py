@@ -15,8 +15,8 @@ import pytest
 
 import rayrdma
 from rayrdma.replication.coroutines import tail
+from rayrdma.replication.coroutines.frames import code_index, definitions, layout, pickler
 from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.frames import code_index, definitions, layout, pickler
 from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.serde.values import load_snapshot
 from rayrdma.replication.state_machine.context import in_replicated_method

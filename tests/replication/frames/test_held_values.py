@@ -14,8 +14,8 @@ from types import MappingProxyType, ModuleType
 import pytest
 
 import rayrdma
-from rayrdma.replication.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.frames.stand_ins import StandIns
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.coroutines.frames.stand_ins import StandIns
 from rayrdma.replication.serde import context_variables
 from rayrdma.replication.serde.awaitables import loading_into
 from tests.replication.coroutines.driver import Driven

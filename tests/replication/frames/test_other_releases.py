@@ -14,8 +14,8 @@ import pytest
 
 import rayrdma
 from rayrdma.replication.coroutines.dropping import DroppingMachine
+from rayrdma.replication.coroutines.frames import code_index, patch_releases
 from rayrdma.replication.coroutines.restoring import FramesRefused, RestoringMachine
-from rayrdma.replication.frames import code_index, patch_releases
 from tests.replication.frames import waits
 from tests.versions import ROOT
 

@@ -8,10 +8,10 @@ from types import ModuleType, SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from rayrdma.laboratory.mutants.diff import read_patches
+from rayrdma.laboratory.mutants.mutant import mutate
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.mutants.diff import read_patches
-from rayrdma.mutants.mutant import mutate
 from rayrdma.replication.consensus.entries import Audit, Batch, Command, MemorySet, Open, Outcome
 from rayrdma.replication.consensus.interface import HUGE_SNAPSHOT_BYTES
 from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT

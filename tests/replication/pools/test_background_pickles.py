@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.mutants.diff import read_patches
+from rayrdma.laboratory.mutants.diff import read_patches
 from rayrdma.replication.consensus.interface import TRANSACTION, Moment
 from rayrdma.replication.pools import member_calls, member_table, members
 from rayrdma.replication.pools.member_table import MAX_FORKS

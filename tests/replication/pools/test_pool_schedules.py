@@ -11,9 +11,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from rayrdma.laboratory.mutants.diff import read_patches
+from rayrdma.laboratory.mutants.mutant import mutate
 from rayrdma.model.errors import UsageError
-from rayrdma.mutants.diff import read_patches
-from rayrdma.mutants.mutant import mutate
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
 from rayrdma.replication.consensus.interface import REFUSE, TRANSACTION
 from rayrdma.replication.executor import member_checks, pooled

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.mutants.diff import read_patches
+from rayrdma.laboratory.mutants.diff import read_patches
 from rayrdma.replication.consensus.entries import MemorySet
 from rayrdma.replication.consensus.interface import NO_STATE, Moment
 from rayrdma.replication.executor.auditor import Host

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.mutants.diff import read_patches
+from rayrdma.laboratory.mutants.diff import read_patches
 from rayrdma.replication.state_machine import delivery_attempt, inbox, outbox, outbox_records
 from tests.merged_modules import merged, merged_mutant
 from tests.schedules import schedules

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from rayrdma.mutants.diff import read_patches
-from rayrdma.mutants.mutant import StaleMutant
+from rayrdma.laboratory.mutants.diff import read_patches
+from rayrdma.laboratory.mutants.mutant import StaleMutant
 from tests.simulation.mutants.search import is_dense
 from tests.simulation.runner import run_seed
 

@@ -15,7 +15,7 @@ import ray
 from ray.cluster_utils import Cluster
 
 import rayrdma
-from rayrdma.benchmarks.verbs import compare_transports
+from rayrdma.laboratory.bench.verbs import compare_transports
 from rayrdma.transports.verbs.here import VARIABLE
 from tests.actors.leftovers import wait_for
 

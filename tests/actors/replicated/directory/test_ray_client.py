@@ -12,7 +12,7 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.benchmarks.ports import free_port
+from rayrdma.laboratory.bench.ports import free_port
 from tests.actors.leftovers import wait_for
 
 PROGRAM = """

@@ -6,7 +6,7 @@ import pytest
 
 from rayrdma.actors.replicated.node import port_check
 from rayrdma.actors.replicated.node.segments import MachineShare
-from rayrdma.benchmarks.ports import free_port
+from rayrdma.laboratory.bench.ports import free_port
 from rayrdma.model.errors import EnvironmentProblem
 
 

@@ -22,7 +22,7 @@ from ray.exceptions import GetTimeoutError
 import rayrdma
 from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
 from rayrdma.actors.replicated.directory.namespaces import running_actor_names
-from rayrdma.benchmarks.ports import free_port
+from rayrdma.laboratory.bench.ports import free_port
 from rayrdma.replication.blobs.blob import MAX_BLOB_BYTES, blob_in_heap
 from rayrdma.replication.blobs.bundle import new_bundle
 from rayrdma.storage.bucket import MAX_CONCURRENT_UPLOADS

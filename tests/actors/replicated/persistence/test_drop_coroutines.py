@@ -6,7 +6,7 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.replicated.persistence.backups import drop_coroutines
-from rayrdma.replication.frames import code_index
+from rayrdma.replication.coroutines.frames import code_index
 
 pytestmark = pytest.mark.world
 

@@ -12,8 +12,8 @@ from rayrdma.actors.replicated.caller.refs.pooled_ref import MoveFailed
 from rayrdma.actors.replicated.hosting import manager_actor
 from rayrdma.actors.replicated.persistence import backups, interrupted_moves
 from rayrdma.actors.replicated.services import member_move
+from rayrdma.laboratory.mutants.diff import read_patches
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.mutants.diff import read_patches
 from rayrdma.storage.epochs import claim_epoch
 from rayrdma.storage.file_names import provisional_marker_name
 from rayrdma.storage.files import open_storage_files, run_storage_steps

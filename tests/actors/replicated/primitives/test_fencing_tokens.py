@@ -17,8 +17,8 @@ from rayrdma.actors.replicated.persistence.backups import back_up, restore
 from rayrdma.actors.replicated.primitives import base, lock_state, locks
 from rayrdma.actors.replicated.primitives.lock_state import Leases
 from rayrdma.actors.replicated.primitives.queue_state import Items
-from rayrdma.mutants.diff import read_patches
-from rayrdma.mutants.mutant import mutate
+from rayrdma.laboratory.mutants.diff import read_patches
+from rayrdma.laboratory.mutants.mutant import mutate
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine.actor_machine import ActorMachine

@@ -16,7 +16,7 @@ from rayrdma.actors.replicated.caller.refs.pooled_ref import MoveFailed, PoolRef
 from rayrdma.actors.replicated.caller.remote.ray_hooks import SWITCH
 from rayrdma.actors.replicated.hosting import manager_actor
 from rayrdma.actors.replicated.services import member_move, pool_controller
-from rayrdma.mutants.diff import read_patches
+from rayrdma.laboratory.mutants.diff import read_patches
 from rayrdma.replication.consensus.state import ReplicaState
 from rayrdma.replication.executor import member_checks, pooled
 from rayrdma.replication.pools import member_table

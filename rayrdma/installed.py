@@ -1,0 +1,19 @@
+"""The versions of the installed packages, which results and ``rayrdma doctor`` report."""
+
+import importlib.metadata
+import platform
+
+from rayrdma.version import VERSION
+
+
+def versions() -> dict[str, str]:
+    """Return the versions of Python and of every package that could affect a measurement."""
+    packages = ("ray", "numpy", "msgspec", "pyzmq", "pynacl", "cloudpickle")
+    # Numba is no longer used, but earlier releases reported this key.
+    found = {"python": platform.python_version(), "rayrdma": VERSION, "numba": "not used"}
+    for package in packages:
+        try:
+            found[package] = importlib.metadata.version(package)
+        except importlib.metadata.PackageNotFoundError:
+            found[package] = "not installed"
+    return found

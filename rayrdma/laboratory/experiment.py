@@ -1,0 +1,403 @@
+"""``Experiment(...).run() -> Result``: runs one protocol in one scenario, in the simulator or on Ray.
+
+A protocol runs on *processes*, which exchange messages and access *memories*: sets of remotely accessible registers. A
+run has one or more *rounds*, each of which executes the protocol once. A Byzantine process runs a *behaviour* instead.
+
+This module follows Ray's library conventions. If Ray is already initialized, a run uses it and never shuts it down. A
+run never prompts, and writes no files unless ``storage`` is set.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
+from dataclasses import dataclass, field, replace
+from io import StringIO
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from rayrdma.clusters.needs import Needs
+from rayrdma.clusters.placement import Placement
+from rayrdma.laboratory.faults.byzantine import RENAMED_BEHAVIOURS
+from rayrdma.laboratory.faults.plan import Byzantine, Fault, MachineCrash, Partition, expand_node_faults
+from rayrdma.laboratory.inputs.reference import LOGS, check_protocol, resolve
+from rayrdma.laboratory.inputs.scenario import ENGINES, Scenario, check_choice, check_size
+from rayrdma.laboratory.results.recording import Recording
+from rayrdma.laboratory.results.replay import NotReproduced, Replay, explain_changed_log, load_replay
+from rayrdma.laboratory.results.result import Result
+from rayrdma.laboratory.simulator.determinism import check_deterministic
+from rayrdma.laboratory.simulator.engine import SimulatedRound, simulate
+from rayrdma.model.errors import ProtocolError, UsageError
+from rayrdma.model.graph import Graph, complete
+from rayrdma.model.protocol import Protocol
+from rayrdma.model.regions import Value
+from rayrdma.model.trace import encode_trace
+
+if TYPE_CHECKING:
+    from rayrdma.clusters.topology import Topology  # imports NumPy, which runs without a graph do not need
+
+Progress = Callable[[int, int], None]
+"""A progress callback. Its arguments are the number of rounds done and the total number of rounds."""
+
+
+@dataclass(frozen=True)
+class ScalingConfig:
+    """The number of processes and memories in a run, and their placement on nodes.
+
+    Args:
+        processes: the number of processes, not counting clients. If None, one per input; without inputs, as many as the
+            protocol needs to tolerate one fault, usually 3.
+        memories: the number of memories. If None, 3, or 0 for a protocol that needs none.
+        processes_per_actor: the number of processes that share a Ray actor. If None, each process gets its own actor,
+            up to 16 actors.
+        address: the address of a Ray cluster. If None, use the running cluster, or start one on this host.
+        machines: the number of nodes, named node0, node1 and so on. Processes and memories are assigned to them
+            round-robin. If None, all nodes on Ray, and one in the simulator.
+        topology: the shared-memory graph, for a protocol that runs on one. Each process then owns one memory. If None,
+            every process reaches every memory.
+        placement: ``SPREAD`` uses all the nodes. ``PACK`` uses one node, which always fits because the actors reserve
+            no CPU. ``STRICT_SPREAD`` uses enough nodes that no two memory actors share one, and no two process actors
+            do.
+        resources, labels: on Ray, use only nodes that have these resources and labels, such as ``{"rdma": 1}`` and
+            ``{"rack": "b"}``. The processes and memories on a node share its resources without reserving them.
+    """
+
+    processes: int | None = None
+    memories: int | None = None
+    processes_per_actor: int | None = None
+    address: str | None = None
+    topology: Topology | None = None
+    machines: int | None = None
+    placement: str = "SPREAD"
+    resources: Mapping[str, float] = field(default_factory=dict)
+    labels: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class RunConfig:
+    """The engine and the execution settings of a run.
+
+    Args:
+        engine: ``sim`` for the simulator, or ``ray``.
+        transport: how processes reach memories on Ray: ``auto``, ``verbs``, ``shm`` or ``ray-channel``.
+        schedule: the simulator's schedule: ``constant`` (the common case), ``jitter`` or ``adversary``.
+        seed: the seed for all random choices.
+        rounds: the number of consecutive protocol instances to run on the same processes and memories.
+        timeout: the seconds after which a round on Ray counts as blocked.
+        register_bytes: the size of each register. If None, use the protocol's own size.
+        storage: the directory in which to create the run folder. If None, nothing is written.
+        trace: whether to draw the last round as diagram.html in the run folder. On Ray this makes the processes record
+            their events; the simulator always records them.
+    """
+
+    engine: str = "sim"
+    transport: str = "auto"
+    schedule: str = "constant"
+    seed: int = 0
+    rounds: int = 1
+    timeout: float = 30.0
+    register_bytes: int | None = None
+    storage: Path | str | None = None
+    trace: bool = False
+
+
+class Experiment:
+    """A protocol together with the inputs, configuration and faults to run it with.
+
+    Args:
+        protocol: a built-in name, ``path/to/file.py:ClassName``, or a `Protocol` subclass.
+        inputs: the value that each process proposes, or one value per client if the protocol has clients. If None,
+            "v0", "v1", ..., or 0, 1, 0, ... for a binary protocol.
+        scaling: the number and placement of processes and memories.
+        run: the engine and execution settings.
+        faults: the faults to inject, such as crashes, pauses and partitions.
+    """
+
+    def __init__(
+        self,
+        protocol: str | type[Protocol],
+        inputs: Sequence[Value] | None = None,
+        *,
+        scaling: ScalingConfig | None = None,
+        run: RunConfig | None = None,
+        faults: Iterable[Fault | MachineCrash] = (),
+    ) -> None:
+        self.protocol = protocol
+        self.inputs = inputs
+        self.scaling = scaling or ScalingConfig()
+        self.config = run or RunConfig()
+        self.faults = tuple(faults)
+
+    def scenario(self) -> Scenario:
+        """Fill in the defaults and return the validated `Scenario`.
+
+        Raises:
+            UsageError: the configuration is invalid.
+        """
+        check_choice("engine", self.config.engine, ENGINES)
+        protocol = resolve(self.protocol) if isinstance(self.protocol, str) else check_protocol(self.protocol)
+        topology = self.scaling.topology
+        if topology is not None and not protocol.needs_graph:
+            raise UsageError(f"{protocol.name} does not run on a shared-memory graph; omit the topology")
+        n = self.scaling.processes
+        if n is None and topology is not None:
+            n = topology.n
+        if n is None:
+            n = (
+                max(protocol.usual_processes, protocol.needs_processes)
+                if self.inputs is None or protocol.clients
+                else len(self.inputs)
+            )
+        if n < 1:
+            raise UsageError(f"a run needs at least one process, not {n}")
+        check_size(n, self.scaling.memories or 0)
+        proposers = protocol.clients or n
+        inputs = self._inputs(protocol, proposers)
+        if len(inputs) != proposers:
+            who = "clients" if protocol.clients else "processes"
+            raise UsageError(f"{proposers} {who} need {proposers} inputs, one each; {len(inputs)} were given")
+        if protocol.clients:
+            inputs = ("",) * n + inputs
+        memories = self.scaling.memories
+        if memories is None:
+            memories = n if protocol.needs_graph else 3 * protocol.sets if protocol.needs_memories else 0
+        graph = None
+        if protocol.needs_graph:
+            graph = complete(n) if topology is None else _graph(protocol, topology)
+        single_node = Placement.of(len(inputs), memories, 1, self.scaling.processes_per_actor, graph=graph is not None)
+        machines = self._node_count(single_node)
+        return Scenario(
+            protocol=protocol,
+            inputs=inputs,
+            memories=memories,
+            faults=tuple(
+                expand_node_faults(self.faults, replace(single_node, machines=machines).parties() if machines else ())
+            ),
+            seed=self.config.seed,
+            rounds=self.config.rounds,
+            schedule=self.config.schedule,
+            transport=self.config.transport,
+            timeout=self.config.timeout,
+            register_bytes=self.config.register_bytes,
+            processes_per_actor=self.scaling.processes_per_actor,
+            trace=self.config.trace,
+            address=self.scaling.address,
+            graph=graph,
+            machines=machines,
+            needs=Needs(self.scaling.resources, self.scaling.labels),
+        )
+
+    def _node_count(self, actors: Placement) -> int | None:
+        """Return the number of nodes that the placement strategy requires, or None to use all available nodes."""
+        machines, placement = self.scaling.machines, self.scaling.placement
+        if machines is not None and machines < 1:
+            raise UsageError(f"a run needs at least one node, not {machines}")
+        counts = {"SPREAD": machines, "PACK": 1, "STRICT_SPREAD": max(len(actors.processes), len(actors.memories))}
+        check_choice("placement", placement, tuple(counts))
+        if machines not in (None, counts[placement]):
+            raise UsageError(f"{placement} needs machines={counts[placement]} here, not {machines}; omit machines")
+        return counts[placement]
+
+    def _inputs(self, protocol: type[Protocol], n: int) -> tuple[Value, ...]:
+        if self.inputs is None:
+            return tuple(id % 2 if protocol.binary else f"v{id}" for id in range(n))
+        if protocol.binary:  # inputs from the command line are strings, so convert "0" and "1"
+            return tuple(
+                {"0": 0, "1": 1}.get(value, value) if isinstance(value, str) else value for value in self.inputs
+            )
+        return tuple(self.inputs)
+
+    def run(self, progress: Progress | None = None) -> Result:
+        """Run the experiment, verify each round with the protocol's checks, and return the result.
+
+        Raises:
+            UsageError: the scenario is invalid.
+            EnvironmentProblem: the host or cluster lacks something that a run on Ray needs.
+            ProtocolError: the protocol's code raised an exception or broke a rule of the model.
+            NotGivingWay: the protocol's code ran without yielding, so the run would never have ended.
+        """
+        if self.config.engine == "ray" and any(map(_refers_to_node, self.faults)):
+            # Faults that name a node need the cluster's node count. Validate everything else before starting Ray.
+            rest = Experiment(self.protocol, self.inputs, scaling=self.scaling, run=self.config).scenario()
+            if rest.machines is None:
+                from rayrdma.actors.laboratory.coordinator import count_machines
+
+                with count_machines(rest.address, rest.needs) as machines:
+                    scaling = replace(self.scaling, machines=machines)
+                    counted = Experiment(
+                        self.protocol, self.inputs, scaling=scaling, run=self.config, faults=self.faults
+                    )
+                    return counted.run(progress)
+        scenario = self.scenario()
+        _dry_run_byzantine_log(scenario, self.config.engine)
+        with (
+            Recording(scenario, self.config.engine, self.config.storage) as recording,
+            _explain_byzantine_failure(scenario),
+        ):
+            if self.config.engine == "ray":
+                _run_live(scenario, recording, progress)
+            else:
+                _run_simulated(scenario, recording, progress)
+        return recording.result()
+
+
+@contextmanager
+def _explain_byzantine_failure(scenario: Scenario) -> Iterator[None]:
+    """Add an explanation to a ProtocolError if the protocol tolerates only crashes but ran with Byzantine processes."""
+    try:
+        yield
+    except ProtocolError as error:
+        if not scenario.byzantine() or scenario.protocol.byzantine:
+            raise
+        refuse_byzantine_log(scenario, str(error))
+        name = scenario.protocol.name
+        raise ProtocolError(f"{name} promises nothing if processes are Byzantine, and fails here: {error}") from error
+
+
+def _is_byzantine_log(scenario: Scenario) -> bool:
+    """Return whether the scenario runs a built-in log with Byzantine processes, and includes no user code."""
+    return scenario.protocol in LOGS.values() and bool(scenario.byzantine()) and not _has_user_code(scenario)
+
+
+def refuse_byzantine_log(scenario: Scenario, failure: str) -> None:
+    """Raise UsageError if a failed run was a built-in log with Byzantine processes. ``failure`` describes the failure.
+
+    The replicated logs tolerate only crashes. Whether they survive a Byzantine behaviour depends on which process runs
+    it and on the schedule. The run is therefore rejected only after it fails: a fixed list of forbidden behaviours
+    would also reject runs that work.
+    """
+    if _is_byzantine_log(scenario):
+        byzantine = ",".join(f"p{process}:{behaviour.name}" for process, behaviour in scenario.byzantine().items())
+        raise UsageError(
+            f"{scenario.protocol.name} tolerates only crashes and cannot run with {byzantine}, so use --crash or the "
+            f"behaviour silent: {failure}"
+        )
+
+
+def _dry_run_byzantine_log(scenario: Scenario, engine: str) -> None:
+    """Simulate a built-in log that has Byzantine processes, and raise UsageError if it fails.
+
+    The error then comes before the real run starts, reports progress or writes a file. The simulator is deterministic,
+    so its dry run covers every round and predicts the run exactly. Ray's schedule cannot be predicted, so one simulated
+    round stands in for it.
+    """
+    if not _is_byzantine_log(scenario) or all(each.name == "silent" for each in scenario.byzantine().values()):
+        return
+    if engine != "ray":
+        with Recording(scenario, engine, None) as recording, _explain_byzantine_failure(scenario):
+            _run_simulated(scenario, recording, None)
+    else:
+        from rayrdma.laboratory.simulator.explore.case import Case  # imported late: few runs need the explorer
+
+        byzantine = tuple(fault for fault in scenario.faults if isinstance(fault, Byzantine))
+        course = Case(Scenario(scenario.protocol, scenario.inputs, scenario.memories, byzantine, scenario.seed)).run()
+        if course.observation is None:
+            refuse_byzantine_log(scenario, course.wrong[0].what)
+
+
+def _refers_to_node(fault: Fault | MachineCrash) -> bool:
+    if isinstance(fault, Partition):
+        return any(name.startswith("node") for side in fault.sides for name in side)
+    return isinstance(fault, MachineCrash)
+
+
+def _graph(protocol: type[Protocol], topology: Topology) -> Graph:
+    if not protocol.needs_resilience:
+        return topology.graph()
+    from rayrdma.clusters.tolerance import partition_bound  # imported late: loads the solver
+
+    return topology.graph(partition_bound(topology).value)
+
+
+def replay(file: Path | str, storage: Path | str | None = None) -> Result:
+    """Replay a recorded simulation with the same scheduling choices, and return its result.
+
+    Args:
+        file: the ``replay.json`` in a run folder.
+        storage: the directory in which to create a run folder with a diagram of the last round. If None, nothing is
+            written.
+    Raises:
+        UsageError: the file is not a replay file of this version, or its protocol no longer exists.
+        NotReproduced: the replay differs from the recording.
+    """
+    recorded = load_replay(Path(file))
+    scenario = replace(_recorded_scenario(recorded), trace=storage is not None)
+    digest = hashlib.sha256()
+    with Recording(scenario, "sim", storage) as recording, explain_changed_log(file, recorded):
+        try:
+            for simulated in simulate(scenario, recorded.choices):
+                recording.add(simulated.observation, simulated.quiescent, simulated.choices)
+                recording.never_struck = simulated.never_struck
+                digest.update(encode_trace(list(simulated.observation.trace)))
+        except UsageError as error:
+            raise NotReproduced(f"{file} is not reproduced: {error}") from error
+        if digest.hexdigest() != recorded.trace_sha256:
+            raise NotReproduced(
+                f"{file} is not reproduced: the trace differs from the one recorded with rayrdma "
+                f"{recorded.versions.get('rayrdma', '?')}; either the protocol or the library has changed, "
+                "or the protocol uses a source of randomness other than process.rng"
+            )
+    return recording.result()
+
+
+def _recorded_scenario(recorded: Replay) -> Scenario:
+    """Return the recorded scenario.
+
+    Some behaviours were renamed, so a name in an old recording can be ambiguous. The older meaning is used if it
+    reproduces the recorded trace digest.
+    """
+    scenario, renamed = recorded.scenario(), recorded.scenario(RENAMED_BEHAVIOURS)
+    if scenario != renamed:
+        digest = hashlib.sha256()
+        with suppress(UsageError, ProtocolError):
+            for simulated in simulate(renamed, recorded.choices):
+                digest.update(encode_trace(list(simulated.observation.trace)))
+        if digest.hexdigest() == recorded.trace_sha256:
+            return renamed
+    return scenario
+
+
+def _run_simulated(scenario: Scenario, recording: Recording, progress: Progress | None) -> None:
+    for simulated in simulate(scenario):
+        if recording.rounds == 0 and _has_user_code(scenario):
+            _check_deterministic(scenario, simulated)
+        decided = recording.add(simulated.observation, simulated.quiescent, simulated.choices)
+        recording.never_struck = simulated.never_struck
+        _report_progress(progress, recording)
+        if not decided:
+            break
+
+
+def _has_user_code(scenario: Scenario) -> bool:
+    """Return whether the protocol or any Byzantine behaviour is user code, defined outside rayrdma."""
+    code = [scenario.protocol, *(fault.does for fault in scenario.faults if isinstance(fault, Byzantine))]
+    return not all(each.__module__.startswith("rayrdma.") for each in code)
+
+
+def _check_deterministic(scenario: Scenario, simulated: SimulatedRound) -> None:
+    """Rerun the first round with its output suppressed, and raise an error if the two traces differ."""
+    with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
+        again = next(simulate(replace(scenario, rounds=1)))
+    one, other = (encode_trace(list(run.observation.trace)).splitlines() for run in (simulated, again))
+    check_deterministic(scenario.protocol, scenario.seed, one, other)
+
+
+def _run_live(scenario: Scenario, recording: Recording, progress: Progress | None) -> None:
+    from rayrdma.actors.laboratory.coordinator import Coordinator  # imported late: imports Ray
+
+    with Coordinator.start(scenario) as coordinator:
+        for observation in coordinator.rounds():
+            decided = recording.add(observation)
+            recording.transports, recording.messages = coordinator.transports, coordinator.messages
+            recording.queue_pairs, recording.machines = coordinator.queue_pairs, coordinator.machines
+            recording.addresses = coordinator.addresses
+            _report_progress(progress, recording)
+            if not decided:
+                break
+        recording.never_struck = coordinator.never_struck()
+
+
+def _report_progress(progress: Progress | None, recording: Recording) -> None:
+    if progress is not None:
+        progress(recording.rounds, recording.scenario.rounds)

@@ -1,0 +1,87 @@
+"""The built-in Byzantine behaviours, and their lookup by name."""
+
+from __future__ import annotations
+
+from rayrdma.laboratory.faults.behaviour import Behaviour
+from rayrdma.model.errors import UsageError
+from rayrdma.model.protocol import Protocol
+from rayrdma.protocols import PROTOCOLS
+
+from .cheap_quorum import CHEAP_QUORUM_ATTACKS
+from .disks import OverwritesBlocks
+from .generic import GENERIC, UNSEARCHED_BEHAVIOURS
+from .preferential import INPUT_ATTACKS
+from .robust_backup import BOOK_ATTACKS
+from .transmission import TRANSMISSION_ATTACKS
+from .twins import Twins
+from .voting import VOTING
+from .worlds import TwoWorlds
+
+SEARCHED_BEHAVIOURS: tuple[type[Behaviour], ...] = (
+    *GENERIC,
+    *VOTING,
+    *CHEAP_QUORUM_ATTACKS,
+    *BOOK_ATTACKS,
+    *TRANSMISSION_ATTACKS,
+    *INPUT_ATTACKS,
+    TwoWorlds,
+    OverwritesBlocks,
+)
+
+BEHAVIOURS: dict[str, type[Behaviour]] = {
+    behaviour.name: behaviour for behaviour in (*SEARCHED_BEHAVIOURS, *UNSEARCHED_BEHAVIOURS)
+} | {Twins.name: Twins}
+"""All built-in behaviours by command-line name.
+
+`Twins` is not in `SEARCHED_BEHAVIOURS`, because only the explorer's view-by-view search tries it.
+"""
+
+RENAMED_BEHAVIOURS = {"mutate": "add-mutated", "equivocate": "equivocate-in-bits"}
+"""The names whose meaning has changed, each mapped to the current name of the behaviour that it used to mean.
+
+Replay files written by those earlier versions need this mapping.
+"""
+
+
+def attacks_on(protocol: type[Protocol]) -> tuple[type[Behaviour], ...]:
+    """Return the behaviours that schedule searches try against a protocol."""
+    return tuple(
+        candidate
+        for candidate in SEARCHED_BEHAVIOURS
+        if not candidate.attacks or issubclass(protocol, candidate.attacks)
+    )
+
+
+def find_behaviour(name: str) -> type[Behaviour]:
+    """Return the built-in behaviour with this name.
+
+    Raises:
+        UsageError: the name is unknown. The message lists the valid names.
+    """
+    if name not in BEHAVIOURS:
+        raise UsageError(f"there is no behaviour {name!r}; choose one of {', '.join(BEHAVIOURS)}")
+    return BEHAVIOURS[name]
+
+
+def attacked_protocol_names(behaviour: type[Behaviour]) -> list[str]:
+    """Return the names of the protocols that a behaviour attacks.
+
+    A base class without a name is represented by its named subclasses.
+    """
+    protocols = (*behaviour.attacks, *PROTOCOLS.values())
+    named = {each.name: None for each in protocols if hasattr(each, "name") and issubclass(each, behaviour.attacks)}
+    return [*named] or [each.__name__ for each in behaviour.attacks]
+
+
+def check_behaviour_fits(behaviour: type[Behaviour], protocol: type[Protocol]) -> None:
+    """Raise UsageError if ``behaviour`` was not written for ``protocol``."""
+    if behaviour.attacks and not issubclass(protocol, behaviour.attacks):
+        others = (
+            name
+            for name, candidate in BEHAVIOURS.items()
+            if not candidate.attacks or issubclass(protocol, candidate.attacks)
+        )
+        raise UsageError(
+            f"{behaviour.name!r} is an attack on {', '.join(attacked_protocol_names(behaviour))}, "
+            f"not on {protocol.name}; choose one of {', '.join(others)}"
+        )

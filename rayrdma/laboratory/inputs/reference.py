@@ -1,0 +1,231 @@
+"""Resolves references to protocols and Byzantine behaviours: a built-in name, or ``path/to/file.py:ClassName``.
+
+A protocol reference may override class attributes: ``my.py:Quorums,f=2`` is ``Quorums`` with ``f`` set to 2.
+"""
+
+from __future__ import annotations
+
+import copyreg
+import hashlib
+import importlib.util
+import inspect
+import sys
+from abc import ABCMeta
+from collections.abc import Iterable, Sequence
+from functools import cache
+from pathlib import Path
+from types import ModuleType
+from typing import cast
+
+import msgspec
+
+from rayrdma.laboratory.faults.behaviour import Behaviour
+from rayrdma.laboratory.faults.byzantine import BEHAVIOURS, find_behaviour
+from rayrdma.laboratory.faults.plan import Byzantine
+from rayrdma.laboratory.log_harness.reconfiguration import MovingLog
+from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
+from rayrdma.model.errors import ProtocolError, UsageError
+from rayrdma.model.protocol import Protocol
+from rayrdma.model.regions import Record
+from rayrdma.model.tasks import describe_protocol_error
+from rayrdma.protocols import NAMED, PROTOCOLS
+from rayrdma.text_files import check_utf8
+
+LOGS: dict[str, type[Protocol]] = {log.name: log for log in (ReplicatedLog, MovingLog)}
+"""The built-in replicated logs (protocols that decide a sequence of slots), by name."""
+
+
+def resolve(reference: str) -> type[Protocol]:
+    """Return the protocol class that ``reference`` names.
+
+    Raises:
+        UsageError: no such protocol exists. The message lists the available ones.
+        ProtocolError: importing the user's file raised an exception.
+    """
+    path, colon, name = reference.rpartition(":")
+    name, *parameters = name.split(",")
+    if not colon:
+        if name.endswith(".py"):
+            raise UsageError(f"{name} is a file, not a protocol; add the class name, as in {name}:MyProtocol")
+        known = NAMED | LOGS
+        if name not in known:
+            raise UsageError(f"there is no protocol {name!r}; choose one of {', '.join(PROTOCOLS | LOGS)}")
+        if parameters:
+            raise UsageError(f"{name} has no parameters; only a protocol in your own file can take parameters")
+        return known[name]
+    found: object = _load(Path(path))
+    for part in name.split("."):
+        found = getattr(found, part, None)
+    if found is None:
+        own = [name for name, value in vars(_load(Path(path))).items() if _is_protocol(value)]
+        raise UsageError(f"there is no class {name!r} in {path}; its protocols are: {', '.join(own) or 'none'}")
+    return _with_parameters(check_protocol(found), tuple(parameters))
+
+
+@cache
+def _with_parameters(protocol: type[Protocol], parameters: Sequence[str]) -> type[Protocol]:
+    """Return a subclass of ``protocol`` with overridden class attributes. Each parameter has the form ``f=2``."""
+    known = {name: value for name, value in inspect.getmembers_static(protocol) if _is_parameter(name, value)}
+    values = {}
+    for parameter in parameters:
+        name, _, text = parameter.partition("=")
+        if name not in known:
+            raise UsageError(
+                f"{protocol.name} has no parameter {name!r}; its parameters are: {', '.join(known) or 'none'}"
+            )
+        default = known[name]
+        try:
+            values[name] = text if isinstance(default, str) else msgspec.json.decode(text, type=type(default))
+        except ValueError as error:
+            example = msgspec.json.encode(default).decode()
+            raise UsageError(f"{parameter!r} has an invalid value; use the form {name}={example}") from error
+    if not values:
+        return protocol
+    suffix = "".join(f",{parameter}" for parameter in parameters)
+    named = {"name": protocol.name + suffix, "__module__": protocol.__module__}
+    return cast("type[Protocol]", _WithParameters(protocol.__qualname__ + suffix, (protocol,), values | named))
+
+
+class _WithParameters(ABCMeta):
+    """The metaclass of protocols with overridden parameters.
+
+    These classes belong to no module, so they are pickled as their reference and rebuilt in the receiving process.
+    """
+
+
+copyreg.pickle(_WithParameters, lambda protocol: (resolve, (reference_to(protocol),)))  # type: ignore
+
+
+def _is_parameter(name: str, value: object) -> bool:
+    return type(value) in (bool, int, float, str) and not name.startswith("_") and name != "name"
+
+
+def resolve_behaviour(reference: str) -> type[Behaviour]:
+    """Return the Byzantine behaviour class that ``reference`` names.
+
+    Raises:
+        UsageError: no such behaviour exists, or the class is not a valid behaviour.
+        ProtocolError: importing the user's file raised an exception.
+    """
+    path, colon, name = reference.rpartition(":")
+    if not colon:
+        return find_behaviour(reference)
+    found = getattr(_load(Path(path)), name, None)
+    if not isinstance(found, type) or not issubclass(found, Behaviour) or inspect.isabstract(found):
+        raise UsageError(
+            f"{name!r} in {path} is not a behaviour; subclass rayrdma.Behaviour and define 'async def run'"
+        )
+    if not isinstance(getattr(found, "name", None), str):
+        raise UsageError(f"{name} needs a name for its results; add a class attribute: name = 'my-attack'")
+    return found
+
+
+def parse_byzantine(text: str) -> list[Byzantine]:
+    """Parse the value of ``--byzantine``, such as ``p2:equivocate,p0:file.py:MyAttack``, into faults.
+
+    Raises:
+        UsageError: an item does not name a process and a behaviour.
+    """
+    faults = []
+    for part in filter(None, (part.strip() for part in text.split(","))):
+        party, colon, reference = part.partition(":")
+        if party[:1] == "m":
+            raise UsageError(f"{part!r}: a memory is never Byzantine in this model; it can crash (--crash {party}@0)")
+        if not colon or party[:1] != "p" or not party[1:].isdecimal():
+            raise UsageError(
+                f"{part!r} does not specify a Byzantine process; write p2:equivocate (process 2 equivocates)"
+            )
+        faults.append(Byzantine(int(party[1:]), resolve_behaviour(reference)))
+    return faults
+
+
+def reference_to(named: type[Protocol] | type[Behaviour]) -> str:
+    """Return the reference string that resolves to this class, for as long as the class's file exists."""
+    if (NAMED | LOGS).get(named.name) is named or BEHAVIOURS.get(named.name) is named:
+        return named.name
+    try:
+        file = inspect.getfile(named)
+    except (TypeError, OSError):  # the class has no source file, as when it was defined in a REPL
+        file = named.__module__
+    return f"{file}:{named.__qualname__}"
+
+
+def check_protocol(protocol: object) -> type[Protocol]:
+    """Validate that an engine can run ``protocol``, and return it.
+
+    Raises:
+        UsageError: ``protocol`` is not a `Protocol` subclass, or a required member is missing or invalid.
+    """
+    if not isinstance(protocol, type) or not issubclass(protocol, Protocol):
+        raise UsageError(f"{_name(protocol)} is not a protocol; subclass rayrdma.Protocol")
+    if inspect.isabstract(protocol):
+        raise UsageError(f"{_name(protocol)} is an incomplete protocol; define 'async def propose(self, value)'")
+    if not inspect.iscoroutinefunction(protocol.propose):
+        raise UsageError(f"{_name(protocol)}.propose must be a coroutine; write 'async def propose(self, value)'")
+    if not isinstance(getattr(protocol, "name", None), str):
+        raise UsageError(f"{_name(protocol)} needs a name for its results; add a class attribute: name = 'my-protocol'")
+    if not isinstance(protocol.messages, Iterable):
+        raise UsageError(f"{_name(protocol)}.messages is not a tuple of classes; write: messages = (Ask,)")
+    for message in protocol.messages:
+        if not isinstance(message, type) or not issubclass(message, Record):
+            raise UsageError(
+                f"{_name(message)} is not a message class; subclass rayrdma.Record: class Ask(Record, frozen=True)"
+            )
+    checks = getattr(protocol, "checks", ())
+    if not isinstance(checks, list | tuple) or not all(
+        callable(check) and hasattr(check, "__name__") for check in checks
+    ):
+        raise UsageError(f"{_name(protocol)}.checks is not a tuple of functions; write: checks = (my_check,)")
+    return protocol
+
+
+def _load(path: Path) -> ModuleType:
+    """Import a Python file as a module. The file is executed only once; later calls return the same module."""
+    path = path.resolve()
+    check_utf8(str(path), "the path")  # the path is written to results and replay files, so it must be valid UTF-8
+    # Hash the path, so that the module name is stable for this file and cannot collide with another module.
+    name = f"{path.stem}_{hashlib.sha256(str(path).encode()).hexdigest()[:8]}"
+    if name in sys.modules:
+        return sys.modules[name]
+    if not path.is_file():
+        raise UsageError(f"there is no file {path}; check the path in the reference")
+    spec = importlib.util.spec_from_file_location(name, path)
+    if spec is None or spec.loader is None:
+        raise UsageError(f"{path} is not a Python file; name a protocol as path/to/file.py:ClassName")
+    try:
+        importlib.util.decode_source(path.read_bytes())
+    except OSError as error:
+        raise UsageError(f"cannot read {path}: {error.strerror}") from error
+    except (SyntaxError, UnicodeDecodeError) as error:  # SyntaxError: the encoding declaration is missing or invalid
+        raise UsageError(f"{path} is not valid UTF-8 and declares no other valid encoding: {error}") from error
+    if str(path.parent) not in sys.path:
+        sys.path.append(str(path.parent))  # let the file import modules from its own directory
+    # Neighbouring modules may import this file by its plain name. Share one module, or each class would exist twice.
+    imported = sys.modules.get(path.stem)
+    if getattr(imported, "__file__", None) == str(path):
+        return sys.modules.setdefault(name, sys.modules[path.stem])
+    names = {name} if imported is not None or _find_module_file(path.stem) != path else {name, path.stem}
+    module = importlib.util.module_from_spec(spec)
+    # Register the module before executing it, because its classes resolve their annotations through sys.modules.
+    sys.modules.update(dict.fromkeys(names, module))
+    try:
+        spec.loader.exec_module(module)
+    except (Exception, SystemExit) as error:
+        for name in names:
+            del sys.modules[name]
+        raise ProtocolError(f"{path} cannot be loaded: {describe_protocol_error(error)}") from error
+    return module
+
+
+def _find_module_file(name: str) -> Path | None:
+    """Return the file that ``import name`` would load, or None if there is none."""
+    found = importlib.util.find_spec(name) if name.isidentifier() else None
+    return Path(found.origin) if found is not None and found.origin is not None else None
+
+
+def _is_protocol(value: object) -> bool:
+    return isinstance(value, type) and issubclass(value, Protocol) and not inspect.isabstract(value)
+
+
+def _name(protocol: object) -> str:
+    return getattr(protocol, "__qualname__", repr(protocol))

@@ -1,0 +1,201 @@
+"""Assembles the HTML page of a run: a summary of the outcome, the space-time diagram and its legend.
+
+A run consists of *rounds*, each of which executes the protocol once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.laboratory.results.diagram.formatting import format_parties, format_trace_value
+from rayrdma.laboratory.results.diagram.permissions import has_dynamic_permission
+from rayrdma.laboratory.results.diagram.styles import DIAGRAM_CSS, SCRIPT
+from rayrdma.laboratory.simulator.engine import Choices
+
+from .. import html
+from ..html import escape_text
+from ..quantities import format_party_counts, seconds
+from ..result import VIOLATED
+from .drawing import PROCESS_COLOUR_COUNT, draw_arrow, draw_mark, draw_names, draw_run
+from .layout import lay_out
+from .quorums import DecisionQuorum, Trace, disagreement, original_decision
+from .shapes import Arrow, Layout, Mark
+from .slots import describe_slots, without_idle_reads
+from .timeline import align_clocks
+from .walk import markup
+from .walk.steps import walk_of
+
+MAX_SUMMARY_ITEMS = 8
+
+
+def page(
+    observation: Observation,
+    verdict: str = "",
+    reason: str = "",
+    faults: Sequence[str] = (),
+    rounds: int = 1,
+    made_by: tuple[Scenario, Choices] | None = None,
+) -> str:
+    """Return a self-contained HTML page with the space-time diagram of one round.
+
+    Args:
+        observation: the round to draw. Its trace is drawn; a run on Ray has no trace, so the events that its processes
+            logged are drawn instead.
+        verdict: the outcome of the run, such as ``decided`` or ``violated``. If empty, no outcome is shown.
+        reason: a one-line explanation of the verdict.
+        faults: a description of each injected fault.
+        rounds: the number of rounds in the run. ``observation`` is the last of them.
+        made_by: the scenario and scheduling choices of the round. They let the simulator rerun it to show process state
+            that the trace does not record.
+    """
+    corrected: dict[int, float] = {}
+    live = observation.trace is None
+    if observation.trace is not None:
+        events = observation.trace
+    else:
+        events, corrected = align_clocks(observation.log)
+    idle_reads, all_events = 0, events
+    if observation.protocol.clients:
+        events, idle_reads = without_idle_reads(events)
+    trace = Trace(events, live)
+    deciding = trace.decision_quorums()
+    differing = disagreement(deciding)
+    roots = tuple(original_decision(each, deciding) for each in differing) if differing else ()
+    both = [party for party in roots[0].parties if party in roots[1].parties] if roots else []
+    layout = lay_out(observation, trace, deciding, max((each.position for each in roots), default=None))
+    title = f"{observation.protocol.name}{f': {verdict}' if verdict else ''}"
+    walk = walk_of(observation, all_events, events, layout, rounds, made_by)
+    parts = [
+        _head(observation, verdict, reason, faults, rounds),
+        _quorums(deciding, roots, both),
+        *(
+            f"<p>{escape_text(text)}</p>"
+            for text in _caveats(observation, layout, idle_reads, corrected if live else None)
+        ),
+        markup.wrap_diagram(f'<div class="spacetime">{draw_names(layout, both)}{draw_run(layout)}</div>', walk),
+        _legend(live),
+        f'<div id="tip"></div>\n<script>{SCRIPT}{markup.SCRIPT}</script>',
+    ]
+    return html.page(title, parts, DIAGRAM_CSS + markup.WALK_CSS)
+
+
+def _head(observation: Observation, verdict: str, reason: str, faults: Sequence[str], rounds: int) -> str:
+    clients = observation.protocol.clients
+    inputs = ", ".join(
+        f"p{id} {format_trace_value(value, 24)}" for id, value in enumerate(observation.inputs[:MAX_SUMMARY_ITEMS])
+    )
+    more = len(observation.inputs) - MAX_SUMMARY_ITEMS
+    proposed = "" if clients else f" Proposed: {escape_text(inputs + (f' and {more} more' if more > 0 else ''))}."
+    which = f" of the last of {rounds:,} rounds" if rounds > 1 else ""
+    outcome = f'<p class="verdict{" bad" if verdict == VIOLATED else ""}">{escape_text(f"{verdict}: {reason}")}</p>'
+    return (
+        f"<header><h1>{escape_text(observation.protocol.name)}<small>space-time diagram{which}</small></h1>"
+        f'<p class="lead">{format_party_counts(observation.n, clients, observation.memories)}.{proposed} '
+        f"Faults: {escape_text('; '.join(faults) or 'none')}.</p>{outcome if verdict else ''}</header>"
+    )
+
+
+def _quorums(deciding: Sequence[DecisionQuorum], differing: Sequence[DecisionQuorum], both: Sequence[str]) -> str:
+    of_a_log = any(each.decided.slot for each in deciding)
+    sentences = list(describe_slots(deciding)) if of_a_log else [(each.decided.process, str(each)) for each in deciding]
+    items = [
+        f'<li class="c{process % PROCESS_COLOUR_COUNT}">{escape_text(text)}</li>'
+        for process, text in sentences[:MAX_SUMMARY_ITEMS]
+    ]
+    if len(sentences) > MAX_SUMMARY_ITEMS:
+        items.append(f"<li>{len(sentences) - MAX_SUMMARY_ITEMS} more decided.</li>")
+    if differing:
+        items.append(f'<li class="meet">{escape_text(_describe_quorum_intersection(differing, both))}</li>')
+    return f'<ul class="quorums">{"".join(items)}</ul>' if items else '<p class="quorums">No process decided.</p>'
+
+
+def _describe_quorum_intersection(roots: Sequence[DecisionQuorum], both: Sequence[str]) -> str:
+    one, other = roots
+    where = f" in slot {one.decided.slot}" if one.decided.slot else ""
+    who = [f"p{each.decided.process} decided {format_trace_value(each.decided.value, 60)}{where}" for each in roots]
+    if not one.parties or not other.parties:
+        return f"{who[0]}, but {who[1]}; at least one of their quorums is unknown."
+    after = [f"{decision} after {', '.join(each.parties)}" for decision, each in zip(who, roots, strict=True)]
+    met = f"both counted {format_parties(both)}" if both else "according to the trace, their quorums do not intersect"
+    return f"{'; '.join(after)}; {met}."
+
+
+def _caveats(
+    observation: Observation, layout: Layout, idle_reads: int, corrected: Mapping[int, float] | None
+) -> Iterator[str]:
+    if idle_reads:
+        yield f"Not drawn: {idle_reads:,} reads in which a process found nothing new. Followers poll continuously."
+    drawn = layout.last - layout.first
+    if drawn < layout.total:
+        yield (
+            f"The trace has {layout.total:,} events; the diagram shows {drawn:,} of them, {layout.first + 1:,} to "
+            f"{layout.last:,}, leading up to the decisions or the end of the run. trace.jsonl has all events."
+        )
+    hidden = observation.n + observation.memories - len(layout.lanes)
+    if hidden > 0:
+        yield f"{hidden} processes and memories have no lane, because they have no events in this part of the trace."
+    if corrected is not None:
+        yield (
+            "A live run: the diagram shows what the processes observed. They cannot see when an operation takes "
+            "effect, so it is drawn halfway between request and response, and permission holders are not shown. A "
+            "killed or Byzantine process leaves no trace. Gaps in time are drawn on a logarithmic scale."
+        )
+        if corrected:
+            ahead = ", ".join(f"p{process} by {seconds(ahead)}" for process, ahead in sorted(corrected.items()))
+            yield (
+                "The processes' clocks disagree. The diagram moves some of them forward, just enough that no "
+                f"message arrives before it was sent: {ahead}."
+            )
+    elif observation.memories and not any(map(has_dynamic_permission, observation.regions)):
+        yield "No region of this protocol can change its permission, so memories have no bands."
+
+
+def _legend(live: bool) -> str:
+    """Return the legend, which explains the diagram's symbols."""
+
+    def mark(kind: str, y: float = 12) -> str:
+        return draw_mark(Mark(kind, 23, y, 0))
+
+    def arrow(kind: str, y1: float, y2: float, open: bool = False) -> str:
+        return draw_arrow(Arrow(kind, 3, y1, 40, y2, open))
+
+    signs = [
+        (arrow("request", 3, 20), "request to a memory"),
+        (arrow("response", 20, 4), "response"),
+        (arrow("message", 12, 12), "message"),
+        (arrow("message", 12, 12, open=True), "did not arrive"),
+        (mark("write"), "write takes effect"),
+        (mark("read"), "read takes effect, or a message to oneself"),
+        (mark("permission"), "permission changes"),
+        (mark("no-change"), "permission change without effect"),
+        (mark("nak"), "nak: refused, no effect"),
+        (mark("crash"), "crash"),
+        (mark("decision"), "decision"),
+        (mark("leader", 7), "Omega names another leader"),
+        (mark("note", 3), "a process records a note"),
+        (mark("refusal"), "a process rejects another as Byzantine"),
+        (
+            '<g class="halo"><path d="M4 12L42 12"/></g><line class="request" x1="3" y1="12" x2="42" y2="12"/>',
+            "quorum of a decision: the responses of its last wait",
+        ),
+    ]
+    if live:
+        signs = [(mark("unseen"), "operation at its memory, time unknown"), *signs[:4], *signs[8:]]
+    else:
+        band = '<g class="band c0"><rect x="3" y="5" width="40" height="14"/></g>'
+        signs.insert(4, (band, "who may write a region of a memory"))
+    listed = "".join(
+        f'<span class="c0"><svg viewBox="0 0 46 24" aria-hidden="true">{inside}</svg>{text}</span>'
+        for inside, text in signs
+    )
+    return (
+        f'<div class="key">{listed}</div>'
+        '<p class="quiet">Operations and messages have the colour of the process that issued them. Events at the same '
+        "instant are drawn in order, from left to right. Arrows that were in flight for a long time are faint, unless "
+        "a decision counted them. Hover over anything to see its values.</p>"
+        '<p class="quiet">Quorums are inferred from the trace. The last response before a decision identifies an '
+        "operation, or a message type and phase; the quorum is everyone who responded to it. If a protocol counts "
+        "over several phases, or sends its messages through memories, its real quorum is larger.</p>"
+    )

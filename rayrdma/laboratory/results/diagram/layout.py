@@ -1,0 +1,291 @@
+"""Computes the coordinates of everything in a run's diagram. Rendering is a separate step.
+
+A *party* is a process or a memory, and its *lane* is its horizontal line in the diagram. A *stroke* is the arrows and
+marks of one operation or message. A *trace position* is the index of an event in the trace.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.results.diagram.exchanges import (
+    Exchange,
+    Message,
+    describe_exchange,
+    describe_message,
+    describe_party_event,
+)
+from rayrdma.laboratory.results.diagram.formatting import shorten
+from rayrdma.laboratory.results.diagram.permissions import (
+    PermissionChange,
+    has_dynamic_permission,
+    memories_of,
+    permission_changes,
+    writer_labels,
+)
+from rayrdma.model.operations import CHANGE_PERMISSION, COMPARE_AND_SWAP, WRITE
+from rayrdma.model.outcomes import NAK
+from rayrdma.model.trace import Crashed, Decided, Event, LeaderChanged, Noted, Paused, Refused, Restarted, Resumed
+
+from .labels import first_fitting, labels_of, read_labels
+from .quorums import DecisionQuorum, Trace
+from .shapes import (
+    BAND_HEIGHT_PX,
+    BYZANTINE,
+    COLLAPSED_LANE_PX,
+    LEFT_MARGIN_PX,
+    MEMORY_LANE_PX,
+    MEMORY_LINE_OFFSET_PX,
+    PROCESS_LANE_PX,
+    PROCESS_LINE_OFFSET_PX,
+    RIGHT_MARGIN_PX,
+    TOP_MARGIN_PX,
+    Arrow,
+    Band,
+    Lane,
+    Layout,
+    Mark,
+    Shade,
+    Stroke,
+)
+from .timeline import SLOT_WIDTH_PX, Timeline, build_timeline, parties_of, party_of
+
+MAX_PARTIES_ALWAYS_SHOWN = 16
+"""Up to this many parties (processes and memories) all get a lane. In a larger run, only active ones do."""
+OPEN_ARROW_GAP_PX, OPEN_ARROW_WIDTH_PX = 15, 40
+"""Pixel limits for an arrow that never arrives: its vertical gap to the target lane, and its maximum width."""
+
+MARKS: dict[type[Event], str] = {
+    Crashed: "crash",
+    Restarted: "crash",
+    Decided: "decision",
+    LeaderChanged: "leader",
+    Noted: "note",
+    Refused: "refusal",
+}
+"""Maps each event type that is drawn on a party's lane to its symbol."""
+
+Legs = tuple[list[Arrow], list[Mark]]
+
+
+def lay_out(
+    observation: Observation, trace: Trace, deciding: Sequence[DecisionQuorum], focus: int | None = None
+) -> Layout:
+    """Return the layout of a run.
+
+    A long run is cropped to end shortly after the trace position ``focus`` or, by default, after its last decision.
+    """
+    timeline = build_timeline(trace.events, trace.live, focus)
+    first = timeline.drawn[0][0] if timeline.drawn else 0
+    last = first + len(timeline.drawn)
+    layout = Layout(timeline.width, 0, timeline.unit, first, last, len(trace.events), timeline.ticks, timeline.x)
+    layout.lanes, layout.height = _lanes(observation, timeline)
+    changed = [] if trace.live else permission_changes(observation, trace.events[:last])
+    if not trace.live:
+        layout.bands = _bands(observation, changed, timeline, layout.lanes)
+    layout.strokes = _Strokes(trace, timeline, layout.lanes, changed).all(deciding)
+    layout.marks = _marks(timeline, layout.lanes)
+    layout.shades = _shades(timeline, layout.lanes)
+    for lane in layout.lanes:
+        if lane.what == "process":
+            layout.labels += labels_of(lane, timeline, observation.n)
+        else:
+            layout.labels += read_labels(lane, timeline)
+    return layout
+
+
+def _lanes(observation: Observation, timeline: Timeline) -> tuple[list[Lane], float]:
+    """Return the lanes and the diagram's total height. The lane of a party with no events is collapsed."""
+    active = {party for _, event in timeline.drawn for party in parties_of(event)}
+    did = {party_of(event) for _, event in timeline.drawn}
+    if observation.n + observation.memories <= MAX_PARTIES_ALWAYS_SHOWN:
+        active |= {f"p{id}" for id in range(observation.n)} | {f"m{memory}" for memory in range(observation.memories)}
+    crashes = {
+        f"{event.what[0]}{event.number}": timeline.x[position]
+        for position, event in timeline.drawn
+        if isinstance(event, Crashed)
+    }
+    right, y = timeline.width - RIGHT_MARGIN_PX / 2, float(TOP_MARGIN_PX)
+    regions = (
+        []
+        if timeline.live
+        else [shorten(region.name, 15) for region in observation.regions if has_dynamic_permission(region)]
+    )
+    names = observation.graph.names if observation.graph is not None else ()
+    lanes = []
+    for party in (
+        *(f"p{id}" for id in range(observation.n)),
+        *(f"m{number}" for number in range(observation.memories)),
+    ):
+        if party not in active:
+            continue
+        number, process = int(party[1:]), party[0] == "p"
+        remarks = tuple(regions) if party in did or timeline.live else ()
+        if process:
+            silent = timeline.live and party not in did
+            client = number >= observation.n - observation.protocol.clients
+            remarks = (shorten(names[number], 15),) if number < len(names) else ()
+            remarks += ("client",) * client + (BYZANTINE,) * (number in observation.byzantine)
+            remarks += ("left no trace",) * silent
+        height, line = (
+            (PROCESS_LANE_PX, PROCESS_LINE_OFFSET_PX)
+            if process
+            else (MEMORY_LANE_PX + len(remarks) * BAND_HEIGHT_PX, MEMORY_LINE_OFFSET_PX)
+        )
+        if not (party in did or remarks or timeline.live):
+            height, line = COLLAPSED_LANE_PX, COLLAPSED_LANE_PX // 2
+        end, what = crashes.get(party, right), "process" if process else "memory"
+        lanes.append(Lane(party, what, number, y + line, LEFT_MARGIN_PX / 2, end, party in crashes, remarks))
+        y += height
+    return lanes, y + 12
+
+
+def _bands(
+    observation: Observation, changed: Sequence[PermissionChange], timeline: Timeline, lanes: Sequence[Lane]
+) -> list[Band]:
+    memories = memories_of(observation)
+    bands = []
+    for lane in lanes:
+        if lane.what == "process" or not lane.remarks:
+            continue
+        for row, region in enumerate(filter(has_dynamic_permission, observation.regions)):
+            permission, left, at = memories[lane.number].regions[region.name].permission, lane.left, 0
+            own = [each for each in changed if (each.memory, each.region) == (lane.number, region.name)]
+            for change in [each for each in own if each.before != each.after] + [None]:
+                x = lane.right if change is None else timeline.x.get(change.position, lane.left)
+                if x > left:
+                    label = first_fitting(writer_labels(permission, observation.n), x - left - 6)
+                    writers = tuple(sorted(permission.writers))
+                    y = lane.y + 10 + row * BAND_HEIGHT_PX
+                    bands.append(Band(lane.number, region.name, left, x, y, writers, label, at))
+                if change is not None:
+                    permission, left, at = change.after, x, change.position
+    return bands
+
+
+class _Strokes:
+    """A builder for the arrows of operations and messages."""
+
+    def __init__(
+        self, trace: Trace, timeline: Timeline, lanes: Sequence[Lane], changed: Sequence[PermissionChange]
+    ) -> None:
+        self._trace = trace
+        self._timeline = timeline
+        self._y = {lane.party: lane.y for lane in lanes}
+        self._changed = {change.position: change for change in changed}
+
+    def all(self, deciding: Sequence[DecisionQuorum]) -> list[Stroke]:
+        """Return a stroke for each visible operation and message, marking those that belong to a decision's quorum."""
+        counted = {
+            id(reply): (each.decided.process, each.position)
+            for each in deciding
+            for reply in (*each.exchanges, *each.messages)
+        }
+        strokes = []
+        for exchange in self._trace.exchanges:
+            arrows, marks = self._operation_arrows(exchange)
+            if arrows:
+                change = self._changed.get(exchange.effect if exchange.effect is not None else -1)
+                tip = describe_exchange(exchange, self._when, change)
+                strokes.append(Stroke(exchange.process, tip, arrows, marks, *counted.get(id(exchange), (None, 0))))
+        for message in self._trace.messages:
+            arrows, marks = self._message_arrows(message)
+            if arrows or marks:
+                tip = describe_message(message, self._when)
+                strokes.append(Stroke(message.sender, tip, arrows, marks, *counted.get(id(message), (None, 0))))
+        return strokes
+
+    def _operation_arrows(self, exchange: Exchange) -> Legs:
+        """Return an operation's request and response arrows, and the mark where it takes effect.
+
+        A run on Ray does not record when an operation takes effect, so the mark is placed halfway.
+        """
+        start, effect, end = map(self._x, (exchange.issued, exchange.effect, exchange.responded))
+        if start is effect is end is None:
+            return [], []
+        if self._trace.live and start is not None and end is not None:
+            effect = (start + end) / 2
+        process, memory = self._y[f"p{exchange.process}"], self._y[f"m{exchange.memory}"]
+        at = exchange.responded if exchange.effect is None else exchange.effect
+        request = self._leg("request", start, process, effect, memory)
+        response = self._leg("response", effect, memory, end, process, exchange.response is NAK)
+        arrows = self._during(request, exchange.issued, at) + self._during(response, at, exchange.responded)
+        if effect is None:
+            return arrows, []
+        return arrows, [Mark(self._kind(exchange), effect, memory, exchange.process, at=at or 0)]
+
+    def _kind(self, exchange: Exchange) -> str:
+        if exchange.response is NAK:
+            return "nak"
+        if exchange.effect is None:
+            return "unseen"
+        if exchange.operation is CHANGE_PERMISSION:
+            change = self._changed[exchange.effect]
+            return "permission" if change.before != change.after else "no-change"
+        return "write" if exchange.operation in (WRITE, COMPARE_AND_SWAP) else "read"
+
+    def _message_arrows(self, message: Message) -> Legs:
+        start, end = self._x(message.sent), self._x(message.delivered)
+        if start is end is None:
+            return [], []
+        y1, y2 = self._y[f"p{message.sender}"], self._y[f"p{message.to}"]
+        if message.sender == message.to:
+            return [], [Mark("self", end, y1, message.sender, at=message.delivered or 0)] if end is not None else []
+        return self._during(self._leg("message", start, y1, end, y2), message.sent, message.delivered), []
+
+    def _during(self, arrows: list[Arrow], start: int | None, end: int | None) -> list[Arrow]:
+        """Set the trace positions between which the arrows are in flight, and return the arrows."""
+        for arrow in arrows:
+            arrow.at, arrow.arrives = start or 0, len(self._trace.events) if end is None else end
+        return arrows
+
+    def _leg(
+        self, kind: str, start: float | None, y1: float, end: float | None, y2: float, nak: bool = False
+    ) -> list[Arrow]:
+        """Return a list of at most one arrow.
+
+        An arrow that never arrives stops short of its target. One that starts before the visible range is shortened.
+        """
+        if end is not None:
+            return [
+                Arrow(kind, end - SLOT_WIDTH_PX if start is None else start, y1, end, y2, begun=start is None, nak=nak)
+            ]
+        if start is None:
+            return []
+        x, y = (
+            min(start + OPEN_ARROW_WIDTH_PX, self._timeline.width - 12),
+            y2 - math.copysign(OPEN_ARROW_GAP_PX, y2 - y1),
+        )
+        return [Arrow(kind, start, y1, x, y, open=True, nak=nak)]
+
+    def _x(self, position: int | None) -> float | None:
+        return None if position is None else self._timeline.x.get(position)
+
+    def _when(self, position: int) -> str:
+        return self._timeline.format_time(self._trace.events[position].time) + (" µs" if self._trace.live else "")
+
+
+def _marks(timeline: Timeline, lanes: Sequence[Lane]) -> list[Mark]:
+    y = {lane.party: lane.y for lane in lanes}
+    marks = []
+    for position, event in timeline.drawn:
+        if kind := MARKS.get(type(event)):
+            party = party_of(event)
+            process = int(party[1:]) if party[0] == "p" else -1
+            marks.append(Mark(kind, timeline.x[position], y[party], process, describe_party_event(event), position))
+    return marks
+
+
+def _shades(timeline: Timeline, lanes: Sequence[Lane]) -> list[Shade]:
+    paused: dict[int, int] = {}
+    shades = []
+    of = {lane.number: lane for lane in lanes if lane.what == "process"}
+    for position, event in timeline.drawn:
+        if isinstance(event, Paused):
+            paused[event.process] = position
+        elif isinstance(event, Resumed):
+            lane, at = of[event.process], paused.pop(event.process, -1)
+            shades.append(Shade(event.process, timeline.x.get(at, lane.left), timeline.x[position], lane.y, at))
+    return shades + [Shade(id, timeline.x[at], of[id].right, of[id].y, at) for id, at in paused.items()]

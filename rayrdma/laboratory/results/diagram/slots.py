@@ -1,0 +1,59 @@
+"""Diagram support for replicated logs: filters polling out of the trace, and summarizes each slot."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from rayrdma.laboratory.log_harness.replicated_log import EXECUTED, REQUEST_NOTE, RESULT_NOTE
+from rayrdma.laboratory.results.diagram.exchanges import exchanges_of
+from rayrdma.laboratory.results.diagram.formatting import format_parties, format_trace_value
+from rayrdma.model.operations import READ, READ_REGION
+from rayrdma.model.trace import Event, Issued, Noted, Responded, TookEffect
+from rayrdma.replication.consensus.entries import NOTES
+
+from .quorums import DecisionQuorum
+
+
+def without_idle_reads(events: Sequence[Event]) -> tuple[list[Event], int]:
+    """Return the trace without reads that found nothing new, and the number of reads removed.
+
+    Followers of a log poll continuously, and their reads would crowd out everything else.
+    """
+    seen: dict[Any, Any] = {}
+    idle: set[tuple[int, int]] = set()
+    for read in exchanges_of(events):
+        if read.operation in (READ, READ_REGION) and (read.effect or read.responded) is not None:
+            # A value in the NOTES region is written to all memories, so ignore which memory it was read from.
+            place = read.process, read.region, read.register, read.memory if read.region != NOTES else -1
+            nothing = isinstance(read.response, tuple) and not any(read.response)
+            if nothing or read.response == seen.get(place):
+                idle.add((read.process, read.number))
+            seen[place] = read.response
+    kept = [
+        event
+        for event in events
+        if not (isinstance(event, Issued | TookEffect | Responded) and (event.process, event.number) in idle)
+        # Also drop the trace annotations that only repeat what the messages and decisions show.
+        and not (isinstance(event, Noted) and event.what in (REQUEST_NOTE, RESULT_NOTE, EXECUTED))
+    ]
+    return kept, len(idle)
+
+
+def describe_slots(deciding: Sequence[DecisionQuorum]) -> Iterator[tuple[int, str]]:
+    """Yield, for each slot, the process that decided it first and a sentence that describes the slot."""
+    slots: dict[int, list[DecisionQuorum]] = {}
+    for each in deciding:
+        slots.setdefault(each.decided.slot, []).append(each)
+    for slot, (first, *others) in sorted(slots.items()):
+        who = f"p{first.decided.process}"
+        after = f" after {format_parties(first.parties)} had acknowledged it" if first.parties else ""
+        same = [f"p{other.decided.process}" for other in others if other.decided.value == first.decided.value]
+        followed = f"; {format_parties(same)} followed" if same else ""
+        for other in others:
+            if other.decided.value != first.decided.value:
+                followed += f"; p{other.decided.process} decided {format_trace_value(other.decided.value, 60)}"
+        yield (
+            first.decided.process,
+            f"Slot {slot}, {format_trace_value(first.decided.value, 60)}: {who} decided it{after}{followed}.",
+        )

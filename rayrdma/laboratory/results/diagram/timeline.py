@@ -1,0 +1,187 @@
+"""Selects the part of a trace to draw, and positions each of its events on the time axis.
+
+Time runs from left to right, and each instant has a column. Events that happen to one party (a process or a memory) at
+the same instant take consecutive slots in that column, in trace order. A process's reaction to an event shares that
+event's slot. Simulated time is measured in *delays* (one-way trips), and a *trace position* is an event's index in the
+trace.
+
+On Ray, processes on one host share a clock, but each host's clock counts from its own boot. The merged event log of all
+processes can therefore show a message arriving before it was sent, so the clocks are shifted to respect causality.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from rayrdma.laboratory.results.diagram.exchanges import messages_of
+from rayrdma.model.trace import Crashed, Decided, Delivered, Event, Issued, Noted, Refused, Responded, Sent, TookEffect
+
+from .shapes import LEFT_MARGIN_PX, RIGHT_MARGIN_PX, Tick
+
+MAX_DRAWN_EVENTS = 1000
+"""The maximum number of events drawn. A longer trace is cropped to the events around its decisions."""
+EVENTS_AFTER_DECISION = 40
+"""The number of events that a cropped diagram shows after the last decision, if the trace has that many."""
+PREFERRED_WIDTH_PX, MIN_DELAY_WIDTH_PX, MAX_DELAY_WIDTH_PX = 990, 44, 110
+"""The preferred width of a diagram, and the minimum and maximum width of one delay, in pixels.
+
+A short run is scaled to the preferred width, so that it fits a 1,300-pixel window. A long run is wider.
+"""
+SLOT_WIDTH_PX = 15
+MAX_GAP_DELAYS = 4
+"""The longest gap between events that is drawn to scale, in delays. A longer gap is shortened."""
+MIN_MESSAGE_LATENCY_S = 1e-7
+"""The minimum latency assumed for a message when aligning clocks, in seconds."""
+
+
+@dataclass(frozen=True)
+class Timeline:
+    """The horizontal positions of the drawn events.
+
+    Attributes:
+        drawn: the (trace position, event) pairs that are drawn.
+        x: maps each drawn trace position to its x coordinate.
+        width: the width of the whole diagram, in pixels.
+        live: True for a run on Ray, whose times are in seconds rather than delays.
+        began: the clock time that the axis of a run on Ray shows as 0.
+    """
+
+    drawn: Sequence[tuple[int, Event]]
+    x: dict[int, float]
+    ticks: list[Tick]
+    width: float
+    live: bool
+    began: float
+
+    @property
+    def unit(self) -> str:
+        """The unit of the time axis."""
+        return "µs since the first event of the run" if self.live else "delays"
+
+    def format_time(self, time: float) -> str:
+        """Format a time in the unit of the axis."""
+        return f"{(time - self.began) * 1e6:,.0f}" if self.live else f"{time:g}"
+
+
+def window(events: Sequence[Event], focus: int | None = None, max_events: int = MAX_DRAWN_EVENTS) -> tuple[int, int]:
+    """Return the half-open range of trace positions to draw, which holds at most ``max_events`` events.
+
+    The range ends shortly after the position ``focus``. That defaults to the last decision, or to the end of the trace
+    if there is no decision.
+    """
+    if focus is None:
+        decided = (at for at in range(len(events) - 1, -1, -1) if isinstance(events[at], Decided))
+        focus = next(decided, len(events))
+    last = max(min(len(events), max_events), min(len(events), focus + 1 + EVENTS_AFTER_DECISION))
+    return (0, len(events)) if len(events) <= max_events else (last - max_events, last)
+
+
+def build_timeline(events: Sequence[Event], live: bool, focus: int | None = None) -> Timeline:
+    """Select the events to draw, and return their `Timeline`."""
+    first, last = window(events, focus)
+    drawn = list(enumerate(events))[first:last]
+    slots = _slots(drawn)
+    deepest: dict[float, int] = {}
+    for position, event in drawn:
+        deepest[event.time] = max(deepest.get(event.time, 0), slots[position])
+    times = sorted(deepest)
+    gaps = [_gap(later - earlier, live) for earlier, later in itertools.pairwise(times)]
+    pixels = (
+        1.0
+        if live
+        else min(
+            MAX_DELAY_WIDTH_PX,
+            max(MIN_DELAY_WIDTH_PX, (PREFERRED_WIDTH_PX - sum(deepest.values()) * SLOT_WIDTH_PX) / max(1.0, sum(gaps))),
+        )
+    )
+    columns: dict[float, float] = {}
+    timeline = Timeline(drawn, {}, [], 0, live, events[0].time if events else 0.0)
+    right, before = float(LEFT_MARGIN_PX), None
+    for time, gap in zip(times, (0.0, *gaps), strict=False):
+        columns[time] = right + gap * pixels
+        right = columns[time] + deepest[time] * SLOT_WIDTH_PX
+        cut = not live and before is not None and time - before > MAX_GAP_DELAYS
+        timeline.ticks.append(Tick(columns[time], right, timeline.format_time(time), cut))
+        before = time
+    x = {position: columns[event.time] + slots[position] * SLOT_WIDTH_PX for position, event in drawn}
+    return Timeline(drawn, x, timeline.ticks, right + RIGHT_MARGIN_PX, live, timeline.began)
+
+
+def party_of(event: Event) -> str:
+    """Return the name of the lane on which an event is drawn, such as ``p0`` or ``m2``."""
+    match event:
+        case TookEffect():
+            return f"m{event.memory}"
+        case Crashed():
+            return f"{event.what[0]}{event.number}"
+    return f"p{event.process}"  # type: ignore[attr-defined]
+
+
+def parties_of(event: Event) -> Iterable[str]:
+    """Yield every process and memory involved in an event."""
+    yield party_of(event)
+    match event:
+        case TookEffect():
+            yield f"p{event.process}"
+        case Issued() | Responded():
+            yield f"m{event.memory}"
+        case Sent():
+            yield f"p{event.to}"
+        case Delivered():
+            yield f"p{event.sender}"
+
+
+def _slots(drawn: Sequence[tuple[int, Event]]) -> dict[int, int]:
+    taken: dict[tuple[str, float], int] = {}
+    slots: dict[int, int] = {}
+    for position, event in drawn:
+        lane = party_of(event), event.time
+        before = taken.get(lane, -1)
+        # A party's own action shares the slot of the event that triggered it.
+        is_action = isinstance(event, Issued | Sent | Decided | Noted | Refused)
+        slots[position] = taken[lane] = max(before, 0) if is_action else before + 1
+    return slots
+
+
+def _gap(time: float, live: bool) -> float:
+    """Return the drawn size of a time gap: in delays for a simulation, or in pixels on a log scale for a run on Ray."""
+    return 14 + 9 * math.log2(1 + time * 1e6) if live else min(time, MAX_GAP_DELAYS)
+
+
+def align_clocks(log: Sequence[Any]) -> tuple[list[Event], dict[int, float]]:
+    """Return the log sorted by corrected time, and the seconds by which each corrected clock was moved forward.
+
+    Each clock is moved by the smallest amount at which no message arrives before it was sent. Clocks that need no
+    correction are left unchanged.
+    """
+    ahead: dict[int, float] = defaultdict(float)
+    ways = _min_latencies(log)
+    # Relax the constraints as in Bellman-Ford: a longest causal path visits each process at most once.
+    for _ in range(len({sender for sender, _ in ways}) + 1):
+        for (sender, to), slack in ways.items():
+            ahead[to] = max(ahead[to], ahead[sender] - slack)
+    corrected = {process: seconds for process, seconds in ahead.items() if seconds > 0}
+    events = [
+        msgspec.structs.replace(event, time=event.time + corrected[event.process])
+        if getattr(event, "process", None) in corrected
+        else event
+        for event in log
+    ]
+    return sorted(events, key=lambda event: event.time), corrected
+
+
+def _min_latencies(log: Sequence[Event]) -> dict[tuple[int, int], float]:
+    """Return, for each (sender, receiver) pair, the smallest apparent message latency minus `MIN_MESSAGE_LATENCY_S`."""
+    slack: dict[tuple[int, int], float] = defaultdict(lambda: math.inf)
+    for message in messages_of(log):
+        if message.sent is not None and message.delivered is not None and message.sender != message.to:
+            latency = log[message.delivered].time - log[message.sent].time - MIN_MESSAGE_LATENCY_S
+            slack[message.sender, message.to] = min(latency, slack[message.sender, message.to])
+    return slack

@@ -1,0 +1,233 @@
+"""Collects the rounds of a run as they finish, so that even an interrupted run has a `Result`.
+
+A *round* executes the protocol once. The *run folder* is the directory for the run's result, trace and diagram.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from types import TracebackType
+
+from rayrdma.installed import versions
+from rayrdma.laboratory.checks.observation import Observation, Violation
+from rayrdma.laboratory.checks.registry import check, check_names
+from rayrdma.laboratory.faults.plan import Fault, Restart
+from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.laboratory.simulator.engine import Choices
+from rayrdma.laboratory.simulator.watchdog import Watchdog
+from rayrdma.model.errors import NotWritten
+from rayrdma.model.graph import reachable_memories
+from rayrdma.model.protocol import tolerated_failures
+from rayrdma.model.trace import encode_trace
+
+from .folder import RunFolder
+from .replay import encode_replay
+from .result import DECIDED, DONE, UNKNOWN, Result, Round, judge, summarize_round
+
+SIMULATED = "simulated"
+RESULT, TRACE, REPLAY, DIAGRAM = "result.json", "trace.jsonl", "replay.json", "diagram.html"
+
+
+class ResultNotWritten(NotWritten):
+    """A run has finished with ``result``, but its run folder could not be written."""
+
+    result: Result
+
+
+class Recording:
+    """A context manager that collects a run's rounds, and completes the run folder on exit, even after an exception.
+
+    Args:
+        scenario: the scenario being run.
+        engine: ``sim`` or ``ray``.
+        storage: the directory in which to create the run folder. If None, nothing is written.
+    Raises:
+        ResultNotWritten: on exit, if the run folder could not be written.
+
+    Attributes:
+        transports: the number of (process, memory) pairs that use each transport.
+        queue_pairs: the total number of RDMA queue pairs on the processes' devices.
+        messages: the name of the transport that carries messages.
+        machines: for each node, the processes and memories on it, such as "p0" or "m2".
+        addresses: the IP address of each node, on Ray.
+        never_struck: the planned crashes, restarts, pauses and partitions that have not triggered so far.
+        verdict: the verdict on the rounds so far. A run stops at the first round that does not decide.
+    """
+
+    def __init__(self, scenario: Scenario, engine: str, storage: Path | str | None) -> None:
+        self.scenario = scenario
+        self.engine = engine
+        pairs = sum(
+            len(reachable_memories(scenario.graph, process, scenario.memories)) for process in range(scenario.n)
+        )
+        self.transports: dict[str, int] = {SIMULATED: pairs} if pairs and engine == "sim" else {}
+        self.queue_pairs = 0
+        self.messages = SIMULATED if engine == "sim" else ""
+        self.machines: Sequence[Sequence[str]] = scenario.placement(scenario.machines or 1).parties()
+        self.addresses: Sequence[str] = ()
+        self.never_struck: Sequence[Fault] = ()
+        self.verdict = UNKNOWN
+        self.reason = "stopped before the first round ended"
+        self._storage = storage
+        self._folder: RunFolder | None = None
+        self._write_error: NotWritten | None = None
+        # Each entry is a round's summary, its scheduling choices, and its size in the trace file in bytes.
+        self._recorded_rounds: list[tuple[Round, Choices | None, int]] = []
+        self._last: Observation | None = None
+        self._violations: list[Violation] = []
+
+    @property
+    def rounds(self) -> int:
+        """The number of rounds added so far."""
+        return len(self._recorded_rounds)
+
+    def add(self, observation: Observation, ended: bool = True, choices: Choices | None = None) -> bool:
+        """Run the checks on a finished round, and record the round.
+
+        Args:
+            ended: True if no further event was possible in the round; False if it was cut short.
+            choices: the simulator's scheduling choices, or None on Ray.
+        Returns:
+            True if the round decided or completed, so the run should continue.
+        """
+        with Watchdog():
+            violations = check(observation)
+        size = 0
+        if self._storage is not None:
+            with self._deferring_write_errors():
+                size = self._write(self._storage, observation)
+        # A single append commits the round, so an interrupt leaves it either fully recorded or not recorded at all.
+        self._recorded_rounds.append((summarize_round(observation, live=choices is None), choices, size))
+        self._last, self._violations = observation, violations
+        self.verdict, self.reason = judge(observation, violations, ended)
+        return self.verdict in (DECIDED, DONE)
+
+    def result(self) -> Result:
+        """Return the result of the rounds recorded so far."""
+        last, scenario = self._last, self.scenario
+        rounds = [round for round, _, _ in self._recorded_rounds]
+        decided = next((round for round in reversed(rounds) if round.decided), Round(None, None, None, 0))
+        decisions = sorted(last.decisions, key=lambda decided: decided.process) if last is not None else []
+        return Result(
+            protocol=scenario.protocol.name,
+            engine=self.engine,
+            transports=self.transports,
+            queue_pairs=self.queue_pairs,
+            messages=self.messages,
+            processes=scenario.n,
+            clients=scenario.protocol.clients,
+            machines={f"node{number}": list(parties) for number, parties in enumerate(self.machines)}
+            if len(self.machines) > 1
+            else {},
+            addresses={f"node{number}": address for number, address in enumerate(self.addresses)},
+            needed=[f"node{number}" for number, parties in enumerate(self.machines) if self._is_critical_node(parties)],
+            memories=scenario.memories,
+            seed=scenario.seed,
+            inputs=list(scenario.inputs),
+            decisions={f"p{decision.process}": decision.value for decision in decisions},
+            slots={f"p{decision.process}": decision.slot for decision in decisions if decision.slot},
+            first_decision_delays=decided.first_decision_delays,
+            first_decision_seconds=decided.first_decision_seconds,
+            faults=[str(fault) for fault in scenario.faults],
+            never_struck=[str(fault) for fault in self.never_struck],
+            verdict=self.verdict,
+            reason=self.reason,
+            rounds=len(rounds),
+            round_log=rounds,
+            signatures={
+                f"p{process}": {"made": made, "verified": verified}
+                for process, (made, verified) in (last.signatures if last is not None else {}).items()
+            },
+            promises=_guarantee_note(scenario),
+            checks=check_names(last) if last is not None else [],
+            violations=[str(violation) for violation in self._violations],
+            versions=versions(),
+            topology=scenario.graph.name if scenario.graph is not None else None,
+            names={
+                f"p{id}": name for id, name in enumerate(scenario.graph.names if scenario.graph is not None else ())
+            },
+            folder=str(self._folder.path) if self._folder is not None else None,
+            diagram=str(self._folder.path / DIAGRAM) if self._folder and last and scenario.trace else None,
+            refused_by_devices=dict(sum((Counter(round.refused_by_devices) for round in rounds), Counter())),
+        )
+
+    def _is_critical_node(self, parties: Sequence[str]) -> bool:
+        """Return whether losing the node that hosts ``parties`` would exceed the protocol's fault tolerance.
+
+        Return False if there is only one node, or on a shared-memory graph, where counts do not determine tolerance.
+        """
+        if len(self.machines) == 1 or self.scenario.graph is not None:
+            return False
+        tolerated = self.scenario.protocol.tolerates(self.scenario.n, self.scenario.memories)
+        processes = sum(party[0] == "p" for party in parties)
+        return processes > tolerated.processes or len(parties) - processes > tolerated.memories
+
+    def __enter__(self) -> Recording:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if error is not None and self.rounds:
+            how = "interrupted" if isinstance(error, KeyboardInterrupt) else f"stopped by {type(error).__name__}"
+            self.verdict = UNKNOWN
+            self.reason = f"{how} after {self.rounds} of {self.scenario.rounds} rounds"
+        with self._deferring_write_errors():
+            self._complete_folder()
+        if error is not None and self._folder is not None:
+            error.add_note(f"partial results are in {self._folder.path.absolute()}")
+        if error is None and self._write_error is not None:
+            failure = ResultNotWritten(str(self._write_error))
+            failure.result = self.result()
+            raise failure from self._write_error
+
+    @contextmanager
+    def _deferring_write_errors(self) -> Iterator[None]:
+        """Continue without a run folder if it cannot be written, so that the run still reaches its verdict."""
+        try:
+            yield
+        except NotWritten as error:
+            self._write_error = error
+            self._storage = None
+            self._folder = None
+
+    def _complete_folder(self) -> None:
+        if self._folder is None:
+            return
+        digest = self._folder.truncate(TRACE, sum(size for _, _, size in self._recorded_rounds))
+        choices = [choices for _, choices, _ in self._recorded_rounds if choices is not None]
+        if choices:
+            self._folder.write(REPLAY, encode_replay(self.scenario, choices, digest, versions()))
+        result = self.result()
+        self._folder.write(RESULT, result.json())
+        if result.diagram is not None and self._last is not None:
+            from .diagram import page  # imported late: the many actors that import this module never draw
+
+            made_by = (self.scenario, choices[-1]) if choices else None
+            drawn = page(self._last, result.verdict, result.reason, result.faults, result.rounds, made_by)
+            self._folder.write(DIAGRAM, drawn.encode())
+        self._folder.mark_latest()
+
+    def _write(self, storage: Path | str, observation: Observation) -> int:
+        if self._folder is None:  # create the folder only when there is a round to write
+            self._folder = RunFolder(storage, self.scenario.protocol.name)
+        lines = encode_trace(list(observation.log if observation.trace is None else observation.trace))
+        self._folder.append(TRACE, lines)
+        return len(lines)
+
+
+def _guarantee_note(scenario: Scenario) -> str:
+    if scenario.byzantine() and not scenario.protocol.byzantine:
+        return f"{scenario.protocol.name} promises nothing if processes are Byzantine"
+    limit = (
+        tolerated_failures(scenario.protocol, scenario.n, scenario.memories).processes if scenario.byzantine() else 0
+    )
+    # On a shared-memory graph the limit is only the worst case, and this graph may tolerate more, so add no note.
+    if len(scenario.byzantine()) > limit and scenario.graph is None:
+        return f"{scenario.protocol.name} promises nothing if more than {limit} of {scenario.n} processes are Byzantine"
+    if any(isinstance(fault, Restart) for fault in scenario.faults) and not scenario.protocol.recovers:
+        return f"{scenario.protocol.name} promises nothing if processes restart"
+    return ""

@@ -1,0 +1,119 @@
+"""Prints results in a terminal."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from rich.console import Console
+
+from rayrdma.terminal import show_facts
+
+from .folder import full_path
+from .quantities import format_count, format_party_counts, percentile, round_trips, seconds
+from .result import BLOCKED, DECIDED, DONE, UNKNOWN, VIOLATED, Result
+
+COLOURS = {DECIDED: "green", DONE: "green", VIOLATED: "red", BLOCKED: "yellow", UNKNOWN: "yellow"}
+
+
+def show_result(console: Console, result: Result) -> None:
+    """Print the summary of a run."""
+    verdict = result.verdict, f"bold {COLOURS[result.verdict]}"
+    # Make clear that the run did not survive these faults: they never happened.
+    if result.never_struck and result.verdict in (DECIDED, DONE):
+        verdict = (
+            f"{result.verdict}, but {format_count(len(result.never_struck), 'fault')} never triggered",
+            "bold yellow",
+        )
+    show_facts(console, result.protocol, verdict, _result_rows(result))
+
+
+def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
+    if result.verdict not in (DECIDED, DONE):
+        yield from (("why", why) for why in result.violations or [result.reason])
+    if result.slots:
+        yield from _log_rows(result)
+    else:
+        yield from _decision_rows(result)
+    times = [round.first_decision_seconds for round in result.round_log if round.first_decision_seconds is not None]
+    if len(times) == 1:
+        yield "time", f"{seconds(times[0])} to the first decision"
+    elif times:
+        p50, p99 = seconds(percentile(times, 50)), seconds(percentile(times, 99))
+        yield "time", f"p50 {p50}, p99 {p99} to the first decision"
+    if taken := [round.rounds_taken for round in result.round_log if round.rounds_taken]:
+        mean, p99_rounds = sum(taken) / len(taken), percentile(taken, 99)
+        yield "randomised", f"{mean:.3g} rounds to decide on average, p99 {p99_rounds:g}, at most {max(taken)}"
+    yield "parties", f"{format_party_counts(result.processes, result.clients, result.memories)}, engine {result.engine}"
+    if result.machines:
+        yield "nodes", _describe_nodes(result)
+    if result.topology is not None:
+        yield "topology", result.topology
+    if result.names:
+        yield "names", ", ".join(f"{process} = {name}" for process, name in result.names.items())
+    yield "rounds", f"{result.rounds}, seed {result.seed}"
+    faults = (f"{fault} (never triggered)" if fault in result.never_struck else fault for fault in result.faults)
+    yield "faults", ", ".join(faults) or "none"
+    if result.promises:
+        yield "note", result.promises
+    if result.signatures:
+        used = "; ".join(f"{name} {used['made']} and {used['verified']}" for name, used in result.signatures.items())
+        yield "signatures", f"made and verified: {used}"
+    if refused := result.refused_by_devices:
+        count = format_count(sum(refused.values()), "operation")
+        whose = ", ".join(name if len(refused) == 1 else f"{name} {rejected}" for name, rejected in refused.items())
+        yield "refused", f"{count} by devices ({whose})"
+    carriers = [f"{name} for {count} pairs" for name, count in result.transports.items()] or ["no memory"]
+    if result.queue_pairs:
+        carriers.append(f"{result.queue_pairs} queue pairs")
+    yield "transports", f"{', '.join(carriers)}; messages {result.messages}"
+    if not result.violations:
+        yield "checks", f"all {len(result.checks)} hold"
+    if result.folder is not None:
+        yield "folder", full_path(result.folder)
+    if result.diagram is not None:
+        yield "diagram", full_path(result.diagram)
+
+
+def _decision_rows(result: Result) -> Iterator[tuple[str, str]]:
+    """Yield the rows that show which processes decided which value, and after how many delays."""
+    for value in dict.fromkeys(map(repr, result.decisions.values())):
+        deciders = [process for process, decided in result.decisions.items() if repr(decided) == value]
+        yield "decision", f"{value} by {', '.join(deciders)}"
+    if result.first_decision_delays is not None:
+        trips = round_trips(result.first_decision_delays)
+        yield (
+            "delays",
+            f"{result.first_decision_delays} to the first decision, {trips}{_describe_later_decisions(result)}",
+        )
+
+
+def _describe_nodes(result: Result) -> str:
+    """Describe what runs on each node, and whether the protocol survives the loss of one node.
+
+    The second part is omitted for a shared-memory graph, where it depends on which processes survive.
+    """
+    at = {name: f" ({address})" for name, address in result.addresses.items()}
+    lines = [f"{name}{at.get(name, '')}: {' '.join(parties)}" for name, parties in result.machines.items()]
+    if result.needed:
+        lines.append(f"the loss of {' or '.join(result.needed)} exceeds the protocol's tolerance")
+    elif result.topology is None:
+        lines.append("the protocol survives the loss of any one node")
+    return "; ".join(lines)
+
+
+def _log_rows(result: Result) -> Iterator[tuple[str, str]]:
+    """Yield the rows for a replicated log: the slots that each process applied, and the delays per slot."""
+    applied = ", ".join(f"{name}: {slot}" for name, slot in result.slots.items())
+    yield "log", f"{format_count(max(result.slots.values()), 'slot')}; applied by {applied}"
+    if delays := result.round_log[-1].slots:
+        yield "delays", f"p50 {percentile(delays, 50)}, at most {max(delays)} from a slot's proposal to its decision"
+
+
+def _describe_later_decisions(result: Result) -> str:
+    """Describe the delays of every decision after the first, in the last round that decided. Empty if there is none."""
+    last = next((round for round in reversed(result.round_log) if round.decided), None)
+    delays = sorted([*last.delays.values()][1:]) if last is not None else []
+    if not delays:
+        return ""
+    span = str(delays[0]) if delays[0] == delays[-1] else f"{delays[0]} to {delays[-1]}"
+    return f"; the others after {span}"

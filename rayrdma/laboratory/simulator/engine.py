@@ -1,0 +1,141 @@
+"""The simulator's entry point: run a scenario, record the schedule's choices, and replay them.
+
+A *round* is one complete run of the protocol, and a scenario may have several. Omega is the failure detector that names
+a leader to each process. It may be wrong until it *stabilises*.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from typing import Any, TypeVar
+
+import msgspec
+
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.faults.network import Network
+from rayrdma.laboratory.faults.plan import Crash, Partition, Pause, Restart
+from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.model.errors import UsageError
+
+from .kernel import EVENT_LIMIT, Kernel
+from .run import fault_had_effect, observe
+from .schedule import Adversary, Constant, Jitter, OmegaOutput, PartitionedSchedule, Recorded, Recorder, Schedule
+from .stepper import ReplayChoices, ScriptedOmega, Stepper
+from .watchdog import Watchdog
+from .world import World
+
+K = TypeVar("K", bound=Kernel)
+
+
+class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A recording of everything that a schedule chose in one round.
+
+    Attributes:
+        delays: every delay that the schedule returned, in order.
+        leaderships, stabilises, detection: Omega's outputs, when it becomes accurate, and its crash detection delay.
+        order: if a chooser picked the events one by one, the position that it picked each time; all delays are then 1.
+            None if the delays decided the order.
+        events: the maximum number of events to replay when ``order`` is set.
+    """
+
+    delays: list[int]
+    leaderships: list[OmegaOutput]
+    stabilises: int
+    detection: int
+    order: list[int] | None = None
+    events: int = EVENT_LIMIT
+
+    def schedule(self) -> Schedule:
+        if self.order is not None:
+            return ScriptedOmega(self.leaderships, self.stabilises)
+        return Recorded(self.delays, self.leaderships, self.stabilises, self.detection)
+
+
+class SimulatedRound(msgspec.Struct, frozen=True):
+    """The result of one simulated round.
+
+    Attributes:
+        observation: the `Observation` that the checks inspect.
+        choices: the recording from which the round can be replayed.
+        quiescent: True if the round ended because no event was left, False if it hit the event limit.
+        events: the number of events that were handled.
+        never_struck: the crashes, restarts, pauses and partitions that had no effect in this or any earlier round.
+    """
+
+    observation: Any
+    choices: Choices
+    quiescent: bool
+    events: int
+    never_struck: list[Crash | Partition | Pause | Restart]
+
+
+def make_schedule(scenario: Scenario, round: int) -> Schedule:
+    """Return the schedule that the scenario names, seeded for the given round."""
+    seed = scenario.seed * 1_000_003 + round
+    if scenario.schedule == "jitter":
+        return Jitter(seed, scenario.n, contenders=2, until=40)
+    if scenario.schedule == "adversary":
+        return Adversary(seed, scenario.n, scenario.memories)
+    return Constant()
+
+
+def create_kernel(
+    kind: type[K],
+    scenario: Scenario,
+    schedule: Schedule,
+    round: int = 0,
+    world: World | None = None,
+    trace: bool = True,
+) -> K:
+    """Create a kernel of class ``kind`` for one round of a scenario."""
+    return kind(
+        scenario.protocol,
+        scenario.inputs,
+        scenario.memories,
+        schedule,
+        scenario.faults,
+        seed=f"{scenario.seed}/{round}",
+        instance=round,
+        regions=scenario.regions(),
+        graph=scenario.graph,
+        world=world,
+        trace=trace,
+    )
+
+
+def simulate(
+    scenario: Scenario, recorded: list[Choices] | None = None, by: Schedule | None = None
+) -> Iterator[SimulatedRound]:
+    """Run the rounds of a scenario in order, and yield each result. Crashes carry over to later rounds.
+
+    Args:
+        recorded: the choices to replay, one entry per round.
+        by: the schedule to use instead of the one that the scenario names. Ignored if ``recorded`` is given.
+    """
+    world, network = World(), Network(scenario.faults)
+    missing = [fault for fault in scenario.faults if isinstance(fault, Crash | Partition | Pause | Restart)]
+    for round in range(scenario.rounds):
+        if recorded is None:
+            schedule = by or make_schedule(scenario, round)
+        elif round < len(recorded):
+            schedule = recorded[round].schedule()
+        else:
+            raise UsageError(f"the recording has {len(recorded)} rounds, but the run has more")
+        if recorded is None and network:
+            schedule = PartitionedSchedule(schedule, network, world.time)
+        recorder = Recorder(schedule)
+        stepped = recorded is not None and recorded[round].order is not None
+        kernel = create_kernel(Stepper if stepped else Kernel, scenario, recorder, round, world)
+        with Watchdog(), closing(kernel):
+            if recorded is not None and isinstance(kernel, Stepper):
+                choices = recorded[round]
+                kernel.run_with_chooser(ReplayChoices(choices.order or ()), choices.events)
+            else:
+                kernel.run()
+                choices = Choices(
+                    recorder.delays, list(recorder.leaderships()), recorder.stabilises, recorder.detection
+                )
+            observation: Observation = observe(kernel)
+            missing = [fault for fault in missing if not fault_had_effect(fault, kernel)]
+        yield SimulatedRound(observation, choices, kernel.quiescent, kernel.events, missing)

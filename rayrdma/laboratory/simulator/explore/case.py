@@ -1,0 +1,178 @@
+"""One explored run as plain data: its inputs (`Case`) and its result (`CaseResult`).
+
+A *chooser* is a function that picks which pending event of the simulator happens next. Omega is the failure detector
+that names a leader to each process. It may be wrong until it *stabilises*.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import closing
+from dataclasses import dataclass
+
+from rayrdma.laboratory.checks.goals import goals_met
+from rayrdma.laboratory.checks.observation import Observation, Violation
+from rayrdma.laboratory.checks.registry import check, has_invariants
+from rayrdma.laboratory.faults.misfit import BehaviourMisfit
+from rayrdma.laboratory.faults.plan import Crash, LostCompletion
+from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.laboratory.simulator.engine import Choices, create_kernel
+from rayrdma.laboratory.simulator.process import SimulatedProcess
+from rayrdma.laboratory.simulator.run import observe
+from rayrdma.laboratory.simulator.schedule import OmegaOutput, Schedule
+from rayrdma.laboratory.simulator.stepper import Chooser, ReplayChoices, ScriptedOmega, Stepper, choose_first
+from rayrdma.laboratory.simulator.watchdog import Watchdog
+from rayrdma.model.errors import ProtocolError, ValueTooLarge
+from rayrdma.model.protocol import tolerated_failures
+from rayrdma.model.trace import Event, encode_trace
+
+MAX_CASE_EVENTS = 20_000
+"""The default event limit of a run. Far more than a normal run needs, but a protocol may retry forever."""
+SEEDS_PER_MODEL_CHECK = 8
+"""One seed in this many is also checked against the model's rules. Those checks test the simulator, and are slow."""
+MIN_SHORT_RUN_EVENTS = 200
+"""The minimum number of events before a run of a protocol with invariants may stop at its last decision.
+
+An earlier decision often comes from a fast path, and the events after it still have to exercise the invariants.
+"""
+PROTOCOL_ERROR_CHECK = "protocol"
+"""The check name under which a `ProtocolError` or an oversized value is reported. Either one ends the run."""
+
+
+class TraceAwareChooser:
+    """A base class for choosers that need the trace so far, as well as the pending events. `Case.run` sets it."""
+
+    trace: Sequence[Event] = ()
+
+
+class _ShortRunStepper(Stepper):
+    """A stepper that stops as soon as the last correct process decides.
+
+    It keeps running if the decision is for a later slot of a log, or if the protocol has invariants and fewer than
+    `MIN_SHORT_RUN_EVENTS` events have happened.
+    """
+
+    all_decided = False
+
+    def decided(self, process: SimulatedProcess) -> None:
+        super().decided(process)
+        if not (process.slot or self.undecided()) and (
+            len(self.numbers) >= MIN_SHORT_RUN_EVENTS or not has_invariants(self.protocol)
+        ):
+            self.all_decided, self.event_limit = True, 0
+
+
+@dataclass(frozen=True)
+class Case:
+    """The inputs of a single-round run, apart from the order of its events.
+
+    Attributes:
+        leaderships: the leaders that Omega names before it stabilises.
+        stabilises: the time at which Omega becomes accurate.
+        events: the maximum number of events in the run.
+    """
+
+    scenario: Scenario
+    leaderships: tuple[OmegaOutput, ...] = ()
+    stabilises: int = 0
+    events: int = MAX_CASE_EVENTS
+
+    def run(
+        self, choose: Chooser = choose_first, by: Schedule | None = None, trace: bool = True, short: bool = False
+    ) -> CaseResult:
+        """Run the case, check the run, and return the result.
+
+        Args:
+            choose: the chooser that picks each next event.
+            by: the schedule that sets when events are due. None means that every delay is 1.
+            trace: whether to record a trace.
+            short: whether the run may stop as soon as every correct process has decided.
+        """
+        schedule = by or ScriptedOmega(self.leaderships, self.stabilises)
+        stepper = create_kernel(_ShortRunStepper if short else Stepper, self.scenario, schedule, trace=trace)
+        if isinstance(choose, TraceAwareChooser):
+            choose.trace = stepper.trace if stepper.trace is not None else ()
+        observation, goals, misfit = None, set[str](), None
+        try:
+            with Watchdog(), closing(stepper):
+                stepper.run_with_chooser(choose, self.events)
+                observation = observe(stepper)
+                goals = goals_met(observation)
+                wrong = self._find_violations(stepper, observation)
+        except BehaviourMisfit as error:
+            wrong, misfit = [], error
+        except (ProtocolError, ValueTooLarge) as error:
+            wrong = [Violation(PROTOCOL_ERROR_CHECK, str(error))]
+        ended = stepper.quiescent or (isinstance(stepper, _ShortRunStepper) and stepper.all_decided)
+        return CaseResult(tuple(stepper.choices), stepper.numbers, observation, tuple(wrong), goals, ended, misfit)
+
+    def _find_violations(self, stepper: Stepper, observation: Observation) -> list[Violation]:
+        wrong = check(observation, model=self.scenario.seed % SEEDS_PER_MODEL_CHECK == 0)
+        # Byzantine-tolerant protocols are exempt from the check for undecided processes, because they promise no
+        # decision after an adversarial schedule: their timeouts and broadcasts are bounded in number, and one process
+        # may stay a view ahead of the others.
+        if not wrong and self.scenario.protocol.clients and not stepper.quiescent:
+            wrong.append(Violation("termination", f"clients are still waiting after {stepper.events} events"))
+        if not wrong and observation.undecided and not self.scenario.protocol.byzantine and self._is_tolerated():
+            for process, wait in observation.undecided.items():
+                if not stepper.settled(process):
+                    message = f"p{process} never decides: it waits for ever ({wait})"
+                    if self.scenario.faults:
+                        message += f", although {self.scenario.protocol.name} claims to tolerate these failures"
+                    wrong.append(Violation("termination", message))
+        return wrong
+
+    def _is_tolerated(self) -> bool:
+        """Return whether the protocol claims to tolerate the scenario's failures.
+
+        A hand-written schedule may contain more failures, and an undecided process is then not a bug.
+        """
+        scenario = self.scenario
+        tolerance = tolerated_failures(scenario.protocol, scenario.n, scenario.memories)
+        failing = [fault for fault in scenario.faults if isinstance(fault, Crash | LostCompletion)]
+        memories = {fault.memory for fault in failing if fault.memory is not None}
+        processes = {fault.process for fault in failing if fault.memory is None}
+        return len(processes) <= tolerance.processes and len(memories) <= tolerance.memories
+
+    def follow(self, choices: Sequence[int]) -> CaseResult:
+        """Run the case with the event choices of an earlier run."""
+        return self.run(ReplayChoices(choices))
+
+    def record(self, choices: Sequence[int]) -> Choices:
+        """Return the choices in the form that a replay file stores."""
+        return Choices(
+            [],
+            list(self.leaderships),
+            self.stabilises,
+            ScriptedOmega.detection,
+            order=list(choices),
+            events=self.events,
+        )
+
+
+@dataclass(frozen=True)
+class CaseResult:
+    """The result of running a `Case`.
+
+    Attributes:
+        choices: the position that was chosen among the pending events at each step, without trailing zeros.
+        numbers: the sequence numbers of the handled events, in order.
+        observation: the input of the checks. None if a protocol error or a ``misfit`` aborted the run.
+        wrong: the violations found. A correct protocol has none while the failures are within its tolerance.
+        goals: the names of the coverage goals that the run met.
+        ended: whether the run finished: no event was left, or it was a short run and all correct processes decided.
+        misfit: the error that aborted the run if a built-in Byzantine behaviour does not fit the protocol.
+    """
+
+    choices: tuple[int, ...]
+    numbers: Sequence[int]
+    observation: Observation | None
+    wrong: tuple[Violation, ...]
+    goals: set[str]
+    ended: bool
+    misfit: BehaviourMisfit | None = None
+
+    def lines(self) -> list[bytes]:
+        """Return the trace and the violations as lines, for comparing two runs that should be identical."""
+        trace = self.observation.trace if self.observation is not None else None
+        return [*encode_trace(list(trace or ())).splitlines(), *(str(violation).encode() for violation in self.wrong)]

@@ -1,0 +1,153 @@
+"""The explorer's inner loop: run one seed after another until a check fails or the budget is spent.
+
+Each seed determines one simulated run: its system size, its faults and the order of its events.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Container, Iterable, Sequence
+from dataclasses import dataclass, field, replace
+
+from rayrdma.laboratory.checks.observation import Violation
+from rayrdma.laboratory.simulator.determinism import check_deterministic
+from rayrdma.laboratory.simulator.stepper import ReplayEventOrder
+from rayrdma.laboratory.simulator.watchdog import Watchdog
+from rayrdma.model.protocol import Protocol
+
+from .case import Case, CaseResult
+from .draw import EXPLORED_FAULT_KINDS, Draw, Shape, draw
+
+SEEDS_PER_DETERMINISM_CHECK = 100
+"""One seed in this many is run twice to check determinism, even if it violates nothing."""
+FULL_RUNS_PER_CYCLE, FULL_RUN_CYCLE_SEEDS = 5, 50
+"""Of every `FULL_RUN_CYCLE_SEEDS` seeds of a Byzantine-tolerant protocol, the first `FULL_RUNS_PER_CYCLE` run to the
+end. The rest stop at the last decision, which saves time.
+
+The full runs have consecutive seeds so that they cover every way of ordering events, which `draw` selects partly by the
+seed modulo 5.
+"""
+
+
+@dataclass(frozen=True)
+class Finding:
+    """A run that violated a check.
+
+    Attributes:
+        case, choices: the inputs and the event choices that reproduce the run.
+        wrong: the violations.
+        events: the number of events in the run.
+    """
+
+    case: Case
+    choices: tuple[int, ...]
+    wrong: tuple[Violation, ...]
+    events: int
+
+    @classmethod
+    def of(cls, case: Case, course: CaseResult) -> Finding:
+        return cls(case, course.choices, course.wrong, len(course.numbers))
+
+
+@dataclass
+class Tally:
+    """The counters and findings of a search.
+
+    Attributes:
+        schedules: the number of runs.
+        events: the total number of events in all runs.
+        ended: the number of runs that finished before the event limit, because no event was pending or because they
+            stopped at their last decision.
+        goals: the number of runs that met each coverage goal.
+        findings: the failing runs by seed. None means that the event choices alone did not reproduce the failure.
+        untold: the violations of the seeds whose finding is None.
+        skipped: the Byzantine behaviours that do not fit the protocol, each with the reason.
+    """
+
+    schedules: int = 0
+    events: int = 0
+    ended: int = 0
+    goals: Counter[str] = field(default_factory=Counter)
+    findings: dict[int, Finding | None] = field(default_factory=dict)
+    untold: dict[int, tuple[Violation, ...]] = field(default_factory=dict)
+    skipped: dict[str, str] = field(default_factory=dict)
+
+    def __iadd__(self, other: Tally) -> Tally:
+        self.schedules += other.schedules
+        self.events += other.events
+        self.ended += other.ended
+        self.goals += other.goals
+        self.findings |= other.findings
+        self.untold |= other.untold
+        self.skipped = other.skipped | self.skipped
+        return self
+
+
+def hunt(
+    protocol: type[Protocol],
+    seeds: Iterable[int],
+    strategy: str,
+    kinds: Sequence[str] = EXPLORED_FAULT_KINDS,
+    shape: Shape | None = None,
+    *,
+    until: float = float("inf"),
+    enough: int = 1,
+    only: Container[str] | None = None,
+    events: int | None = None,
+) -> Tally:
+    """Run and check each seed, and return the tally.
+
+    Args:
+        until: the deadline, as a `time.monotonic` value.
+        enough: the number of findings at which to stop.
+        only: the names of the checks whose violations count as findings. None means all checks.
+        events: the maximum number of events in a run. None keeps the limit that `draw` sets.
+
+    Raises:
+        ProtocolError: the protocol is not deterministic. All failing runs and a sample of the others are run twice to
+            detect that.
+        NotGivingWay: a protocol step never yielded.
+    """
+    tally = Tally()
+    ends_at_decisions = protocol.byzantine and protocol.decides and not (protocol.clients or protocol.recovers)
+    with Watchdog():  # one watchdog for all runs is cheaper than one for each
+        for seed in seeds:
+            drawn = draw(protocol, seed, strategy, kinds, shape, events)
+            short = ends_at_decisions and seed % FULL_RUN_CYCLE_SEEDS >= FULL_RUNS_PER_CYCLE
+            course = drawn.run(short)
+            # Confirm with a full run: a check may have failed only because the short run stopped early.
+            if short and course.wrong:
+                drawn = draw(protocol, seed, strategy, kinds, shape, events)
+                course = drawn.run()
+            if course.wrong or seed % SEEDS_PER_DETERMINISM_CHECK == 0:
+                # Choosers are stateful, so the second run needs a fresh draw.
+                again = draw(protocol, seed, strategy, kinds, shape, events).run()
+                check_deterministic(protocol, seed, course.lines(), again.lines())
+            tally.schedules += 1
+            tally.events += len(course.numbers)
+            tally.ended += course.ended
+            tally.goals.update(course.goals)
+            if course.misfit is not None:
+                tally.skipped.setdefault(course.misfit.behaviour, str(course.misfit))
+            if course.wrong and (only is None or any(violation.check in only for violation in course.wrong)):
+                finding = tally.findings[seed] = reproduce_from_choices(drawn, course)
+                if finding is None:
+                    tally.untold[seed] = course.wrong
+                if len(tally.findings) >= enough:
+                    break
+            if time.monotonic() > until:
+                break
+    return tally
+
+
+def reproduce_from_choices(drawn: Draw, course: CaseResult) -> Finding | None:
+    """Return a finding that reproduces the run from event choices alone, without the schedule that timed it.
+
+    Return None if the violation does not reproduce that way.
+    """
+    if drawn.by is None:
+        return Finding.of(drawn.case, course)
+    case = replace(drawn.case, leaderships=tuple(drawn.by.leaderships()), stabilises=drawn.by.stabilises)
+    again = case.run(ReplayEventOrder(course.numbers))
+    return Finding.of(case, again) if again.wrong else None

@@ -1,0 +1,240 @@
+"""A parallel search for failing schedules within a budget, and the minimisation of a failure that it finds.
+
+A *finding* is a run that violates a check. A *chunk* is the batch of seeds that a worker runs between two reports.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from contextlib import suppress
+from dataclasses import dataclass
+
+from rayrdma.clusters.capacity import processors
+from rayrdma.laboratory.simulator.determinism import TraceLines, check_deterministic
+from rayrdma.model.errors import NotGivingWay, UsageError
+from rayrdma.model.protocol import Protocol
+
+from .draw import EXPLORED_FAULT_KINDS, STRATEGIES, Shape, draw, shapes_of
+from .hunt import Finding, Tally, hunt
+from .shrink import end_early, shrink, size
+from .workers import Workers, local_workers
+
+CHUNK_DURATION_S = 0.5
+"""The time in seconds that a worker searches before it reports its results."""
+UNLIMITED = 2**62
+SHORTER_SEARCH_SCHEDULES, MAX_SHORTER_FINDINGS = 1_000, 3
+"""Limits of the search for a shorter failure: the schedules to try for each system size, and how many of the shortest
+failures to keep for shrinking.
+"""
+MAX_READABLE_EVENTS = 100
+"""The number of events up to which a failing run counts as readable.
+
+While the shortest known failure is longer, the search for a shorter one continues past `SHORTER_SEARCH_SCHEDULES`
+schedules.
+"""
+
+Progress = Callable[[Tally, float], None]
+"""A callback that periodically receives the results so far and the elapsed seconds."""
+
+
+@dataclass(frozen=True)
+class Budget:
+    """The limit of a search: a time in seconds, or a number of schedules."""
+
+    seconds: float = float("inf")
+    schedules: int = UNLIMITED
+
+    @classmethod
+    def parse(cls, text: str) -> Budget:
+        """Parse a budget such as ``60s`` (seconds) or ``10000`` (schedules).
+
+        Raises:
+            UsageError: the text has neither form, or the amount is not positive.
+        """
+        invalid = UsageError(f"{text!r} is not a valid budget; give seconds (60s) or a number of schedules (10000)")
+        try:
+            budget = cls(seconds=float(text[:-1])) if text.endswith("s") else cls(schedules=int(text))
+        except ValueError:
+            raise invalid from None
+        if not budget.seconds > 0 or not budget.schedules > 0:  # written this way to reject NaN too
+            raise invalid
+        return budget
+
+
+def check_jobs(jobs: int | None) -> None:
+    """Raise UsageError if ``jobs``, the number of worker processes, is less than 1."""
+    if jobs is not None and jobs < 1:
+        raise UsageError(f"cannot search with {jobs} jobs; give at least 1 (--jobs 2)")
+
+
+@dataclass(frozen=True)
+class Search:
+    """A search for runs that violate a check.
+
+    Attributes:
+        kinds: the kinds of faults that may be injected.
+        seed: the first seed to try.
+        jobs: the number of worker processes. None means one per core.
+        enough: the number of findings at which the search stops.
+    """
+
+    protocol: type[Protocol]
+    strategy: str = "swarm"
+    kinds: Sequence[str] = EXPLORED_FAULT_KINDS
+    seed: int = 0
+    jobs: int | None = None
+    enough: int = 1
+
+    def __post_init__(self) -> None:
+        if self.strategy not in STRATEGIES:
+            raise UsageError(
+                f"there is no strategy {self.strategy!r}; choose one of {', '.join(STRATEGIES)}, exhaustive"
+            )
+        check_kinds(self.kinds)
+        check_jobs(self.jobs)
+
+    def run(
+        self, budget: Budget, progress: Progress = lambda tally, seconds: None, workers: Workers | None = None
+    ) -> Tally:
+        """Search until the budget is spent or there are enough findings.
+
+        Args:
+            workers: the workers to use. None searches on this host.
+
+        Raises:
+            ProtocolError: the protocol is not deterministic.
+            NotGivingWay: a protocol step never yielded.
+            EnvironmentProblem: a worker died.
+        """
+        began = time.monotonic()
+        seeds, end = range(self.seed, self.seed + budget.schedules), began + budget.seconds
+        total = Tally()
+        first = self._first_seed_lines()
+        check_deterministic(self.protocol, self.seed, first, self._first_seed_lines())
+        for tally in self._tallies(seeds, end, workers, first):
+            total += tally
+            progress(total, time.monotonic() - began)
+            if time.monotonic() > end or len(total.findings) >= self.enough:
+                break
+        return total
+
+    def _tallies(self, seeds: range, end: float, workers: Workers | None, first: TraceLines) -> Iterator[Tally]:
+        jobs = self.jobs or processors()
+        if workers is not None:
+            yield from self._search_in_workers(seeds, end, workers, first)
+        elif jobs == 1:
+            yield from self._search_in_process(seeds, end)
+        else:
+            with local_workers(jobs) as own:
+                yield from self._search_in_workers(seeds, end, own, first)
+
+    def _search_in_process(self, seeds: range, end: float) -> Iterator[Tally]:
+        """Search in this process, and yield the tally of each chunk of seeds."""
+        while seeds:
+            tally = self._hunt(seeds, end)
+            yield tally
+            seeds = seeds[tally.schedules :]
+
+    def _search_in_workers(self, seeds: range, end: float, workers: Workers, first: TraceLines) -> Iterator[Tally]:
+        """Split the seeds among the workers, and yield the tally of each chunk as it completes.
+
+        The first seed is also run in a worker and compared with ``first``, this process's run of it. A worker iterates
+        over sets in a different order, so the comparison exposes protocols that depend on set order.
+        """
+
+        def begin(part: range) -> Future[Tally]:
+            seconds = max(0.0, end - time.monotonic())
+            return workers.begin(_chunk, self.protocol, self.strategy, self.kinds, self.enough, part, seconds)
+
+        worker_run = workers.begin(_first_seed_lines_in_worker, self.protocol, self.strategy, self.kinds, self.seed)
+        in_flight = {begin(part): part for job in range(workers.count) if (part := seeds[job :: workers.count])}
+        check_deterministic(self.protocol, self.seed, first, workers.result(worker_run))
+        while in_flight:
+            done, _ = wait(in_flight, return_when=FIRST_COMPLETED)
+            for future in done:
+                part, tally = in_flight.pop(future), workers.result(future)
+                yield tally
+                if rest := part[tally.schedules :]:
+                    in_flight[begin(rest)] = rest
+
+    def _first_seed_lines(self) -> TraceLines:
+        return draw(self.protocol, self.seed, self.strategy, self.kinds).run().lines()
+
+    def _hunt(self, seeds: range, end: float) -> Tally:
+        deadline = min(end, time.monotonic() + CHUNK_DURATION_S)
+        return hunt(self.protocol, seeds, self.strategy, self.kinds, until=deadline, enough=self.enough)
+
+    def smallest(self, finding: Finding, seconds: float) -> Finding:
+        """Return the smallest run found that violates the same check as ``finding``.
+
+        The candidates are ``finding`` and new findings in systems of every size. Each is shrunk.
+
+        Args:
+            seconds: the time limit. Half of it goes to the search for new findings.
+        """
+        began = time.monotonic()
+        found, shapes = [end_early(finding)], shapes_of(self.protocol)
+        for number, shape in enumerate(shapes, 1):
+            found += self._shorter(found[0], shape, began + seconds / 2 * number / len(shapes))
+        shrunk = [finding]
+        # Each candidate gets half of the remaining time. Shorter ones go first, as they are likely to end up smallest.
+        for other in sorted(found, key=_reading_size):
+            # The same bug may cause an endless loop in another run. Skip such a candidate.
+            with suppress(NotGivingWay):
+                now = time.monotonic()
+                shrunk.append(shrink(other, now + (began + seconds - now) / 2))
+        return min(shrunk, key=_reading_size)
+
+    def _shorter(self, finding: Finding, shape: Shape, until: float) -> list[Finding]:
+        """Return runs of this system size that violate the same check, each with fewer events than the one before."""
+        shorter: list[Finding] = []
+        seed, max_events = 0, finding.events
+        with suppress(NotGivingWay):
+            while (
+                max_events >= 0
+                and (seed < SHORTER_SEARCH_SCHEDULES or max_events > MAX_READABLE_EVENTS)
+                and time.monotonic() < until
+            ):
+                tally = hunt(
+                    self.protocol,
+                    range(seed, seed + SHORTER_SEARCH_SCHEDULES),
+                    self.strategy,
+                    self.kinds,
+                    shape,
+                    until=until,
+                    only={finding.wrong[0].check},
+                    events=max_events,
+                )
+                seed += tally.schedules
+                for other in filter(None, tally.findings.values()):
+                    shorter.append(end_early(other))
+                    max_events = shorter[-1].events - 1
+        return shorter[-MAX_SHORTER_FINDINGS:]
+
+
+def check_kinds(kinds: Sequence[str]) -> None:
+    """Raise UsageError if any of ``kinds`` is not a known kind of fault."""
+    for kind in kinds:
+        if kind.partition(":")[0] not in EXPLORED_FAULT_KINDS:
+            raise UsageError(f"unknown kind of fault {kind!r}; choose from {', '.join(EXPLORED_FAULT_KINDS)}")
+
+
+def _reading_size(finding: Finding) -> tuple[int, ...]:
+    """Return a sort key for how much of a finding there is to read, with the most significant measure first."""
+    scenario = finding.case.scenario
+    return (finding.events, scenario.n, scenario.memories, *size(finding))
+
+
+def _chunk(
+    protocol: type[Protocol], strategy: str, kinds: Sequence[str], enough: int, seeds: range, seconds: float
+) -> Tally:
+    """Search ``seeds`` for up to ``seconds``, and return the tally. Runs in a worker process."""
+    search = Search(protocol, strategy, kinds, enough=enough)
+    return search._hunt(seeds, time.monotonic() + seconds)
+
+
+def _first_seed_lines_in_worker(protocol: type[Protocol], strategy: str, kinds: Sequence[str], seed: int) -> TraceLines:
+    """Run one seed and return its trace lines, for the determinism check. Runs in a worker process."""
+    return Search(protocol, strategy, kinds, seed)._first_seed_lines()

@@ -1,0 +1,471 @@
+"""The simulator's kernel: an event loop in virtual time in which a `Schedule` chooses every delay.
+
+Pending events are kept in one heap as (key, sequence, handler, argument), with key = 4 x time + rank. Among events at
+the same time, faults and outputs of Omega (the leader oracle) come first, then effects at memories, then message
+deliveries and responses. Remaining ties are broken by creation order.
+
+A memory operation issued at time t takes effect at t + d1, and its response arrives at t + d1 + d2. A message arrives
+after one delay d. When a process crashes, the effects of its operations stay in the heap, because an operation that was
+already issued may still take effect. A crashed memory never responds.
+
+A run is *blocked* if no event is left and a live process has not decided. That verdict is a proof for this schedule,
+not a timeout.
+
+A *watch* lets a process sleep until a memory changes. The *depth* of an operation or a message is the number of delays
+on the causal path that led to it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from heapq import heappop, heappush
+from typing import Any
+
+from rayrdma.laboratory.faults.plan import Byzantine, Crash, Fault, Restart
+from rayrdma.model.errors import ProtocolError
+from rayrdma.model.graph import Graph
+from rayrdma.model.memory import Memory
+from rayrdma.model.operations import (
+    COMPARE_AND_SWAP,
+    OPERATION_NAMES,
+    READ_KINDS,
+    READ_RANGE,
+    WRITE,
+    WRITE_RANGE,
+    Operation,
+)
+from rayrdma.model.outcomes import NAK
+from rayrdma.model.protocol import Protocol, create_protocol, read_message
+from rayrdma.model.regions import ENCODE, Record, Region, Value
+from rayrdma.model.tasks import Task
+from rayrdma.model.trace import Decided, Delivered, Issued, Responded, Restarted, Sent, TookEffect
+from rayrdma.model.waits import Change, Sleep, Watch
+
+from .faults import FaultInjector, create_byzantine_behaviours
+from .omega import SimulatedOmega
+from .process import ByzantineProcess, Engine, SimulatedProcess
+from .schedule import LOST, Schedule
+from .world import DELIVERY, EFFECT, FAULT, World
+
+EVENT_LIMIT = 1_000_000
+
+
+class Kernel(Engine):
+    """One simulated run of one instance of a protocol.
+
+    Args:
+        inputs: the value that each process proposes. The length is the number of processes.
+        schedule: the adversary, which chooses the delays and Omega's output.
+        faults: the faults to inject. Those that ``world`` records as past are not injected again.
+        seed: the seed of the processes' own random number generators.
+        instance: the number of this protocol instance. Signatures cover it.
+        regions: the layout of each memory, if it should differ from the protocol's own.
+        graph: the shared-memory graph that limits which process can access which memory. None allows all accesses.
+        world: the state that earlier instances left, such as the time and past crashes. None starts afresh.
+        trace: whether to record a trace of the events.
+    """
+
+    def __init__(
+        self,
+        protocol: type[Protocol],
+        inputs: Sequence[Value],
+        memories: int,
+        schedule: Schedule,
+        faults: Sequence[Fault] = (),
+        *,
+        seed: str = "0",
+        instance: int = 0,
+        regions: Sequence[Region] | None = None,
+        graph: Graph | None = None,
+        world: World | None = None,
+        trace: bool = False,
+    ) -> None:
+        super().__init__(world if world is not None else World(), trace)
+        n = len(inputs)
+        self._dead_memories = self.world.dead_memories
+        self.start_time = self.now
+        self.events = 0
+        self.decisions: list[Decided] = []
+        self.protocol = protocol
+        self.inputs = inputs
+        self.instance = instance
+        self.changes = -1  # The number of memory changes since a process first watched for one, or -1 until then.
+        self._changed_at = [0] * memories  # for each memory, the value of `changes` at its last change
+        self._watching: list[tuple[SimulatedProcess, Watch, Change]] = []
+        # A cache of the last write: its value, its region, and the value that a reader would get. The initial `self` is
+        # a sentinel that no protocol ever writes.
+        self._written: Any = self
+        self._written_to = ""
+        self._read_back: Any = None
+        # A cache of decoded Byzantine writes, by region name and bytes.
+        self._decoded_byzantine_writes: dict[tuple[str, bytes], Any] = {}
+        self._delay, self._response_delay = schedule.delay, schedule.answer
+        # Bind these methods once, for speed: three in four events use one of them.
+        self._on_effect, self._on_response, self._on_delivery = self._effect, self._response, self._delivery
+        self.layout = list(regions if regions is not None else protocol.regions(n))
+        named = {region.name: region for region in self.layout}
+        self.graph = graph
+        self.memories = [
+            Memory(self.layout if graph is None else graph.regions(memory, self.layout)) for memory in range(memories)
+        ]
+        byzantine_ids = {fault.process for fault in faults if isinstance(fault, Byzantine)}
+        self.processes = [
+            (ByzantineProcess if id in byzantine_ids else SimulatedProcess)(self, id, n, named, memories, seed, graph)
+            for id in range(n)
+        ]
+        for process in self.processes:
+            process.steps_locally = protocol.steps_locally and graph is not None
+        self._protocols = [create_protocol(protocol, process) for process in self.processes]
+        self._started: dict[int, Task[Any]] = {}
+        self._behaviours = create_byzantine_behaviours(self.world, protocol, self.processes, faults, seed)
+        self._omega = SimulatedOmega(self, schedule, self.processes)
+        self._faults = FaultInjector(self, self._omega, self.processes, faults)
+        for fault in faults:
+            if isinstance(fault, Restart) and fault.at >= self.now:
+                self.at(math.ceil(fault.at), FAULT, self._restart, fault)
+
+    def run(self, event_limit: int = EVENT_LIMIT) -> None:
+        """Start every live process, and handle events until none is left or ``event_limit`` is reached.
+
+        Raises:
+            ProtocolError: the protocol broke a rule of the model.
+        """
+        self._begin()
+        heap = self._heap
+        events = 0
+        while heap and events < event_limit:
+            key, _, handler, argument = heappop(heap)
+            self.now = key >> 2
+            handler(argument)
+            events += 1
+        self.events = events
+        self.world.time = self.now
+
+    def _begin(self) -> None:
+        """Schedule Omega's outputs, and start every live process."""
+        self._omega.begin()
+        for process, protocol, value in zip(self.processes, self._protocols, self.inputs, strict=True):
+            if not process.crashed:
+                main = self._behaviours[process.id].run(value) if process.byzantine else protocol.propose(value)
+                self._started[process.id] = process.start(main)
+
+    def close(self) -> None:
+        """Stop the coroutines of processes that are still waiting.
+
+        If the garbage collector finalized them instead, a Ctrl-C that arrived meanwhile would be swallowed.
+
+        Raises:
+            ProtocolError: a coroutine failed to stop cleanly. All others are stopped first.
+        """
+        first_error: ProtocolError | None = None
+        for task in self._started.values():
+            try:
+                task.fence()
+            except ProtocolError as error:
+                first_error = first_error or error
+        if first_error is not None:
+            raise first_error
+
+    @property
+    def quiescent(self) -> bool:
+        """Whether no event is pending, so that nothing more can happen."""
+        return not self._heap
+
+    def undecided(self) -> list[SimulatedProcess]:
+        """Return the live, correct processes that have not finished.
+
+        Normally a process has finished when it has decided. If the protocol has clients or makes no decisions, a
+        process has finished when it is `settled`. Restarted processes are never returned: they may find that all others
+        are done, so they need not decide.
+        """
+        live = (process for process in self.processes if not (process.crashed or process.byzantine or process.restarts))
+        if self.protocol.clients or not self.protocol.decides:
+            return [process for process in live if not self.settled(process.id)]
+        return [process for process in live if not process.decided]
+
+    def settled(self, process: int) -> bool:
+        """Return whether the process knows that it will never decide, so that it does not count as blocked."""
+        return self._protocols[process].settled
+
+    def rounds_taken(self) -> int:
+        """Return the highest round of a randomised protocol that any deciding process reached, or 0."""
+        return max((self._protocols[decided.process].rounds_taken for decided in self.decisions), default=0)
+
+    def signatures(self) -> dict[int, tuple[int, int]]:
+        """Return (signatures made, signatures verified) for each process that used signatures."""
+        used = {process.id: process.__dict__.get("signatures") for process in self.processes}
+        return {id: (kept.made, kept.verified) for id, kept in used.items() if kept is not None}
+
+    # Requests from processes
+
+    def issue(self, process: SimulatedProcess, operation: Operation) -> None:
+        if process.crashed:
+            return
+        if operation.kind is WRITE:
+            # A process usually writes one value to many memories, so encode and validate the value only once.
+            if operation.argument is not self._written or operation.region != self._written_to:
+                # Encoding checks that the value fits the register, as on a real transport. A Byzantine write is decoded
+                # again, so that readers never see a value that no correct process could have written.
+                region = process.regions[operation.region]
+                data = region.encode(operation.argument)
+                self._read_back = (
+                    self._decode_byzantine_write(region, data) if process.byzantine else operation.argument
+                )
+                # Update the cache only now, so that a value that does not fit is never cached.
+                self._written, self._written_to = operation.argument, operation.region
+            operation.argument = self._read_back
+        elif operation.kind is COMPARE_AND_SWAP:
+            process.regions[operation.region].encode(operation.argument[1])
+        elif operation.kind is WRITE_RANGE:
+            for value in operation.argument:
+                process.regions[operation.region].encode(value)
+        # A real process would poll the memory continuously instead of sleeping until it changes. A read that it issues
+        # on waking therefore counts as already in flight, and gets a head start of one delay.
+        local = not process.delays_of(operation)
+        head_start = 1 if process.woken_at == self.now and operation.kind in READ_KINDS and not local else 0
+        if self.trace is not None:
+            self.trace.append(
+                Issued(
+                    self.now - head_start,
+                    process.id,
+                    operation.memory,
+                    operation.number,
+                    operation.kind,
+                    operation.region,
+                    operation.register,
+                    operation.argument,
+                )
+            )
+        if local:
+            self._step_locally(process, operation)
+        else:
+            self._sequence += 1
+            delay = self._delay(process.id, operation.memory, self.now - self.start_time)
+            heappush(
+                self._heap, ((self.now + delay - head_start) << 2 | EFFECT, self._sequence, self._on_effect, operation)
+            )
+        if process.crash_triggers:
+            self._faults.count(process, OPERATION_NAMES[operation.kind], "operation")
+
+    def _step_locally(self, process: SimulatedProcess, operation: Operation) -> None:
+        """Apply an operation on the process's own memory at once, with no delay and no event in between."""
+        if operation.memory in self._dead_memories:
+            return
+        response = self._apply(operation, operation.register, operation.argument)
+        if self._faults.at_memories and not self._faults.response_arrives(operation):
+            return
+        if self.trace is not None:
+            memory, number = operation.memory, operation.number
+            self.trace.append(Responded(self.now, process.id, memory, number, response, operation.depth))
+        process._respond(operation, response)
+
+    def _decode_byzantine_write(self, region: Region, data: bytes) -> Any:
+        """Return the value that a reader decodes from ``data``. Cached, as Byzantine processes repeat their writes."""
+        written = region.name, data
+        if written not in self._decoded_byzantine_writes:
+            self._decoded_byzantine_writes[written] = region.value_of(data)
+        return self._decoded_byzantine_writes[written]
+
+    def send(self, process: SimulatedProcess, to: int, message: Record, depth: int) -> None:
+        if process.byzantine:  # Drop a message that does not parse, as a process on Ray would.
+            read = read_message(self.protocol, ENCODE(message))
+            if read is None:
+                return
+            message = read
+        if self.trace is not None:
+            self.trace.append(Sent(self.now, process.id, to, message))
+        self._sequence += 1
+        delay = self._delay(process.id, -1 - to, self.now - self.start_time)
+        if delay != LOST:
+            heappush(
+                self._heap,
+                (
+                    (self.now + delay) << 2 | DELIVERY,
+                    self._sequence,
+                    self._on_delivery,
+                    (process.id, to, message, depth),
+                ),
+            )
+        if process.crash_triggers:
+            self._faults.count(process, "send")
+
+    def start_timer(self, process: SimulatedProcess, sleep: Sleep, duration: float) -> None:
+        duration = max(1, math.ceil(self._faults.skewed_duration(process.id, duration)))
+        self.at(self.now + duration, DELIVERY, self._timer, (process, sleep, process.current.depth))
+
+    def decided(self, process: SimulatedProcess) -> None:
+        decided = Decided(self.now, process.id, process.decision, process.decision_depth, process.slot)
+        earlier = [one for one in self.decisions if one.process == process.id] if process.restarts else ()
+        if any((one.value, one.slot) == (decided.value, decided.slot) for one in earlier):
+            return  # the process made the same decision before it restarted
+        self.decisions.append(decided)
+        if self.trace is not None:
+            self.trace.append(decided)
+
+    def release(self, memory: int) -> None:
+        self.at(self.now, FAULT, self._faults.crash, Crash(memory=memory, at=self.now))
+
+    def await_change(self, process: SimulatedProcess, watch: Watch, change: Change) -> None:
+        if self.changes < 0:
+            self.changes = 0
+        if watch.seen < (self.changes if watch.memory is None else self._changed_at[watch.memory]):
+            watch.seen = self.changes
+            change.complete(None, 0)
+        else:
+            self._watching.append((process, watch, change))
+
+    # Event handlers
+
+    def _restart(self, fault: Restart) -> None:
+        """Restart a process with only its stable storage. Skip a process that is crashed, Byzantine or paused."""
+        process = self.processes[fault.process]
+        if process.crashed or process.byzantine or process.held is not None:
+            return
+        self._started[process.id].fence()
+        process.restart(fault.writes)
+        if self.trace is not None:
+            self.trace.append(Restarted(self.now, process.id, len(process.stable.written)))
+        protocol = self._protocols[process.id] = create_protocol(self.protocol, process)
+        self._started[process.id] = process.start(protocol.propose(self.inputs[process.id]))
+
+    def _effect(self, operation: Operation) -> None:
+        memory = operation.memory
+        if memory in self._dead_memories:
+            return
+        if operation.kind is READ_RANGE or operation.kind is WRITE_RANGE:
+            self._part((operation, operation.register, ()))
+        else:
+            self._respond(operation, self._apply(operation, operation.register, operation.argument))
+
+    def _part(self, so_far: tuple[Operation, int, tuple[Any, ...]]) -> None:
+        """Apply the next part of a range read or write.
+
+        A range operation is not atomic: it takes effect in up to two parts, and other operations may take effect in
+        between. The schedule chooses the gap.
+
+        Args:
+            so_far: the operation, the register at which this part starts, and the values that were read so far.
+        """
+        operation, register, values = so_far
+        if operation.memory in self._dead_memories:
+            return
+        reads = operation.kind is READ_RANGE
+        count: int = operation.argument if reads else len(operation.argument)
+        start = register - operation.register
+        end = 1 + operation.number % count if start == 0 else count
+        response = self._apply(operation, register, end - start if reads else operation.argument[start:end])
+        if response is not NAK and reads:
+            response = values + response
+        if response is NAK or end == count:
+            self._respond(operation, response)
+        else:
+            pause = self._delay(operation.process.id, operation.memory, self.now - self.start_time) - 1
+            rest = operation, operation.register + end, response if reads else ()
+            self.at(self.now + pause, EFFECT, self._part, rest)
+
+    def _apply(self, operation: Operation, register: int, argument: Any) -> Any:
+        """Apply an operation, or one part of it, wake the processes that watch the memory, and return the response."""
+        process, memory = operation.process.id, operation.memory
+        response = self.memories[memory].apply(process, operation.kind, operation.region, register, argument)
+        if self.trace is not None:
+            self.trace.append(
+                TookEffect(
+                    self.now,
+                    process,
+                    memory,
+                    operation.number,
+                    operation.kind,
+                    operation.region,
+                    register,
+                    argument,
+                    response,
+                )
+            )
+        if self.changes >= 0 and operation.kind not in READ_KINDS and response is not NAK:
+            self.changes += 1
+            self._changed_at[memory] = self.changes
+            waiting: list[tuple[SimulatedProcess, Watch, Change]] = []
+            for watching in self._watching:
+                if watching[1].memory in (None, memory):
+                    # A read of the process's own memory takes no delay and gets no head start, so it cannot account for
+                    # the delay of this write. Add that delay to the depth here.
+                    own = watching[0].steps_locally and watching[0].id == memory
+                    self.at(self.now, DELIVERY, self._changed, (watching, operation.depth + own))
+                else:
+                    waiting.append(watching)
+            self._watching = waiting
+        return response
+
+    def _respond(self, operation: Operation, response: Any) -> None:
+        process, memory = operation.process.id, operation.memory
+        if self._faults.at_memories and not self._faults.response_arrives(operation):
+            return
+        self._sequence += 1
+        delay = self._response_delay(process, memory, self.now - self.start_time)
+        heappush(
+            self._heap,
+            ((self.now + delay) << 2 | DELIVERY, self._sequence, self._on_response, (operation, response)),
+        )
+
+    def _response(self, answered: tuple[Operation, Any]) -> None:
+        operation, response = answered
+        process: Any = operation.process
+        if process.crashed:
+            return
+        if process.held is not None:
+            process.held.append((self._response, answered))
+            return
+        # Record the response first: handling it issues the next operation on that memory, which may trigger a crash of
+        # this process.
+        if self.trace is not None:
+            depth = operation.depth + process.delays_of(operation)
+            self.trace.append(Responded(self.now, process.id, operation.memory, operation.number, response, depth))
+        process._respond(operation, response)
+        ready = process.ready
+        while ready:
+            ready.popleft().step()
+
+    def _delivery(self, sent: tuple[int, int, Record, int]) -> None:
+        sender, to, message, depth = sent
+        process = self.processes[to]
+        if process.crashed:
+            return
+        if process.held is not None:
+            process.held.append((self._delivery, sent))
+            return
+        if self.trace is not None:
+            self.trace.append(Delivered(self.now, to, sender, message))
+        process._deliver(sender, message, depth)
+        ready = process.ready
+        while ready:
+            ready.popleft().step()
+
+    def _timer(self, timer: tuple[SimulatedProcess, Sleep, int]) -> None:
+        process, sleep, depth = timer
+        if process.crashed:
+            return
+        if process.held is not None:
+            process.held.append((self._timer, timer))
+            return
+        sleep.complete(None, depth)
+        process.run_ready()
+
+    def _changed(self, woken: tuple[tuple[SimulatedProcess, Watch, Change], int]) -> None:
+        (process, watch, change), depth = woken
+        if process.crashed:
+            return
+        if process.held is not None:
+            process.held.append((self._changed, woken))
+            return
+        # Something else already woke the process, and its reads may have preceded the change. Leave `watch.seen` as it
+        # is, so that the next wait reports the change.
+        if change.abandoned:
+            return
+        watch.seen = self.changes
+        process.woken_at = self.now
+        # Pass on the write's depth unchanged. The reads that follow add two delays, which is exact: one for the write
+        # to take effect, and one for their response.
+        change.complete(None, depth)
+        process.run_ready()
+        process.woken_at = -1

@@ -1,0 +1,63 @@
+"""Inspection of a finished kernel: the `Observation` for the checks, and which faults had an effect."""
+
+from __future__ import annotations
+
+import math
+
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.faults.plan import After, Crash, Partition, Pause, Restart
+from rayrdma.model.trace import Crashed, Event, LeaderChanged, Paused, Restarted, Resumed
+
+from .kernel import Kernel
+
+BACKGROUND_EVENTS = Crashed | Paused | Resumed | LeaderChanged
+"""Trace events that occur even if no process is active any more, and so do not show that the run was in progress."""
+
+
+def observe(kernel: Kernel) -> Observation:
+    """Return the `Observation` of a finished kernel, which the checks take as input."""
+    at_rest = kernel.quiescent and 2 * len(kernel.world.dead_memories) < len(kernel.memories)
+    up = [process.id for process in kernel.processes if not (process.crashed or process.byzantine)]
+    blocked = {process.id: process.current.waiting_for() for process in kernel.undecided()}
+    return Observation(
+        protocol=kernel.protocol,
+        n=len(kernel.processes),
+        memories=len(kernel.memories),
+        regions=kernel.layout,
+        graph=kernel.graph,
+        inputs=kernel.inputs,
+        decisions=tuple(kernel.decisions),  # a tuple, so that a check cannot modify it
+        undecided=blocked if kernel.quiescent else {},
+        trace=None if kernel.trace is None else tuple(kernel.trace),
+        byzantine=frozenset(process.id for process in kernel.processes if process.byzantine),
+        survivors=frozenset(up if at_rest else ()),
+        signatures=kernel.signatures(),
+        rounds_taken=kernel.rounds_taken(),
+    )
+
+
+def fault_had_effect(fault: Crash | Partition | Pause | Restart, kernel: Kernel) -> bool:
+    """Return whether a fault affected this run. One that came after the protocol had finished did not."""
+    trace = kernel.trace or []
+    if isinstance(fault, Partition):
+        return any(fault.at <= event.time < fault.until and not isinstance(event, BACKGROUND_EVENTS) for event in trace)
+    position = next((index for index, event in enumerate(trace) if _is_event_of_fault(fault, event)), None)
+    if isinstance(fault, Crash):
+        if position is None:  # the crash never happened, or happened in an earlier instance
+            return fault.process in kernel.world.dead_processes or fault.memory in kernel.world.dead_memories
+        decided = fault.process is None or kernel.processes[fault.process].decided
+        if isinstance(fault.at, After) or kernel.undecided() or not decided:
+            return True
+    return position is not None and any(not isinstance(event, BACKGROUND_EVENTS) for event in trace[position:])
+
+
+def _is_event_of_fault(fault: Crash | Pause | Restart, event: Event) -> bool:
+    if isinstance(fault, Restart):
+        return isinstance(event, Restarted) and (event.process, event.time) == (fault.process, math.ceil(fault.at))
+    if isinstance(fault, Crash):
+        party = ("process", fault.process) if fault.memory is None else ("memory", fault.memory)
+        return isinstance(event, Crashed) and (event.what, event.number) == party
+    if not isinstance(event, Paused) or event.process != fault.process:
+        return False
+    # An instance may begin in the middle of a pause, so the event can be later than the planned start.
+    return math.ceil(fault.at) <= event.time <= math.ceil(fault.until)

@@ -1,0 +1,58 @@
+"""Virtual time: the heap of pending events, the trace, and the state that carries over between runs.
+
+Time is counted in *delays*, the usual time that one message takes. An *instance* is one run of a protocol.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from heapq import heappush
+from typing import Any
+
+from rayrdma.laboratory.faults.behaviour import CollusionPlan
+from rayrdma.model.trace import Event
+
+FAULT, EFFECT, DELIVERY = 0, 1, 2
+"""Event ranks. Among events at the same time, the lower rank is handled first."""
+
+
+@dataclass
+class World:
+    """The state that carries over from one instance of a protocol to the next.
+
+    Attributes:
+        time: the virtual time at which the last instance ended.
+        dead_processes, dead_memories: the ids of the processes and memories that have crashed.
+        deaf: (process, memory) pairs in which the process no longer receives the memory's responses.
+        counts: operation counts, for faults that trigger after the k-th operation.
+        plan: the plan that the Byzantine processes share. It includes what they saw in earlier instances.
+    """
+
+    time: int = 0
+    dead_processes: set[int] = field(default_factory=set)
+    dead_memories: set[int] = field(default_factory=set)
+    deaf: set[tuple[int, int]] = field(default_factory=set)
+    counts: dict[tuple[str, int, str], int] = field(default_factory=dict)
+    plan: CollusionPlan | None = None
+
+
+class VirtualClock:
+    """The virtual time and the pending events of one run.
+
+    Attributes:
+        world: the state that this run shares with earlier and later instances.
+        now: the current time, in delays.
+        trace: the events recorded so far, or None if tracing is off.
+    """
+
+    def __init__(self, world: World, trace: bool) -> None:
+        self.world = world
+        self.now = world.time
+        self.trace: list[Event] | None = [] if trace else None
+        self._heap: list[tuple[int, int, Any, Any]] = []
+        self._sequence = 0
+
+    def at(self, time: int, rank: int, handler: Any, argument: Any) -> None:
+        """Schedule the call ``handler(argument)`` for ``time``, or for now if that time has passed."""
+        self._sequence += 1
+        heappush(self._heap, (max(time, self.now) << 2 | rank, self._sequence, handler, argument))

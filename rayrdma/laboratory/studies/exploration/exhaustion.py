@@ -1,0 +1,127 @@
+"""`rayrdma explore --strategy exhaustive`: check every schedule of a small system, and report the first violation.
+
+A *schedule* is one order of a simulated run's events.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from rayrdma.laboratory.inputs.reference import check_protocol, resolve
+from rayrdma.laboratory.simulator.explore.draw import EXPLORED_FAULT_KINDS, Shape, shapes_of
+from rayrdma.laboratory.simulator.explore.exhaustive.exhaust import ExhaustiveResult, exhaust, scenarios_of
+from rayrdma.laboratory.simulator.explore.exhaustive.system import Bounds
+from rayrdma.laboratory.simulator.explore.search import Budget, check_kinds
+from rayrdma.laboratory.simulator.explore.shrink import shrink
+from rayrdma.model.errors import UsageError
+from rayrdma.model.protocol import Protocol
+
+from .exploration import Found, Wrong, replace_removed_options
+
+DEFAULT_BOUNDS = Bounds()
+
+
+class Exhaustion(Found, frozen=True, kw_only=True):
+    """The result of an exhaustive search.
+
+    Attributes:
+        systems: the number of configurations searched: one without a Byzantine process, and one per attack.
+        finished: True if every schedule within the bounds was covered.
+        states: the number of reachable states in those configurations.
+        steps: the number of transitions between the states.
+        schedules: the number of schedules that the transitions form. They are too many to run, but each ends in one of
+            the outcomes.
+        outcomes: the number of distinct outcomes. Each was run once and checked.
+    """
+
+    protocol: str
+    processes: int
+    memories: int
+    elections: int
+    lies: int
+    preemptions: int | None
+    reduced: bool
+    seconds: float
+    systems: int
+    finished: bool
+    states: int
+    steps: int
+    schedules: float
+    outcomes: int
+
+
+def explore_all(
+    protocol: str | type[Protocol],
+    budget: str = "60s",
+    *,
+    processes: int | None = None,
+    memories: int | None = None,
+    bounds: Bounds = DEFAULT_BOUNDS,
+    faults: Sequence[str] = EXPLORED_FAULT_KINDS,
+    reduce: bool = True,
+    enough: float = 1,
+    storage: Path | str | None = None,
+    progress: Callable[[ExhaustiveResult, float], None] = lambda so_far, seconds: None,
+) -> Exhaustion:
+    """Model-check a small system: cover every possible schedule instead of a random sample.
+
+    The search establishes safety only. It covers crashes of processes and memories implicitly, because a crash is
+    indistinguishable from slowness. `Bounds.crashes` adds explicit crashes to a search without reduction.
+
+    Args:
+        protocol: a built-in name, ``path/to/file.py:ClassName``, or a protocol class.
+        budget: a duration such as ``60s``, or a number of states.
+        processes, memories: the size of the system. None selects the smallest useful size.
+        bounds: limits on what a schedule may contain, such as elections and preemptions.
+        faults: the fault kinds. If ``byzantine`` is included, a Byzantine-tolerant protocol is also searched with one
+            Byzantine process.
+        reduce: skip schedules that are equivalent to one already covered.
+        enough: stop after this many outcomes with a violation.
+        storage: the directory in which to create a run folder for a violation. None writes nothing.
+    Raises:
+        UsageError: an argument is invalid, or the protocol never terminates.
+    """
+    protocol_class = resolve(protocol) if isinstance(protocol, str) else check_protocol(protocol)
+    _, faults = replace_removed_options("exhaustive", faults)
+    check_kinds(faults)
+    if protocol_class.clients:
+        raise UsageError(
+            f"{protocol_class.name} never ends, so it cannot be searched exhaustively; use another strategy"
+        )
+    smallest_shape = shapes_of(protocol_class)[0]
+    n = smallest_shape.n if processes is None else processes
+    shape = Shape(n, memories if memories is not None else n if protocol_class.needs_graph else smallest_shape.memories)
+    limit = Budget.parse(budget)
+    began = time.monotonic()
+    searched = exhaust(
+        scenarios_of(protocol_class, faults, shape),
+        bounds,
+        reduce=reduce,
+        seconds=limit.seconds,
+        states=limit.schedules,
+        enough=enough,
+        progress=progress,
+    )
+    seconds = time.monotonic() - began
+    smallest = [shrink(finding) for finding in searched.findings[:1]]
+    return Exhaustion(
+        protocol=protocol_class.name,
+        processes=shape.n,
+        memories=shape.memories,
+        elections=bounds.elections,
+        lies=bounds.lies,
+        preemptions=bounds.preemptions,
+        reduced=reduce,
+        seconds=seconds,
+        systems=len(searched.spaces),
+        finished=searched.finished,
+        states=searched.states,
+        steps=searched.steps,
+        schedules=float(searched.schedules),
+        outcomes=searched.outcomes,
+        violations=len(searched.findings),
+        skipped=sorted(searched.skipped.values()),
+        found=[Wrong.of(finding, storage) for finding in smallest],
+    )
