@@ -34,7 +34,7 @@ class Proposed(Record, frozen=True):
 
 
 class WriteAndLook(Protocol):
-    """N1: write the process's slot while reading the others', and decide if they are empty; otherwise run Disk Paxos.
+    """Write the process's slot while reading the others', and decide if they are empty; otherwise run Disk Paxos.
 
     Each process's slot (register) is on a single memory, which is assumed not to fail, so that all operations run in
     parallel.
@@ -70,7 +70,7 @@ class WriteAndLook(Protocol):
 
 
 class WriteAndDecide(Protocol):
-    """N2: the first attempt of Protected Memory Paxos without its permissions. A majority of ACKs decides."""
+    """The first attempt of Protected Memory Paxos without its permissions. A majority of ACKs decides."""
 
     name = "naive-write-and-decide"
     messages = (Decision,)
@@ -111,7 +111,7 @@ class WriteAndDecide(Protocol):
 
 
 class Lease(WriteAndDecide):
-    """N3: like N2, but a new leader first waits for a lease, assuming that process 0 has decided or crashed by then."""
+    """Like the protocol above, but a new leader first waits for a lease, assuming that process 0 has decided or crashed by then."""
 
     name = "naive-lease"
 
@@ -121,4 +121,4 @@ class Lease(WriteAndDecide):
 
 
 NAIVE: tuple[type[Protocol], ...] = (WriteAndLook, WriteAndDecide, Lease)
-"""The three incorrect protocols, N1 to N3."""
+"""The three incorrect protocols."""

@@ -9,8 +9,8 @@ snapshots and streams of decided batches. Several leaders of an epoch may write 
 because each slot of the log has only one decided batch (invariant L3 in ``replication/consensus/log.py``).
 
 Guarantees:
-    D1  Everything that was acknowledged or read is present in every later epoch, except as K8 allows.
-    D2  Each epoch starts with a complete prefix of the previous one.
+    J1  Everything that was acknowledged or read is present in every later epoch, except as K8 allows.
+    J2  Each epoch starts with a complete prefix of the previous one.
 
 Rules:
     K1  Nothing is acknowledged before its batch and all earlier ones are stored, as batches or in a snapshot.

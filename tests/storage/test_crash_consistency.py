@@ -89,16 +89,16 @@ class Actor:
                         files, self._epochs.read_latest_state(sorted(files.execute(Epochs()), reverse=True))
                     )
                 except EnvironmentProblem as error:
-                    raise AssertionError(f"D1: the actor cannot be opened: {error}") from None
+                    raise AssertionError(f"J1: the actor cannot be opened: {error}") from None
                 self._check(stored)
-                assert self._folder(BACKUPS).execute(Get("backup")) in self._backups, "D1: a backup is lost"
+                assert self._folder(BACKUPS).execute(Get("backup")) in self._backups, "J1: a backup is lost"
         finally:
             self._globals["os"] = self.disk
 
     def _check(self, stored: StoredState | None) -> list[bytes]:
         log = [] if stored is None else [*stored.state.split(), *stored.batches]
-        assert log == self._log[: len(log)], "D2: this is no prefix of the log, or a stopped actor is back"
-        assert len(log) >= self._acknowledged or (self._stopping and stored is None), "D1: a call is lost"
+        assert log == self._log[: len(log)], "J2: this is no prefix of the log, or a stopped actor is back"
+        assert len(log) >= self._acknowledged or (self._stopping and stored is None), "J1: a call is lost"
         return log
 
     def _folder(self, path: Path = ACTOR) -> Any:

@@ -121,11 +121,11 @@ class World:
         state: list[str] = []
         if stored is not None:
             state = [*filter(None, stored.state.decode().split("\n")), *map(bytes.decode, stored.batches)]
-            assert len(state) == stored.slot + len(stored.batches), "D2: a gap"
+            assert len(state) == stored.slot + len(stored.batches), "J2: a gap"
         assert all(one.number != number for one in self.clusters), "two epochs have one number"
         if stored is not None:
             parent = next(one for one in self.clusters if one.number == stored.epoch)
-            assert state == parent.log[: len(state)], "D2: this is no prefix of the epoch before"
+            assert state == parent.log[: len(state)], "J2: this is no prefix of the epoch before"
         cluster = Cluster(number, state)
         self.clusters.append(cluster)
         yield from self.module.write_snapshot(number, len(state), cluster.state(len(state)))
@@ -175,7 +175,7 @@ class World:
                 continue
             except self.module.JournalIncomplete:
                 if not self.damaged:
-                    raise AssertionError("D1: something is missing, though nothing was damaged") from None
+                    raise AssertionError("J1: something is missing, though nothing was damaged") from None
                 continue
             if self.rng.random() < kills:  # killed; what it had begun may have been done, or half of it
                 if isinstance(operation, Append) and self.rng.random() < 0.5:
@@ -189,7 +189,7 @@ class World:
                 if after.number > before.number:
                     begins = after.log[: after.base]
                     assert begins[: before.told] == before.log[: before.told], (
-                        f"D1: {before.number} has told {before.told} slots, and {after.number} began with {after.base}"
+                        f"J1: {before.number} has told {before.told} slots, and {after.number} began with {after.base}"
                     )
 
 
@@ -222,7 +222,7 @@ def late_addition(module: Any) -> None:
     drive(storage, old.store([b"2", b"3", b"4"]))
     drive(storage, new.collect_garbage())
     _, stored = drive(storage, module.claim_epoch("next"))
-    assert stored.slot + len(stored.batches) == 4, "D1: slot 4 was told"
+    assert stored.slot + len(stored.batches) == 4, "J1: slot 4 was told"
 
 
 def late_garbage_collection(module: Any) -> None:
@@ -239,7 +239,7 @@ def late_garbage_collection(module: Any) -> None:
     drive(storage, old.collect_garbage())
     drive(storage, new.store([b"3", b"4"]))
     _, stored = drive(storage, module.claim_epoch("next"))
-    assert stored.slot + len(stored.batches) == 4, "D1: slot 4 was acknowledged"
+    assert stored.slot + len(stored.batches) == 4, "J1: slot 4 was acknowledged"
 
 
 def damaged_snapshot(module: Any) -> None:
@@ -255,7 +255,7 @@ def damaged_snapshot(module: Any) -> None:
     try:
         _, stored = drive(storage, module.claim_epoch("next"))
     except module.JournalIncomplete:
-        raise AssertionError("D1: one damaged file is enough to lose what was acknowledged") from None
+        raise AssertionError("J1: one damaged file is enough to lose what was acknowledged") from None
     assert stored.slot + len(stored.batches) == 3
 
 
@@ -268,7 +268,7 @@ def damaged_only_copy(module: Any) -> None:
     storage.files[module.snapshot_name(1, 3)] = [None]
     with suppress(module.JournalIncomplete):
         drive(storage, module.claim_epoch("next"))
-        raise AssertionError("D1: slots 1 to 3 were rolled back silently")
+        raise AssertionError("J1: slots 1 to 3 were rolled back silently")
 
 
 def begun() -> tuple[Storage, journal_writer.JournalWriter]:

@@ -120,7 +120,7 @@ def find_running(name: str, short_name: str) -> ActorRef | None:
     while True:
         running_names = actor_names()
         # Search the pools first. An actor that is moving out may already have stand-alone processes, but it belongs to
-        # its pool until the move is complete (rule N2 in ``pool_machine.py``).
+        # its pool until the move is complete (rule P5 in ``pool_machine.py``).
         if (member := find_member(name, short_name, running_names)) is not None:
             return member
         try:

@@ -158,7 +158,7 @@ def _is_stand_alone(name: str, short_name: str, running: Collection[str], moved:
 
     Args:
         moved: whether a pool has confirmed that this actor has moved out. Until then, an actor that is moving still
-            belongs to its pool (rule N2 in ``pool_machine.py``).
+            belongs to its pool (rule P5 in ``pool_machine.py``).
     """
     with contextlib.suppress(ValueError, *POOL_GONE_ERRORS):
         ref = find_running_actor(name) if name in running else find_global_actor(short_name, running)

@@ -1,4 +1,7 @@
-"""Elects the leader among the replicas that are not suspected, so that a healthy leader keeps the lead (rule D1).
+"""Elects the leader among the replicas that are not suspected.
+
+Rule:
+    D1  A healthy leader keeps the lead, unless the user has asked for another.
 
 1. Before a replica starts a term, it *claims* the lead in its heartbeat, with a number above all earlier ones.
    The number is at least the time in milliseconds, so that it also exceeds a claim that a partition has hidden.

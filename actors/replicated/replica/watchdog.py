@@ -7,7 +7,7 @@
    is withdrawn if the same call later completes.
 4. A call with two strikes is *fatal*. The next leader refuses it until the strikes expire.
 5. In a pool, the member with two strikes is a *suspect*, and the next leader has it moved out to its own processes
-   (rule N1 in ``pool_machine.py``). If it has failed only in a first execution or a read, its committed calls are still
+   (rule P4 in ``pool_machine.py``). If it has failed only in a first execution or a read, its committed calls are still
    executed, so their callers get the results.
 
 Threads and locks: a marker is written by the thread that holds the replica's lock. Each `PoolWatchdog` and

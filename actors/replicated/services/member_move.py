@@ -1,4 +1,4 @@
-"""Moves a member out of its pool, into a stand-alone actor (rule N2 in ``pool_machine.py``).
+"""Moves a member out of its pool, into a stand-alone actor (rule P5 in ``pool_machine.py``).
 
 1. Freeze: `START_MOVE` is committed. From then on, the member's callers poll the pool for its new location.
 2. Copy: once that command is stored, the member's record is converted into an initial state, in another process.

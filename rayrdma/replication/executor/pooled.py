@@ -106,7 +106,7 @@ class PoolExecutor(Executor):
     def begin_term(self) -> None:
         super().begin_term()
         # The previous leader may have died in a call. Find the member at fault, so that its code is not run again
-        # (rule N1 in `pool_machine`).
+        # (rule P4 in `pool_machine`).
         self._pool.markers.refresh_suspects()
 
     def _apply_command(self, request: Command, slot: int, moment: Moment) -> Any:

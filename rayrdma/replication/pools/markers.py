@@ -1,14 +1,14 @@
 """The interface through which a replica records whose code it is running, for the processes that outlive it.
 
 A *suspect* is a member that is due to be moved out of the pool, for example because
-its code has hung a process. Rule N1 is defined in `rayrdma.replication.pools.pool_machine`.
+its code has hung a process. Rule P4 is defined in `rayrdma.replication.pools.pool_machine`.
 """
 
 from __future__ import annotations
 
 
 class ExecutionMarkers:
-    """Records which member's code is running, so that other processes know whom to blame for a hang or crash (N1).
+    """Records which member's code is running, so that other processes know whom to blame for a hang or crash (P4).
 
     This base class records nothing. On Ray, a subclass writes markers to shared memory, where a watchdog reads them.
 

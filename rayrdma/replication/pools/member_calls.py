@@ -100,7 +100,7 @@ class MemberCalls(MemberTable):
     def _defer(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bool:
         """Append a command that this process cannot run to the member's record. Return False if that is not allowed.
 
-        The command is executed when the member is next loaded, and the other members keep working meanwhile (rule N3 in
+        The command is executed when the member is next loaded, and the other members keep working meanwhile (rule P6 in
         `pool_machine`). An upgrade cannot be deferred. Neither can a command that may call other members, through a
         handle in the state (``social``) or in the arguments, because those members would miss its effects.
         """

@@ -3,7 +3,7 @@
 A member's *record* holds a pickle of its state, and the calls that it has executed since then are kept too. That is
 enough to roll back a transaction, and to snapshot the pool even if one member holds a value that cannot be pickled.
 
-The rules N1 to N3 are defined in `rayrdma.replication.pools.pool_machine`.
+The rules P4 to P6 are defined in `rayrdma.replication.pools.pool_machine`.
 """
 
 from __future__ import annotations
@@ -218,7 +218,7 @@ class Member(ExecutionUnit):
         """Call another member from a method of this one. Unless the call is a read, both join one transaction."""
         self.has_called_others = True
         if self.moment is not READ_MOMENT:
-            # Replicas may defer the commands of a member that is not marked ``social`` (N3), so such a member must not
+            # Replicas may defer the commands of a member that is not marked ``social`` (P6), so such a member must not
             # reach others. During a replay, raise too: calls that reached other members are never replayed, so this one
             # got the same error originally.
             if not self.record.social or self.is_rolling_back:

@@ -11,13 +11,13 @@ Claims:
     P3  No member's behaviour or missing dependency prevents the others from being called, stored or restored.
 
 Rules:
-    N1  The leader executes every call before it proposes it, so a call that hangs or kills its process never enters the
+    P4  The leader executes every call before it proposes it, so a call that hangs or kills its process never enters the
         log. Before it runs user code, it leaves a marker outside its process that names the member. If the next leader
         finds that marker, it proposes `START_MOVE` or a refusal instead of the call: see `executor.pooled`.
-    N2  `START_MOVE` is a member's last command in the pool. The stand-alone actor takes calls only from that state on.
+    P5  `START_MOVE` is a member's last command in the pool. The stand-alone actor takes calls only from that state on.
         Sessions stay in the pool: a client that retries a command learns from the pool's log whether it was executed,
         and sends it to the stand-alone actor only if it was not.
-    N3  If a replica cannot execute a command, it defers the command in the member's record and continues, unless the
+    P6  If a replica cannot execute a command, it defers the command in the member's record and continues, unless the
         command may reach other members.
 """
 
@@ -272,7 +272,7 @@ class Pool(MemberCalls):
         return record.trouble if actor_id in self.tickets else True
 
     def _start_move(self, moment: Moment, actor_id: str, why: str) -> None:
-        """Stop a member from taking calls in the pool (N2), and raise `NotHere`.
+        """Stop a member from taking calls in the pool (P5), and raise `NotHere`.
 
         The leader proposes this command in place of a client's call, so the exception is that call's result.
         """

@@ -56,7 +56,7 @@ class Inbox:
             self.idle.pop(sender, None)
         if new := execute([message for message in command.messages if message.number > last]):
             if new[0].number <= last:
-                raise InvariantBroken(f"E1: message {new[0].number} was executed after message {last}")
+                raise InvariantBroken(f"Q1: message {new[0].number} was executed after message {last}")
             first = command.messages[0].number  # the sender has durably processed all earlier receipts (M4)
             kept = self.receipts[sender] = [receipt for receipt in kept if receipt.number >= first] + new
             self.idle.pop(sender, None)

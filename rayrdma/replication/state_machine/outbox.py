@@ -9,11 +9,11 @@ This module is the sender's side. `inbox` is the receiver's, `delivery_attempt` 
 `outbox_records` defines what they exchange.
 
 Claims:
-    E1  An actor executes each message at most once, and one sender's messages in the order in which they became due.
-    E2  A message leaves its sender only if it was executed or cancelled, or its receiver is permanently gone.
-    E3  The sender's ``then`` callback gets each result exactly once.
-    E4  If `Outbox.cancel` returns True, no receiver completes the message. If it returns False, E1 to E3 still hold.
-    E5  A receiver keeps no state for a sender whose messages were all delivered without a failure.
+    Q1  An actor executes each message at most once, and one sender's messages in the order in which they became due.
+    Q2  A message leaves its sender only if it was executed or cancelled, or its receiver is permanently gone.
+    Q3  The sender's ``then`` callback gets each result exactly once.
+    Q4  If `Outbox.cancel` returns True, no receiver completes the message. If it returns False, Q1 to Q3 still hold.
+    Q5  A receiver keeps no state for a sender whose messages were all delivered without a failure.
 
 Rules:
     M1  A message is numbered when it becomes due, not when it is sent. Otherwise a delayed message would be mistaken
@@ -193,7 +193,7 @@ class Outbox:
         heapify(self._timer_heap)
 
     def cancel(self, name: str, outgoing: list[Outgoing]) -> bool:
-        """Append a cancellation to the running method's ``outgoing`` list, and return whether it succeeds (E4).
+        """Append a cancellation to the running method's ``outgoing`` list, and return whether it succeeds (Q4).
 
         The cancellation takes effect in `post`, so a method that is rolled back cancels nothing.
         """
@@ -391,7 +391,7 @@ class Outbox:
     def _assert_invariants(self, receiver: Receiver, batch: Sequence[Message]) -> None:
         """Check the outbox before messages leave it. No method runs now, so none can catch the failure."""
         if self.pending_count < len(self.timers) + len(self.calls.pending):
-            raise InvariantBroken("E2: the outbox has lost count of its pending messages")
+            raise InvariantBroken("Q2: the outbox has lost count of its pending messages")
         if batch and not batch[0].number <= batch[-1].number <= self._last_number:
             raise InvariantBroken("M1: due messages are not numbered in ascending order")
         if batch and receiver != ITSELF and self._is_removable(receiver, batch[-1].number):

@@ -135,29 +135,29 @@ class World:
     def check(self):
         doers = defaultdict(list)
         for one in self.objects:
-            assert len(set(one.done)) == len(one.done), "E1: a message was carried out twice"
+            assert len(set(one.done)) == len(one.done), "Q1: a message was carried out twice"
             for word in one.done:
                 doers[word].append(one)
         sent = {timer.message.arguments for one in self.objects for timer, _ in one.sent}
-        assert sent >= doers.keys(), "E1: a message was carried out that its sender never sent"
+        assert sent >= doers.keys(), "Q1: a message was carried out that its sender never sent"
         for sender in self.living.values():
             places, heard = {}, Counter(sender.heard)
             for timer, at_once in sender.sent:
                 word, to = timer.message.arguments, timer.receiver
                 gone = to.origin and to.origin != self.living[to.name].origin
                 if word in sender.cancelled:
-                    assert not doers[word], "E4: a message was executed although its cancellation succeeded"
-                    assert sender.cancelled.count(word) == 1, "E4: a message was cancelled twice"
-                    assert word not in dict(sender.heard), "E4: the callback of a cancelled message was called"
+                    assert not doers[word], "Q4: a message was executed although its cancellation succeeded"
+                    assert sender.cancelled.count(word) == 1, "Q4: a message was cancelled twice"
+                    assert word not in dict(sender.heard), "Q4: the callback of a cancelled message was called"
                     continue
-                assert doers[word] or gone, "E2: a message is lost"
+                assert doers[word] or gone, "Q2: a message is lost"
                 answers = heard[word, b"to " + word] + (heard[word, GONE] if gone else 0)
-                assert answers == bool(timer.message.then), f"E3: an answer was heard {answers} times"
+                assert answers == bool(timer.message.then), f"Q3: an answer was heard {answers} times"
                 for doer in doers[word]:
-                    assert to.origin in ("", doer.origin), "E1: another object got the message"
+                    assert to.origin in ("", doer.origin), "Q1: another object got the message"
                     if at_once:
                         before, places[to, doer] = places.get((to, doer), -1), doer.done.index(word)
-                        assert before < places[to, doer], "E1: a message has overtaken another one"
+                        assert before < places[to, doer], "Q1: a message has overtaken another one"
 
 
 class WorldOfNames(World):
@@ -225,7 +225,7 @@ class CalmWorld(World):
         for _ in range(3):
             self.deliver()
         assert len(self.living["a"].done) == 6
-        assert not self.living["a"].mail.snapshot(), "E5: a receiver remembers its senders"
+        assert not self.living["a"].mail.snapshot(), "Q5: a receiver remembers its senders"
 
 
 def test_a_receiver_forgets_senders_whose_messages_are_settled():
@@ -257,7 +257,7 @@ def test_a_mistake_is_caught(mistake):
     module = merged_mutant(MODULES, mistake.name, mistake.edits)
     module.Outbox._assert_invariants = lambda *_: None  # the world's own checks must find the broken claim
     with pytest.raises(AssertionError, match=mistake.told_by):
-        attack(CalmWorld if mistake.told_by == "E5" else World, module=module)
+        attack(CalmWorld if mistake.told_by == "Q5" else World, module=module)
 
 
 @pytest.mark.parametrize("wrong", [{"world": WorldOfNames}, {"flushes": ["Collect"]}, {"flushes": ["Receive"]}])

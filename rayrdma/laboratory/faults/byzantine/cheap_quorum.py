@@ -1,4 +1,4 @@
-"""Attacks on Cheap Quorum (P19, section 4.2). Labels L1, L2, ... mark a leader's attacks, and F1, F2, ... a follower's.
+"""Attacks on Cheap Quorum (P19, section 4.2).
 
 In Cheap Quorum the leader writes a signed value, and each process writes a signed *copy* of it to its own region. The
 copies of all n processes form a *unanimity proof*. A process *panics* to make everyone abort. `CONFLICTING_VALUE` is
@@ -98,7 +98,7 @@ class CheapQuorumAttack(MemoryAttack):
 
 
 class LeaderSplits(CheapQuorumAttack):
-    """L1: the leader writes two different signed values, and its copies of them, to two halves of the memories."""
+    """The leader writes two different signed values, and its copies of them, to two halves of the memories."""
 
     name = "leader-splits"
     leads = True
@@ -111,7 +111,7 @@ class LeaderSplits(CheapQuorumAttack):
 
 
 class LeaderOverwrites(CheapQuorumAttack):
-    """L2: the leader writes a signed value, its copy and a proof, and later overwrites them with another value's."""
+    """The leader writes a signed value, its copy and a proof, and later overwrites them with another value's."""
 
     name = "leader-overwrites"
     leads = True
@@ -125,7 +125,7 @@ class LeaderOverwrites(CheapQuorumAttack):
 
 
 class LeaderWritesFew(CheapQuorumAttack):
-    """L3: the leader writes its value to only a minority of the memories."""
+    """The leader writes its value to only a minority of the memories."""
 
     name = "leader-writes-few"
     leads = True
@@ -138,7 +138,7 @@ class LeaderWritesFew(CheapQuorumAttack):
 
 
 class LeaderOnlySigns(CheapQuorumAttack):
-    """L4: the leader never writes its value, but publishes copies of two different values that it signed."""
+    """The leader never writes its value, but publishes copies of two different values that it signed."""
 
     name = "leader-only-signs"
     leads = True
@@ -148,7 +148,7 @@ class LeaderOnlySigns(CheapQuorumAttack):
 
 
 class LeaderPanics(CheapQuorumAttack):
-    """L6: the leader writes its value and panics immediately."""
+    """The leader writes its value and panics immediately."""
 
     name = "leader-panics"
     leads = True
@@ -159,7 +159,7 @@ class LeaderPanics(CheapQuorumAttack):
 
 
 class CopiesForgery(CheapQuorumAttack):
-    """F1: a follower publishes a forged copy.
+    """A follower publishes a forged copy.
 
     Either the leader never signed the copied value, or the copy has another process's name or an invalid signature.
     """
@@ -178,7 +178,7 @@ class CopiesForgery(CheapQuorumAttack):
 
 
 class CopiesTwice(CheapQuorumAttack):
-    """F2: a follower writes different copies to two halves of the memories, and later swaps them."""
+    """A follower writes different copies to two halves of the memories, and later swaps them."""
 
     name = "copies-twice"
 
@@ -191,7 +191,7 @@ class CopiesTwice(CheapQuorumAttack):
 
 
 class FakesPanic(CheapQuorumAttack):
-    """F4: a follower panics for no reason at a random time."""
+    """A follower panics for no reason at a random time."""
 
     name = "fakes-panic"
 
@@ -201,7 +201,7 @@ class FakesPanic(CheapQuorumAttack):
 
 
 class Revokes(CheapQuorumAttack):
-    """F5: a follower silently revokes the leader's write permission on random memories at a random time."""
+    """A follower silently revokes the leader's write permission on random memories at a random time."""
 
     name = "revokes"
 
@@ -214,7 +214,7 @@ class Revokes(CheapQuorumAttack):
 
 
 class ForgesProof(CheapQuorumAttack):
-    """F6: a follower publishes invalid unanimity proofs.
+    """A follower publishes invalid unanimity proofs.
 
     A proof repeats the follower's own copy, relabels it with every process's name, has too few copies, or is for
     another value.
@@ -235,7 +235,7 @@ class ForgesProof(CheapQuorumAttack):
 
 
 class ReplaysProof(CheapQuorumAttack):
-    """F7: a follower replays signed values, copies and proofs that it read from memory in an earlier instance."""
+    """A follower replays signed values, copies and proofs that it read from memory in an earlier instance."""
 
     name = "replays-proof"
 

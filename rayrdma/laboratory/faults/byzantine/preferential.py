@@ -70,7 +70,7 @@ class InputAttack(BookAttack):
 
 
 class ClaimsTop(InputAttack):
-    """F9: a process claims top priority for its input with an invalid unanimity proof.
+    """A process claims top priority for its input with an invalid unanimity proof.
 
     The proof holds the process's own copy, alone, repeated or relabelled with every process's name. It may also be
     empty, or be a genuine proof of a different value.

@@ -5,8 +5,7 @@ A process's *book* is the register in which it publishes its broadcast state. Th
 *attestation* (a signed statement that it saw no conflicting message), or a *certificate* of f+1 attestations, where f
 is the number of Byzantine processes tolerated.
 
-The attacks are labelled E1 to E13. E1 to E7 and E13 are here, E8 to E11 are in
-`rayrdma.laboratory.faults.byzantine.transmission`, and E12, staying silent, is `Silent`.
+The attacks on the layer above the broadcast are in `transmission`.
 """
 
 from __future__ import annotations
@@ -48,7 +47,7 @@ MAX_BOOK_POLLS = 200
 
 
 class EquivocatesOverTime(BookAttack):
-    """E1: a process alternates over time between two messages for each of its sequence numbers.
+    """A process alternates over time between two messages for each of its sequence numbers.
 
     Once enough other processes have attested to either message, it may also publish a certificate for it.
     """
@@ -84,7 +83,7 @@ class EquivocatesOverTime(BookAttack):
 
 
 class EquivocatesOverMemories(BookAttack):
-    """E2: a process writes different messages for each of its sequence numbers to two halves of the memories."""
+    """A process writes different messages for each of its sequence numbers to two halves of the memories."""
 
     name = "equivocates-over-memories"
 
@@ -93,7 +92,7 @@ class EquivocatesOverMemories(BookAttack):
 
 
 class ShowsGarbage(BookAttack):
-    """E3: a process writes malformed books, or messages with an invalid signature, role or signer."""
+    """A process writes malformed books, or messages with an invalid signature, role or signer."""
 
     name = "shows-garbage"
 
@@ -123,7 +122,7 @@ class ShowsGarbage(BookAttack):
 
 
 class SkipsNumber(BookAttack):
-    """E4: a process skips one sequence number, leaving its slot empty or filling it with the next message."""
+    """A process skips one sequence number, leaving its slot empty or filling it with the next message."""
 
     name = "skips-number"
 
@@ -145,7 +144,7 @@ class SkipsNumber(BookAttack):
 
 
 class ForgesCopy(BookAttack):
-    """E5: a process publishes and attests to forged copies of correct processes' past and future messages."""
+    """A process publishes and attests to forged copies of correct processes' past and future messages."""
 
     name = "forges-copy"
     FORGED_SLOTS = 8
@@ -180,7 +179,7 @@ class ForgesCopy(BookAttack):
 
 
 class LateSecondValue(BookAttack):
-    """E6: a process publishes a conflicting message once a correct process has copied or attested to the first.
+    """A process publishes a conflicting message once a correct process has copied or attested to the first.
 
     Each colluder signs a second message for each of its sequence numbers and shares it with the others. A lone attacker
     uses only its own messages.
@@ -229,7 +228,7 @@ class LateSecondValue(BookAttack):
 
 
 class ForgesCertificate(BookAttack):
-    """E7: a process publishes invalid certificates.
+    """A process publishes invalid certificates.
 
     Their attestations are duplicated, relabelled with other processes' names, too few, for different values, or taken
     from earlier instances.
@@ -290,7 +289,7 @@ class _AttestsAtOnce(Certified):
 
 
 class AttestsBlindly(EquivocatesOverMemories):
-    """E2 and E7: a process writes two messages to two halves of the memories, and attests to both without a scan."""
+    """A process writes two messages to two halves of the memories, and attests to both without a scan."""
 
     name = "attests-blindly"
     broadcast = _AttestsAtOnce
@@ -304,7 +303,7 @@ class AttestsBlindly(EquivocatesOverMemories):
 
 
 class FloodsBooks(BookAttack):
-    """E13: a process fills its book with many messages, long messages, or forged copies with huge sequence numbers.
+    """A process fills its book with many messages, long messages, or forged copies with huge sequence numbers.
 
     It reaches and exceeds the limit on what one origin may broadcast.
     """
@@ -349,7 +348,7 @@ class FloodsBooks(BookAttack):
 
 
 class SwellsCertificate(BookAttack):
-    """E13: a process pads its certificates with repeated valid attestations until they almost fill its register.
+    """A process pads its certificates with repeated valid attestations until they almost fill its register.
 
     A process that copied such a certificate would have no space left for anything else.
     """

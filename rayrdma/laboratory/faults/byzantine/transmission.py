@@ -3,8 +3,8 @@
 A *transmission* is a protocol message together with the sender's *history*, the events that led to it. Receivers replay
 the history to validate the message.
 
-This module has the attacks E8 to E11, part of E13, and one that validation cannot detect: a process that always claims
-to be the leader. They also apply to Preferential Paxos and Fast & Robust.
+Validation cannot detect one of these attacks: a process that always claims to be the leader. All of them also apply to
+Preferential Paxos and Fast & Robust.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class TransmissionAttack(BookAttack):
 
 
 class ClaimsReceipt(TransmissionAttack):
-    """E8: a process claims to have received a message that it cannot have received.
+    """A process claims to have received a message that it cannot have received.
 
     The message was never certified, was addressed to another process, was already received, or has no valid sender.
     """
@@ -108,7 +108,7 @@ class ClaimsReceipt(TransmissionAttack):
 
 
 class RewritesHistory(TransmissionAttack):
-    """E9: a process omits, reorders, alters or repeats events in the history that it reports."""
+    """A process omits, reorders, alters or repeats events in the history that it reports."""
 
     name = "rewrites-history"
 
@@ -136,7 +136,7 @@ class RewritesHistory(TransmissionAttack):
 
 
 class ContradictsHistory(TransmissionAttack):
-    """E10: a process sends messages that contradict its history.
+    """A process sends messages that contradict its history.
 
     It hides accepted values in its promises, proposes or decides the wrong value, or replies to requests that were
     never made.
@@ -169,7 +169,7 @@ class ContradictsHistory(TransmissionAttack):
 
 
 class TwoInputs(TransmissionAttack):
-    """E11: a process proposes two inputs, either together or one after the other."""
+    """A process proposes two inputs, either together or one after the other."""
 
     name = "two-inputs"
 
@@ -218,7 +218,7 @@ class InsistsOnLeading(BookAttack):
 
 
 class BringsMuch(BookAttack):
-    """E13: a process proposes a large value, which uses up register space in every process that must repeat it."""
+    """A process proposes a large value, which uses up register space in every process that must repeat it."""
 
     name = "brings-much"
 
