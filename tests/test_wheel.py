@@ -86,7 +86,8 @@ def check_installed(wheel: Path, folder: Path):
     succeed(sys.executable, "-m", "pip", "install", "--no-deps", "--no-index", "-t", installed, wheel, cwd=folder)
     before = sorted(installed.rglob("*"))
     program = """
-        import rayrdma.actors, rayrdma.clusters.attack_kernels, rayrdma.laboratory.simulator.batch.kernels, rayrdma.transports.shm
+        import rayrdma.actors, rayrdma.clusters.attack_kernels
+        import rayrdma.laboratory.simulator.batch.kernels, rayrdma.transports.shm
         print(rayrdma.actors.__file__, rayrdma.clusters.__file__)"""
     variables = {"PYTHONPATH": str(installed), "PYTHONDONTWRITEBYTECODE": "1"}
     printed = succeed(sys.executable, "-c", textwrap.dedent(program), cwd=folder, **variables)

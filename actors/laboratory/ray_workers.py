@@ -19,7 +19,7 @@ from rayrdma.model.protocol import Protocol
 
 
 class RayWorkers:
-    """A worker pool backed by Ray tasks, with the interface of the pools in ``rayrdma.laboratory.simulator.explore.workers``.
+    """A worker pool backed by Ray tasks, with the interface of the pools in ``simulator.explore.workers``.
 
     Attributes:
         count: the number of tasks to keep in flight.

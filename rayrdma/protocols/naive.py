@@ -111,7 +111,7 @@ class WriteAndDecide(Protocol):
 
 
 class Lease(WriteAndDecide):
-    """Like the protocol above, but a new leader first waits for a lease, assuming that process 0 has decided or crashed by then."""
+    """Like `WriteAndDecide`, but a new leader waits out a lease, and assumes that process 0 has decided or crashed."""
 
     name = "naive-lease"
 
