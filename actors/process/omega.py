@@ -311,7 +311,7 @@ class LiveOmega:
         self._count = life * COUNTS_PER_INCARNATION
         self._last = [-1] * n
         self._silent: list[float] = [0] * n
-        self._first_patience, self._patience = timeout_steps, [timeout_steps] * n
+        self._first_timeout, self._timeouts = timeout_steps, [timeout_steps] * n
         self._calm = [0] * n
         self._leader_mutex: RobustMutex | None = None  # the mutex that the current leader holds
         # The remaining steps during which the others may not have seen this restarted process's heartbeat.
@@ -387,20 +387,20 @@ class LiveOmega:
             count = counts.get(process, -1)
             if process == self._process or count > self._last[process]:
                 self._on_heartbeat(process, count)
-            elif self._silent[process] < self._patience[process]:
+            elif self._silent[process] < self._timeouts[process]:
                 self._silent[process] += self._missed(process)
                 if process == self.leader and self._was_killed(process):
                     self._mark_dead(process)
                 elif process == self.leader and self._is_paused(process):
-                    self._silent[process] = self._patience[process]
+                    self._silent[process] = self._timeouts[process]
                 elif self._has_missed_heartbeat(process) and self._is_vouched_for(process):
                     self._silent[process] = 0
         self._elect()
 
     def _on_heartbeat(self, process: int, count: int) -> None:
-        if self._patience[process] <= self._silent[process] < DEAD_SILENCE_STEPS:
+        if self._timeouts[process] <= self._silent[process] < DEAD_SILENCE_STEPS:
             self._increase_timeout(process)
-        elif self._patience[process] > self._first_patience:
+        elif self._timeouts[process] > self._first_timeout:
             self._decay_timeout(process)
         self._last[process] = count
         self._silent[process] = 0
@@ -425,7 +425,7 @@ class LiveOmega:
         return next((q for q in self._trusted_processes() if q != self._process or not self._new), self._process)
 
     def _trusted_processes(self) -> Iterator[int]:
-        return (q for q, silent in enumerate(self._silent) if silent < self._patience[q] or q == self._process)
+        return (q for q, silent in enumerate(self._silent) if silent < self._timeouts[q] or q == self._process)
 
     def _was_killed(self, process: int) -> bool:
         """Return whether the kernel reports the process as killed or gone. Return False if its PID is unknown."""
@@ -447,19 +447,19 @@ class LiveOmega:
 
     def _increase_timeout(self, process: int) -> None:
         """Increase the timeout of a process that was wrongly suspected."""
-        max_increase = 2 * self._first_patience if self._pid(process) is None else self._patience[process]
-        self._patience[process] += min(self._patience[process], max_increase)
+        max_increase = 2 * self._first_timeout if self._pid(process) is None else self._timeouts[process]
+        self._timeouts[process] += min(self._timeouts[process], max_increase)
         self._calm[process] = 0
 
     def _decay_timeout(self, process: int) -> None:
         """Halve the increased timeout of a remote process once its heartbeats have been prompt for a long time."""
-        quick = 4 * self._silent[process] < self._patience[process]
+        quick = 4 * self._silent[process] < self._timeouts[process]
         self._calm[process] = self._calm[process] + 1 if quick else 0
         if self._calm[process] == HEARTBEATS_BEFORE_TIMEOUT_DECAY:
             self._calm[process] = 0
             # A local process keeps its long timeout, because the kernel reports its death anyway.
             if self._pid(process) is None:
-                self._patience[process] //= 2
+                self._timeouts[process] //= 2
 
     def trusted(self) -> int:
         """Return how many processes are not suspected."""

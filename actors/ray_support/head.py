@@ -54,7 +54,7 @@ class Head:
     def __init__(self, address: str) -> None:
         self._address = address
         self._answered = self._missed = self._since = self._logged_at = -math.inf
-        self._patience = HEAD_SILENT_TIMEOUT_S
+        self._timeout_s = HEAD_SILENT_TIMEOUT_S
         self._fault_tolerant: bool | None = None
 
     def is_reachable(self) -> bool:
@@ -69,7 +69,7 @@ class Head:
             now = monotonic()
             if now > self._missed + PROBE_FAILURE_TTL_S or self._answered > self._missed:
                 self._since = now
-            self._missed, self._patience = (
+            self._missed, self._timeout_s = (
                 now,
                 HEAD_REFUSED_TIMEOUT_S if isinstance(error, ConnectionRefusedError) else HEAD_SILENT_TIMEOUT_S,
             )
@@ -90,10 +90,10 @@ class Head:
         """
         if self.is_reachable():
             return True
-        if self._fault_tolerant is not False or self._missed < self._since + self._patience:
+        if self._fault_tolerant is not False or self._missed < self._since + self._timeout_s:
             return False
         lost = HeadLost(
-            f"Ray's head at {self._address} has not answered for {self._patience:g} s, and replicated actors without "
+            f"Ray's head at {self._address} has not answered for {self._timeout_s:g} s, and replicated actors without "
             "storage are lost with it; restart Ray, and then this program"
         )
         # Log the error now, once per outage. An uncaught exception would appear much later, because Ray waits for its

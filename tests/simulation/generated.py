@@ -242,7 +242,7 @@ class _Run:
 
         def take(replica):
             replica.copy_committed(lambda state: state.take_snapshot())
-            replica.incarnation.wal_writer.checkpoint()
+            replica.incarnation.journaler.checkpoint()
 
         kernel = self.cluster._world.kernel
         self.read()

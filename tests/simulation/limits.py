@@ -78,7 +78,7 @@ GROUPS = {
     },
     "storage": {
         "checkpoints.MIN_BYTES_BETWEEN": (2_000, 20_000),
-        "wal_writer.MAX_UNSTORED_BYTES": (1_000,),
+        "journaler.MAX_UNSTORED_BYTES": (1_000,),
         "folder.PREALLOCATE_BYTES": (256,),
     },
 }

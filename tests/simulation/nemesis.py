@@ -39,10 +39,10 @@ LEDGER_WRITE = re.compile(
 _STAMP = ReplicaState.stamp
 
 
-def _store_snapshot(wal_writer):
+def _store_snapshot(journaler):
     """Do what a driver requests when it exits. It ignores a failure too."""
     with contextlib.suppress(RayrdmaError, OSError):
-        wal_writer.checkpoint()
+        journaler.checkpoint()
 
 
 class Nemesis:

@@ -49,7 +49,7 @@ def record_early_starts(world, history):
             running_command = next_message_name(incarnation.machine).rpartition("-")[0] if due.slot > applied else ""
             if not due.name.startswith(running_command):  # a method that blocks may start its own calls
                 history.early_starts.append(("committed", due))
-            if incarnation.wal_writer is not None and incarnation.wal_writer._stored_slot < min(due.slot, applied):
+            if incarnation.journaler is not None and incarnation.journaler._stored_slot < min(due.slot, applied):
                 history.early_starts.append(("stored", due))
         return act_on(launcher, due)
 

@@ -10,7 +10,7 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.replica import wal_writer
+from rayrdma.actors.replicated.replica import journaler
 from rayrdma.laboratory.log_harness.reconfiguration import MovingLog
 from rayrdma.laboratory.log_harness.replicated_log import RegisterSessions, ReplicatedLog
 from rayrdma.laboratory.mutants.diff import read_patches
@@ -131,7 +131,7 @@ def fail_once(patch, owner, name, applies=lambda: True):
 
 
 def is_storage_thread():
-    return wal_writer.threading.current_thread().name == "storage"
+    return journaler.threading.current_thread().name == "storage"
 
 
 SITES = {
@@ -147,7 +147,7 @@ SITES = {
 @pytest.mark.parametrize("pool", [None, "pool"])
 @pytest.mark.parametrize("site", SITES)
 def test_a_failed_assertion_restarts_one_replica_and_no_caller_notices(site, pool, monkeypatch):
-    monkeypatch.setattr(wal_writer, "MAX_INLINE_WRITE_S", -1 if site == "storage thread" else 10)
+    monkeypatch.setattr(journaler, "MAX_INLINE_WRITE_S", -1 if site == "storage thread" else 10)
     with SimulatedCluster() as cluster:
         notes = create("notes", pool)
         notes.add("before")

@@ -26,7 +26,7 @@ from rayrdma.actors.replicated.directory.namespaces import running_actor_names
 from rayrdma.actors.replicated.hosting.status_collection import collect_failures
 from rayrdma.actors.replicated.node.errors import ActorStopped, MajorityLost
 from rayrdma.actors.replicated.persistence.pool_replay import MAX_LISTED_NAMES, POOL_NAME_PREFIX, format_name_list
-from rayrdma.actors.replicated.replica.wal_writer import WAL_JOB
+from rayrdma.actors.replicated.replica.journaler import JOURNAL_JOB
 from rayrdma.actors.replicated.spec.actor_spec import NotRestored, Storage
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.process_state import per_process
@@ -193,7 +193,7 @@ def _storage_failure(pool: str) -> str:
     """Return why a pool cannot write to its storage, or an empty string if no such failure is reported."""
     # Avoid `status` here, because a gateway serves status requests one at a time.
     failures = collect_failures(gateways_of(pool).values())
-    return next((failure.cause for failure in failures if failure.job == WAL_JOB), "")
+    return next((failure.cause for failure in failures if failure.job == JOURNAL_JOB), "")
 
 
 def find_in_cached_pool(pool: str, name: str) -> PooledRef | None:

@@ -15,7 +15,7 @@ from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.port_check import probe_port
 from rayrdma.actors.replicated.node.transport import VERBS
-from rayrdma.actors.replicated.replica.wal_writer import WAL_JOB
+from rayrdma.actors.replicated.replica.journaler import JOURNAL_JOB
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.actors.replicated.spec.job_environment import missing_variables_warning
 from rayrdma.actors.replicated.spec.status import (
@@ -76,7 +76,7 @@ def collect_status(name: str, spec: ActorSpec, log_directory: LogDirectory, memb
         and len(reachable_memories) == len(usable_nodes) == len(spec.machines)
         and _has_enough_replicas(spec, replicas, log_directory)
         and not any(replica.has_diverged for replica in replicas)
-        and not any(failure.job == WAL_JOB or failure.job.startswith(RDMA_JOB) for failure in failures)
+        and not any(failure.job == JOURNAL_JOB or failure.job.startswith(RDMA_JOB) for failure in failures)
     )
     return Status(
         name=name,

@@ -1,4 +1,4 @@
-"""Runs one replica in this process: its thread, its memories, its write-ahead log and its status.
+"""Runs one replica in this process: its thread, its memories, its journal and its status.
 
 A *memory* is one copy of the actor's replicated log. Start reading at `runner`, which assembles the other modules.
 """

@@ -240,15 +240,15 @@ class CallLauncher:
         return state.applied + (state.uncommitted is not None)
 
     def _is_stored(self, slot: int, timeout: float) -> bool:
-        wal_writer = self._supervisor.incarnation.wal_writer
-        return wal_writer is None or wal_writer.store(slot, timeout)
+        journaler = self._supervisor.incarnation.journaler
+        return journaler is None or journaler.store(slot, timeout)
 
     def _store_for_method(self, slot: int) -> bool:
         """Block the running method until a slot is stored. Return False if that takes too long."""
         is_stored = self._is_stored(slot, STORAGE_WAIT_S)
-        wal_writer = self._supervisor.incarnation.wal_writer
-        if wal_writer is not None and wal_writer.broken is not None:  # the method must not get a result from that
-            raise wal_writer.broken
+        journaler = self._supervisor.incarnation.journaler
+        if journaler is not None and journaler.broken is not None:  # the method must not get a result from that
+            raise journaler.broken
         return is_stored
 
     def _act_on(self, due: Due) -> None:

@@ -82,7 +82,7 @@ class IdleAwareOmega(LiveOmega):
             return 1
         expected, deadline = self._redirected_to
         if process == expected and monotonic() < deadline:
-            return min(1, self._first_patience * self._fast_period_s / WAKE_UP_TIMEOUT_S)
+            return min(1, self._first_timeout * self._fast_period_s / WAKE_UP_TIMEOUT_S)
         return self._period / IDLE_HEARTBEAT_INTERVAL_S
 
     def _wait_for_next_step(self) -> None:

@@ -4,7 +4,7 @@ An `Incarnation` attaches the memories (the copies of the log), opens a Unix soc
 `ReplicaProtocol`.
 
 Threads and locks: an incarnation starts a heartbeat thread (`StableOmega`) and, if the actor is stored, a storage
-thread (`WalWriter`). The protocol has no thread of its own. It runs on whichever thread holds the replica's lock,
+thread (`Journaler`). The protocol has no thread of its own. It runs on whichever thread holds the replica's lock,
 `ReplicaSupervisor.lock`: the supervisor's thread, or a caller's thread in this process.
 """
 
@@ -27,11 +27,11 @@ from rayrdma.actors.replicated.replica.blob_carrier import BlobCarrier
 from rayrdma.actors.replicated.replica.clock import log_clock
 from rayrdma.actors.replicated.replica.election import Candidacy
 from rayrdma.actors.replicated.replica.failure_detector import create_omega, heartbeat_board
+from rayrdma.actors.replicated.replica.journaler import Journaler
 from rayrdma.actors.replicated.replica.memory_connections import MemoryConnections
 from rayrdma.actors.replicated.replica.poll_interval import BUSY_FOLLOWER_POLL_S, MAX_FOLLOWER_POLL_S
 from rayrdma.actors.replicated.replica.protocol import ReplicaProcess, ReplicaProtocol, decode_request, on_main_thread
 from rayrdma.actors.replicated.replica.reachability import MultiNodeBoard
-from rayrdma.actors.replicated.replica.wal_writer import WalWriter
 from rayrdma.actors.replicated.replica.watchdog import SharedMarkers
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.actors.replicated.spec.limits import state_capacity_bytes
@@ -80,7 +80,7 @@ class Incarnation:
         candidacy: as in `StableOmega`.
         on_leader_change: called on the heartbeat thread with the new leader's process id, and with whether this
             incarnation has seen a heartbeat of the previous leader.
-        create_wal_writer: creates the writer that holds responses back until they are stored; None if the actor is not
+        create_journaler: creates the writer that holds responses back until they are stored; None if the actor is not
             stored.
         on_diverged_leader: called before this replica, as the leader, fails a call because it has diverged.
         machine: an unused result of `build_machine`, which saves loading the initial state again.
@@ -88,7 +88,7 @@ class Incarnation:
     Attributes:
         running: whether the incarnation may be used. After a failure, its state may contain a partly applied call.
         error: the error that ended the incarnation, or None if it has not failed.
-        wal_writer: the writer of the write-ahead log, or None if the actor is not stored.
+        journaler: what stores the batches, or None if the actor is not stored.
         omega: the failure detector, which elects the leader.
         memories: the connections to the memories.
         capacity: takes the state's size, and returns the largest size that fits on this node.
@@ -102,7 +102,7 @@ class Incarnation:
         replica_id: ReplicaId,
         candidacy: Candidacy | None,
         on_leader_change: Callable[[int, bool], None],
-        create_wal_writer: Callable[[LocalSocket], WalWriter] | None = None,
+        create_journaler: Callable[[LocalSocket], Journaler] | None = None,
         on_diverged_leader: Callable[[Difference], None] = lambda difference: None,
         machine: ActorMachine | None = None,
         checked_methods: set[str] | None = None,
@@ -116,7 +116,7 @@ class Incarnation:
         with contextlib.ExitStack() as self._resources:
             self._resources.callback(os.close, replica_id.lock)
             self._resources.callback(log_dir.membership.unregister, replica_id.process)
-            self._start(log_dir, spec, modules, replica_id, candidacy, on_leader_change, create_wal_writer)
+            self._start(log_dir, spec, modules, replica_id, candidacy, on_leader_change, create_journaler)
             self._resources = self._resources.pop_all()
 
     def _start(
@@ -127,7 +127,7 @@ class Incarnation:
         replica_id: ReplicaId,
         candidacy: Candidacy | None,
         on_leader_change: Callable[[int, bool], None],
-        create_wal_writer: Callable[[LocalSocket], WalWriter] | None,
+        create_journaler: Callable[[LocalSocket], Journaler] | None,
     ) -> None:
         on_close = self._resources.callback
         segments = log_dir.segments
@@ -163,11 +163,11 @@ class Incarnation:
         socket: Any = LocalSocket(log_dir.membership.socket_path(id), n, log_dir.blobs)
         self.socket = socket
         on_close(socket.close)
-        self.wal_writer = None if create_wal_writer is None else create_wal_writer(socket)
-        if self.wal_writer is not None:
-            self.wal_writer.fail_replica = self.fail
-            on_close(self.wal_writer.close)
-        outbox: Any = socket if self.wal_writer is None else self.wal_writer
+        self.journaler = None if create_journaler is None else create_journaler(socket)
+        if self.journaler is not None:
+            self.journaler.fail_replica = self.fail
+            on_close(self.journaler.close)
+        outbox: Any = socket if self.journaler is None else self.journaler
         self.memories = memories = MemoryConnections(log_dir, replica_id, regions, socket.watch)
         on_close(memories.close)
         connections: list[Any] = [ShmConnection(memory, regions, id, 0) for memory in direct_segments]
@@ -218,7 +218,7 @@ class Incarnation:
             trace=False,
             pause=MAX_FOLLOWER_POLL_S if segments.single_node else BUSY_FOLLOWER_POLL_S,
         )
-        self.process.wal_writer = self.wal_writer
+        self.process.journaler = self.journaler
         self.process.memory_connections = memories
         self.process.carrier = BlobCarrier(self.process, log_dir, replica_id.life, spec.origin)
         on_close(self.process.carrier.close)
@@ -227,8 +227,8 @@ class Incarnation:
         except InvariantBroken as broken:  # the first step may already apply slots
             raise _as_failure(broken) from broken
         self._protocol = cast(ReplicaProtocol, self.process.protocol)
-        if self.wal_writer is not None:
-            self.wal_writer.thread.start()
+        if self.journaler is not None:
+            self.journaler.thread.start()
         # Register the pid before the first heartbeat. Otherwise other replicas would check the pid of an earlier
         # incarnation, and conclude that this one is dead.
         log_dir.membership.register(id)

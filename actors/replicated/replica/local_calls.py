@@ -89,13 +89,13 @@ class LocalCalls:
             response = responses.get(timeout=REMOTE_COMMIT_TIMEOUT_S if must_wait else 0)
         except Empty:
             return AskAgain()
-        if incarnation.wal_writer is None:
+        if incarnation.journaler is None:
             return response
         # A response may be sent only once its batch is stored (rule K1 in `rayrdma.storage.journal`). Read the applied
         # slot only now, because earlier it might not have included this request.
         with supervisor.lock:
             applied = incarnation.replica.state.applied
-        return response if incarnation.wal_writer.wait(applied) else AskAgain()
+        return response if incarnation.journaler.wait(applied) else AskAgain()
 
     def read(self, request: ReadCall) -> bytes | None:
         """Catch up with the log, and return the response to a read. Return None if the leader has to serve it."""

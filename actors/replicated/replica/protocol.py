@@ -25,9 +25,9 @@ from rayrdma.actors.replicated.node.segments import Segments
 from rayrdma.actors.replicated.replica.blob_carrier import BlobCarrier
 from rayrdma.actors.replicated.replica.election import StableOmega
 from rayrdma.actors.replicated.replica.forked_blobs import fork_with_blobs, new_blob_in
+from rayrdma.actors.replicated.replica.journaler import Journaler
 from rayrdma.actors.replicated.replica.machine_factory import build_machine
 from rayrdma.actors.replicated.replica.memory_connections import MemoryConnections
-from rayrdma.actors.replicated.replica.wal_writer import WalWriter
 from rayrdma.actors.replicated.replica.watchdog import SharedMarkers
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.model.cached import cached_property
@@ -68,7 +68,7 @@ logger = logging.getLogger(__name__)
 class ReplicaProcess(LiveProcess):
     """The runtime of a replica's protocol. It polls the memories only rarely while the actor is idle."""
 
-    wal_writer: WalWriter | None = None
+    journaler: Journaler | None = None
     memory_connections: MemoryConnections
     carrier: BlobCarrier
     _omega: StableOmega
@@ -208,7 +208,7 @@ class ReplicaProtocol(Protocol):
         self.replica.after_lost_term = cast(ReplicaProcess, process).look_for_successor
         storage = self.spec.storage
         self.replica.state.sessions.time = self.spec.first_time_ns if storage is None else storage.began
-        stored = cast(ReplicaProcess, process).wal_writer
+        stored = cast(ReplicaProcess, process).journaler
         if stored is not None:
             # Attach before the replica runs, because a first leader applies the existing log at once.
             stored.attach(self.replica)

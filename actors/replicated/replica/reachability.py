@@ -190,7 +190,7 @@ class MultiNodeOmega(StableOmega):
         missed = super()._missed(process)
         # The last heartbeat alone would not do, because the leader may have started a task since.
         if process == self.claimant and monotonic() < self._had_flights_at + ACTIVE_PERIOD_S:
-            return min(missed, self._patience[process] * self._period / TIMEOUT_WITH_FLIGHTS_S)
+            return min(missed, self._timeouts[process] * self._period / TIMEOUT_WITH_FLIGHTS_S)
         return missed
 
     def _find_substitute(self) -> int | None:

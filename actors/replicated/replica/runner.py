@@ -115,8 +115,8 @@ class LocalReplica:
 
     def checkpoint(self) -> bool:
         """Store a snapshot now, if this replica leads a stored actor. Return whether that has succeeded."""
-        wal_writer = self._supervisor.incarnation.wal_writer
-        return wal_writer is not None and wal_writer.checkpoint()
+        journaler = self._supervisor.incarnation.journaler
+        return journaler is not None and journaler.checkpoint()
 
     def leave(self) -> None:
         """Stop this replica permanently, and wait until its thread has exited. The actor's other replicas continue."""

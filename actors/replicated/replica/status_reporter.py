@@ -105,12 +105,12 @@ class StatusReporter:
             max(0, applied - covered) / state.shape.ring,
             tuple(supervisor.leader_changes),
             slow_method
-            or ("" if incarnation.wal_writer is None else incarnation.wal_writer.last_error)
+            or ("" if incarnation.journaler is None else incarnation.journaler.last_error)
             or divergence
             or supervisor.last_error,
             state.sessions.size,
             min(state.shape.limit, incarnation.capacity(state.sessions.size)),
-            0 if incarnation.wal_writer is None else incarnation.wal_writer.unstored,
+            0 if incarnation.journaler is None else incarnation.journaler.unstored,
             # Read without the lock, which a slow method may be holding.
             outbox_status(machine.outboxes, self._delivery_error),
             pool_status(machine, members, self._delivery_error) if isinstance(machine, Pool) else None,

@@ -42,10 +42,10 @@ from rayrdma.actors.replicated.replica.incarnation import (
     Incarnation,
     Interrupted,
 )
+from rayrdma.actors.replicated.replica.journaler import Journaler
 from rayrdma.actors.replicated.replica.machine_factory import build_machine
 from rayrdma.actors.replicated.replica.poll_interval import MIN_FOLLOWER_POLL_S, next_poll_interval
 from rayrdma.actors.replicated.replica.protocol import on_main_thread
-from rayrdma.actors.replicated.replica.wal_writer import WalWriter
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import BackgroundCall, CodeUnavailable
@@ -199,8 +199,8 @@ class ReplicaSupervisor:
         self.log_dir = log_dir = self.log_dir.reload()
         with log_dir.explain_errors():
             replica_id, storage = self._claim_id(), self.spec.storage
-            create_wal_writer = (
-                None if storage is None else partial(self._create_wal_writer, log_dir, replica_id.process, storage)
+            create_journaler = (
+                None if storage is None else partial(self._create_journaler, log_dir, replica_id.process, storage)
             )
             on_leader_change = self._record_leader_change
             candidacy = Candidacy(self._priority, lambda: self._has_flights(), led_before_move)
@@ -211,7 +211,7 @@ class ReplicaSupervisor:
                 replica_id,
                 candidacy if self.spec.replicas else None,
                 on_leader_change,
-                create_wal_writer,
+                create_journaler,
                 self._yield_once,
                 machine,
                 self._checked_methods,
@@ -227,10 +227,10 @@ class ReplicaSupervisor:
             )
             raise error
 
-    def _create_wal_writer(
+    def _create_journaler(
         self, log_dir: LogDirectory, process: int, storage: Storage, outbox: LocalSocket
-    ) -> WalWriter:
-        return WalWriter(
+    ) -> Journaler:
+        return Journaler(
             storage,
             outbox,
             self._snapshot_for_storage,
@@ -366,7 +366,7 @@ class ReplicaSupervisor:
 
     def _check_threads(self, incarnation: Incarnation) -> None:
         """Raise EnvironmentProblem if a thread that an incarnation needs has died."""
-        for part in incarnation.omega, incarnation.wal_writer:
+        for part in incarnation.omega, incarnation.journaler:
             # The storage thread ends on purpose when another cluster takes the actor over.
             if part is not None and not (thread := part.thread).is_alive() and not self.log_dir.taken_over:
                 raise EnvironmentProblem(f"thread {thread.name!r} has died; its traceback is in the process's log")

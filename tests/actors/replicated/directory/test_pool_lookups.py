@@ -16,7 +16,7 @@ from rayrdma.actors.replicated.api.cluster_status import collect_statuses
 from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef
 from rayrdma.actors.replicated.directory import pool_registry
 from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX
-from rayrdma.actors.replicated.replica.wal_writer import WAL_JOB
+from rayrdma.actors.replicated.replica.journaler import JOURNAL_JOB
 from rayrdma.actors.replicated.spec.status import Failure
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.testing.world.world import World
@@ -50,7 +50,7 @@ class FakeCluster:
 
     def add_pool(self, shares: str, result: PooledRef | bool, delay_s: float = 0.0, cause: str = "") -> None:
         self.actors[POOL_NAME_PREFIX + shares] = FakePool(
-            self, result, delay_s, [Failure(WAL_JOB, cause, 1)] if cause else []
+            self, result, delay_s, [Failure(JOURNAL_JOB, cause, 1)] if cause else []
         )
 
     def add_stand_alone(self, moved: str) -> None:
@@ -130,7 +130,9 @@ def test_a_full_disk_fails_only_the_lookups_that_depend_on_it(
             with contextlib.suppress(GetTimeoutError):
                 shop.sell.options(timeout=0.5)(1)
             status = shop.status()
-            return status.unstored > 0 and any(each.job == WAL_JOB and FULL in each.cause for each in status.failures)
+            return status.unstored > 0 and any(
+                each.job == JOURNAL_JOB and FULL in each.cause for each in status.failures
+            )
 
         wait_for(is_stuck, "a call that cannot be stored")
         wait_for(lambda: (status := shop.status()).failures and not status.whole, "the actor to count as unhealthy")

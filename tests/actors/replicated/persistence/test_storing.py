@@ -40,7 +40,7 @@ from rayrdma.actors.replicated.persistence.ownership import (
 )
 from rayrdma.actors.replicated.persistence.records import read_last_heartbeat, read_snapshot
 from rayrdma.actors.replicated.persistence.storage_config import warn_not_stored
-from rayrdma.actors.replicated.replica.wal_writer import WalWriter
+from rayrdma.actors.replicated.replica.journaler import Journaler
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
 from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
 from rayrdma.actors.replicated.spec.settings import Settings
@@ -141,11 +141,11 @@ def log_of(spec: ActorSpec) -> Iterator[LogDirectory]:
         folder.remove()
 
 
-def leading(spec: ActorSpec, slots: Sequence[int]) -> WalWriter:
+def leading(spec: ActorSpec, slots: Sequence[int]) -> Journaler:
     """What stores the log of a replica that was told of these slots, and leads now. Its thread does not run."""
     assert spec.storage is not None
     last = slots[-1]
-    log = WalWriter(
+    log = Journaler(
         replace(spec.storage, flush_seconds=1_000), None, lambda: (last, b""), lambda: False, lambda: None, ""
     )
     leader = SimpleNamespace(tail=last, prepared=SimpleNamespace(done=True))

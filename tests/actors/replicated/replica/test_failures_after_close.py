@@ -4,12 +4,12 @@ import time
 
 import pytest
 
-from rayrdma.actors.replicated.replica import checkpoints, wal_writer
+from rayrdma.actors.replicated.replica import checkpoints, journaler
 from tests.tally import Tally
 
 
 @pytest.mark.world
-@pytest.mark.parametrize("module", [wal_writer, checkpoints], ids=["journal", "snapshot"])
+@pytest.mark.parametrize("module", [journaler, checkpoints], ids=["journal", "snapshot"])
 def test_the_failure_of_a_write_in_flight_ends_with_its_replica(world, module):
     def fail_late(files, steps):
         if world.kernel.process is not world.kernel.main.process:

@@ -192,7 +192,7 @@ def test_an_error_between_two_steps_does_not_end_the_replica(cluster: Cluster) -
 @pytest.mark.parametrize("thread", ["heartbeat", "storage"])
 def test_a_replica_restarts_if_one_of_its_threads_has_ended(cluster: Cluster, thread: str) -> None:
     before = cluster.leader._supervisor.incarnation
-    (before.omega.stop if thread == "heartbeat" else before.wal_writer.close)()
+    (before.omega.stop if thread == "heartbeat" else before.journaler.close)()
     wait_for(lambda: cluster.leader._supervisor.incarnation is not before and cluster.leads(), "a restart")
     assert cluster.sell(1) == 2
 

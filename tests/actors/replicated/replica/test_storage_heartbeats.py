@@ -6,7 +6,7 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.replica import wal_writer
+from rayrdma.actors.replicated.replica import journaler
 from rayrdma.storage.folder import Folder
 from tests.simulated import in_client
 from tests.tally import Tally as DecoratedTally
@@ -16,7 +16,7 @@ Tally = DecoratedTally.__wrapped__
 
 def idle_tally(world, is_bucket=True, cls=Tally, **options):
     if is_bucket:
-        world.linker.patch(wal_writer, "local_path", lambda location: None)
+        world.linker.patch(journaler, "local_path", lambda location: None)
     tally = rayrdma.replicated(storage_path=world.disk.path, **options)(cls).options(name="tally").remote()
     assert tally.add() == 1
     time.sleep(20)
@@ -83,7 +83,7 @@ def test_another_cluster_restores_the_actor_after_the_announced_pause(world):
 @pytest.mark.parametrize("flush_seconds", [0, 1])
 @pytest.mark.parametrize("joins", [False, True])
 def test_an_idle_owner_serves_no_stale_read_after_a_takeover(world, flush_seconds, joins):
-    world.linker.patch(wal_writer, "IDLE_PAUSE_S", 100.0)
+    world.linker.patch(journaler, "IDLE_PAUSE_S", 100.0)
     tally = idle_tally(world, flush_seconds=flush_seconds)
     if joins:
         tally = tally.join(leads=True)
@@ -95,7 +95,7 @@ def test_an_idle_owner_serves_no_stale_read_after_a_takeover(world, flush_second
 
 
 def test_a_long_flush_interval_does_not_delay_noticing_a_takeover(world):
-    world.linker.patch(wal_writer, "IDLE_PAUSE_S", 100.0)
+    world.linker.patch(journaler, "IDLE_PAUSE_S", 100.0)
     tally = idle_tally(world, flush_seconds=10)
     assert in_another_cluster(world, take_over) == 2
     with pytest.raises(rayrdma.EnvironmentProblem):

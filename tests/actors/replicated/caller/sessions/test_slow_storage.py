@@ -74,12 +74,12 @@ def test_the_storage_thread_survives_a_response_that_cannot_be_sent(tmp_path: Pa
         send = incarnation.socket.send
 
         def fail_once(*arguments: Any) -> None:
-            if errors and threading.current_thread() is incarnation.wal_writer.thread:
+            if errors and threading.current_thread() is incarnation.journaler.thread:
                 raise errors.pop()
             send(*arguments)
 
         incarnation.socket.send = fail_once
-        incarnation.wal_writer._try_store_inline = lambda now: False  # as after a slow write
+        incarnation.journaler._try_store_inline = lambda now: False  # as after a slow write
         joined = SessionPool("shop", LocalDialer(replica._supervisor.log_dir), replica.calls)
         assert result(joined.call("sell", pack([3]), False, TIMEOUT_S)) == 3
         assert not errors

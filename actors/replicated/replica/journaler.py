@@ -1,7 +1,7 @@
-"""The write-ahead log of a stored actor: it stores the batches that the leader applies before clients see any result.
+"""Stores the batches that the leader applies in the actor's journal, before clients see any result.
 
 The path of a response:
-1. The log decides a batch, and the leader applies it. `WalWriter` queues the batch, and its `send` receives the
+1. The log decides a batch, and the leader applies it. `Journaler` queues the batch, and its `send` receives the
    response.
 2. All queued batches are stored in one write, with the outcomes of their commands. The leader then checks that no other
    cluster has claimed the actor: see `rayrdma.storage.journal`. While the disk is fast, the replica's own thread does
@@ -11,7 +11,7 @@ The path of a response:
 If the actor sets ``flush_seconds``, a response does not wait unless a batch has been unstored for longer than that, or
 contains a command that must never be lost.
 
-Threads and locks: `WalWriter` owns the storage thread. "The replica's thread" is whichever thread holds the replica's
+Threads and locks: `Journaler` owns the storage thread. "The replica's thread" is whichever thread holds the replica's
 lock. `_journal_lock` protects the journal, and `_lock` protects the queue of batches and the held responses. The lock
 order is `_journal_lock`, the replica's lock (taken for a snapshot), `_lock`. A thread that already holds the replica's
 lock therefore only tries `_journal_lock` without blocking.
@@ -73,7 +73,7 @@ the write to the storage thread, because a slow storage might block it forever.
 FENCED_ACQUIRE = "acquire_fenced"
 """The name of the primitives' method that issues a fencing token."""
 URGENT_METHODS = OUTBOX_PREFIX, START_MOVE, FINISH_MOVE, FENCED_ACQUIRE
-WAL_JOB = "storing calls"
+JOURNAL_JOB = "storing calls"
 
 
 class HeldResponse(NamedTuple):
@@ -99,8 +99,8 @@ class UnstoredBatch(NamedTuple):
     since: float
 
 
-class WalWriter:
-    """The write-ahead log of a replica. It holds the replica's responses back until their batches are stored.
+class Journaler:
+    """A replica's access to the journal. It holds the replica's responses back until their batches are stored.
 
     Args:
         storage: where and how the actor is stored.
@@ -347,7 +347,7 @@ class WalWriter:
             self._closed = True
             self._work_available.notify_all()
         self._checkpoints.close()
-        background_failures.resolve(self._actor_id, WAL_JOB)
+        background_failures.resolve(self._actor_id, JOURNAL_JOB)
 
     # Methods that run on the storage thread
 
@@ -399,7 +399,7 @@ class WalWriter:
             self._checkpoints.poll(None if leader is None else self._journal, self._replica.state.sessions.size)
             if self.last_error:
                 self.last_error = ""
-                background_failures.resolve(self._actor_id, WAL_JOB)
+                background_failures.resolve(self._actor_id, JOURNAL_JOB)
             if not self._closed:
                 self._send_held(held, leader)
         except Moved:
@@ -441,9 +441,9 @@ class WalWriter:
     def _report_storage_error(self, error: Exception) -> None:
         """Report a storage error, and make the next attempt start a new journal."""
         self._last_write_was_fast = False  # so that no other thread writes to the failed one
-        background_failures.report(self._actor_id, WAL_JOB, error)
+        background_failures.report(self._actor_id, JOURNAL_JOB, error)
         if self._closed:  # the write was in flight during `close`, and nothing else would resolve its failure
-            background_failures.resolve(self._actor_id, WAL_JOB)
+            background_failures.resolve(self._actor_id, JOURNAL_JOB)
         self.last_error, self._term = f"calls are waiting for the storage: {background_failures.describe(error)}", None
 
     def _start_journal(self, leader: Leader) -> None:
