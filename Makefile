@@ -90,7 +90,7 @@ soak: $(STAMP) ## run the soak test: 100 times as many schedules, examples and k
 	$(BIN)/python -m tests.simulation.mutants
 	$(BIN)/python -m tests.simulation --seconds 1200 --workers $$(nproc) --all-paths
 	$(BIN)/python -m tests.actors.kills --leaders 800
-	$(BIN)/python -m pytest -m live tests/parity --times 20 --timeout 0 -o faulthandler_timeout=0
+	$(BIN)/python -m pytest -m live tests/transports/parity --times 20 --timeout 0 -o faulthandler_timeout=0
 
 bench: $(STAMP) ## measure decisions, transports and the simulator on this machine
 	$(BIN)/rayrdma bench

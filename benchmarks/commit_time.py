@@ -3,7 +3,7 @@
 from statistics import median
 
 from rayrdma.laboratory.bench.verbs import _verbs_fixture, decisions
-from tests.verbs.nodes import Node
+from tests.transports.verbs.nodes import Node
 
 if __name__ == "__main__":
     with _verbs_fixture() as fixture:

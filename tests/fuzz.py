@@ -21,7 +21,7 @@ CRASH_TOLERANT = [
     protocol for protocol in PROTOCOLS.values() if not (protocol.byzantine or protocol.needs_graph or protocol.binary)
 ]
 """The protocols that know crashes only and decide any value; those for Byzantine processes are fuzzed in
-`tests.byzantine`, those that decide a bit in `tests.graphs`."""
+`tests.laboratory.faults.byzantine`, those that decide a bit in `tests.protocols.graphs`."""
 PROCESS_OPERATIONS = ("operation", "read", "write", "permission", "send")
 MEMORY_OPERATIONS = ("operation", "read", "write", "permission")
 EVENT_LIMIT = 20_000

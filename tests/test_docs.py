@@ -60,7 +60,7 @@ def test_the_delays_are_those_of_the_simulator(name: str) -> None:
 
 
 def test_the_readme_shows_its_example_file() -> None:
-    """`tests/experiment/test_examples.py` runs the example and compares its output with the README."""
+    """`tests/examples/test_examples.py` runs the example and compares its output with the README."""
     programs = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
     assert programs == [(ROOT / "examples" / "inventory.py").read_text()]
     assert sum(map(bool, programs[0].splitlines())) <= 10

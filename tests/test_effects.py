@@ -28,7 +28,7 @@ from rayrdma.protocols import (
 )
 from tests.effects import Inexplicable, violations, with_effects
 from tests.fuzz import random_crashes, run
-from tests.graphs.runs import ring, run_on
+from tests.protocols.graphs.runs import ring, run_on
 
 SLOTS = Region("slots", 2, exclusive_writer(0, 3), legal_change=exclusive_write_to_caller)
 WORDS = Region("words", 2, everyone(3))

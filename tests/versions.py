@@ -120,7 +120,7 @@ def frames_pass() -> bool:
         ]
 
         def run(release: str, action: str, stored_by: str, *options: str) -> bool:
-            program = ["-m", "tests.replication.frames.waits", action, folder / f"{stored_by}.frames"]
+            program = ["-m", "tests.replication.coroutines.frames.waits", action, folder / f"{stored_by}.frames"]
             environment = os.environ | {"PYTHONPATH": str(packages[release])}
             failed = subprocess.run([pythons[release], *options, *program], cwd=ROOT, env=environment).returncode
             if failed:

@@ -1,4 +1,4 @@
-"""Replicas of a sender and a receiver killed while messages go back and forth. The sender's leader is the courier."""
+"""Replicas of a sender and a receiver killed while messages go back and forth. The sender's leader delivers."""
 
 import os
 import signal

@@ -11,7 +11,7 @@ from tests.schedules import schedules
 
 pytestmark = pytest.mark.live
 
-# `test_storing.py` kills one cluster after the other, and `test_messages.py` kills couriers.
+# `test_storing.py` kills one cluster after the other, and `test_messages.py` kills dispatchers.
 KILLED = [
     (kind, by) for kind in KINDS.keys() - {"storage", "messages"} for by in KINDS[kind].transports if by != "verbs"
 ]

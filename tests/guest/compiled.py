@@ -23,7 +23,7 @@ def byte_code() -> None:
 def collect(tests: Sequence[str]) -> None:
     """pytest has byte code of its own, in which an assert tells more, and writes it when it collects tests."""
     subprocess.run(
-        [sys.executable, "-m", "pytest", "-p", "tests.verbs.stub", "--collect-only", "-qq", *tests],
+        [sys.executable, "-m", "pytest", "-p", "tests.transports.verbs.stub", "--collect-only", "-qq", *tests],
         cwd=CHECKOUT,
         env=os.environ | {"PYTHONDONTWRITEBYTECODE": ""},
         stdout=subprocess.DEVNULL,

@@ -2,7 +2,8 @@
 
 An emulated processor takes twenty times as long. So CI has guests carry out what needs a device or another host:
 processes that race each other for a memory, are stopped and killed, keys that the device has to refuse, a cable that is
-pulled. What one process shows by itself runs on `tests.verbs.stub`. With ``ALL=1`` all of it runs on the device.
+pulled. What one process shows by itself runs on `tests.transports.verbs.stub`. With ``ALL=1`` all of it runs on the
+device.
 """
 
 from __future__ import annotations
@@ -24,28 +25,35 @@ def _files(folder: str, *names: str) -> list[str]:
 
 
 IN_ONE_PROCESS = _files(
-    "verbs",
+    "transports/verbs",
     *("agent", "agent_mutants", "connection_mutants", "doubt", "durable", "fan", "forks", "hardware"),
     *("keys", "moments", "overtaken", "same_answers", "schedules", "strangers"),
 )
 ESSENTIAL = [
-    *_files("parity", "values", "permission", "failures", "races"),
-    "tests/verbs/test_races.py::test_a_race_tells_when_a_revocation_is_none",
-    "tests/verbs/test_races.py::test_no_write_lands_after_its_revocation[1000]",
-    *_files("verbs", "torn", "keys", "device", "transport_choice"),
-    "tests/verbs/test_durable.py::test_the_connection_test_can_be_repeated",
-    "tests/verbs/test_durable.py::test_the_connection_test_rejects_a_device_that_accepts_a_revoked_write",
-    "tests/verbs/test_stopped.py::test_a_write_in_flight_to_a_memory_that_is_killed_becomes_unknown[slots-1-REGISTRATION]",
-    "tests/verbs/test_crashes.py::test_leaders_are_killed_right_after_they_posted_an_operation[0]",
-    "tests/verbs/test_log.py::test_nothing_that_was_answered_is_lost_with_a_leader[3-1]",
-    *_files("verbs", "replicas"),
+    *_files("transports/parity", "values", "permission", "failures", "races"),
+    "tests/transports/verbs/test_races.py::test_a_race_tells_when_a_revocation_is_none",
+    "tests/transports/verbs/test_races.py::test_no_write_lands_after_its_revocation[1000]",
+    *_files("transports/verbs", "torn", "keys", "device", "transport_choice"),
+    "tests/transports/verbs/test_durable.py::test_the_connection_test_can_be_repeated",
+    "tests/transports/verbs/test_durable.py::test_the_connection_test_rejects_a_device_that_accepts_a_revoked_write",
+    "tests/transports/verbs/test_stopped.py::test_a_write_in_flight_to_a_memory_that_is_killed_becomes_unknown[slots-1-REGISTRATION]",
+    "tests/transports/verbs/test_crashes.py::test_leaders_are_killed_right_after_they_posted_an_operation[0]",
+    "tests/transports/verbs/test_log.py::test_nothing_that_was_answered_is_lost_with_a_leader[3-1]",
+    *_files("transports/verbs", "replicas"),
 ]
-RAY, RACES = _files("verbs", "ray"), [*_files("verbs", "races"), *_files("parity", "races")]
-REST = ["tests/verbs", "tests/parity", *(f"--ignore={file}" for file in (*RAY, *RACES, "tests/verbs/on_ray"))]
+RAY, RACES = (
+    _files("transports/verbs", "ray"),
+    [*_files("transports/verbs", "races"), *_files("transports/parity", "races")],
+)
+REST = [
+    "tests/transports/verbs",
+    "tests/transports/parity",
+    *(f"--ignore={file}" for file in (*RAY, *RACES, "tests/transports/verbs/on_ray")),
+]
 _ACTORS = "tests/actors/replicated"
 ACTOR_PARTS = {
     "subset": [
-        *("-p", "tests.verbs.on_ray.everywhere", "tests/verbs/on_ray/test_features.py"),
+        *("-p", "tests.transports.verbs.on_ray.everywhere", "tests/transports/verbs/on_ray/test_features.py"),
         *(
             f"{_ACTORS}/api/test_replicated.py::test_{name}"
             for name in ("it_is_used_as_a_ray_actor", "cancelled_calls_hold_up_nothing")
@@ -54,10 +62,10 @@ ACTOR_PARTS = {
         f"{_ACTORS}/primitives/test_group.py::test_they_agree_whoever_is_killed",
         f"{_ACTORS}/primitives/test_group.py::test_they_run_any_protocol[protected-memory-paxos]",
         f"{_ACTORS}/caller/sessions/test_waits.py::test_who_gave_up_waiting_gets_nothing_and_holds_up_nobody",
-        f"{_ACTORS}/services/test_message_delivery.py::test_messages_outlive_their_courier_and_their_receivers_leader",
+        f"{_ACTORS}/services/test_message_delivery.py::test_messages_outlive_their_dispatcher_and_their_receivers_leader",
     ],
-    "kills": _files("verbs", "replicas", "replica_limits"),
-    "nodes": ["tests/verbs/on_ray/test_nodes.py"],
+    "kills": _files("transports/verbs", "replicas", "replica_limits"),
+    "nodes": ["tests/transports/verbs/on_ray/test_nodes.py"],
 }
 """The tests of replicated actors over verbs. The subset shares one Ray. They need the speed of User-Mode Linux."""
 INSIDE = "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 python -m pytest -p pytest_timeout -o timeout=900 -m verbs"
@@ -88,7 +96,7 @@ def main(everything: bool) -> int:
     Raises:
         GuestError: the guest could not be built.
     """
-    with _here("on a stub", "-p", "tests.verbs.stub", *IN_ONE_PROCESS) as on_a_stub:
+    with _here("on a stub", "-p", "tests.transports.verbs.stub", *IN_ONE_PROCESS) as on_a_stub:
         try:
             check(build.image().layer / DEBIAN.relative_to("/"))
         except Unavailable as problem:

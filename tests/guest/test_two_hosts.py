@@ -19,7 +19,7 @@ LIMIT = 180.0
 def hosts() -> Iterator[tuple[Wired, Wired]]:
     """One for processes, and another one that makes memories for them; the last test here kills that."""
     with two_guests(memory=1024) as (here, there):
-        there.start(f"python -m tests.verbs.far there {ADDRESSES[1]}")
+        there.start(f"python -m tests.transports.verbs.far there {ADDRESSES[1]}")
         there.wait_for("listening", LIMIT)
         yield here, there
 
@@ -33,9 +33,9 @@ def hosts() -> Iterator[tuple[Wired, Wired]]:
     ],
 )
 def test_a_memory_on_the_other_host(hosts: tuple[Wired, Wired], story: str, acts: list[str]) -> None:
-    """`tests.verbs.far` tells the story, and says when it is time for which act."""
+    """`tests.transports.verbs.far` tells the story, and says when it is time for which act."""
     here, there = hosts
-    here.start(f"python -m tests.verbs.far {story} {ADDRESSES[1]}")
+    here.start(f"python -m tests.transports.verbs.far {story} {ADDRESSES[1]}")
     for number, act in enumerate(acts, start=1):
         here.wait_for(rf"\b{number}: {act}\n", LIMIT)
         getattr(there, act)()
@@ -43,13 +43,15 @@ def test_a_memory_on_the_other_host(hosts: tuple[Wired, Wired], story: str, acts
 
 
 def test_a_replicated_actor_survives_a_pulled_cable() -> None:
-    """`tests.verbs.two_nodes` checks the history, and that the devices reject a deposed leader."""
+    """`tests.transports.verbs.two_nodes` checks the history, and that the devices reject a deposed leader."""
     with two_guests(memory=1536) as (first, second):
-        second.start(f"python -m tests.verbs.two_nodes {ADDRESSES[1]}")
-        first.start("python -c 'import tests.verbs.nodes'")  # fills the page cache while the other guest starts
+        second.start(f"python -m tests.transports.verbs.two_nodes {ADDRESSES[1]}")
+        first.start(
+            "python -c 'import tests.transports.verbs.nodes'"
+        )  # fills the page cache while the other guest starts
         second.wait_for("listening", 2 * LIMIT)
         assert first.wait(LIMIT) == 0, first.output()
-        first.start(f"python -m tests.verbs.two_nodes {ADDRESSES[0]} {ADDRESSES[1]}")
+        first.start(f"python -m tests.transports.verbs.two_nodes {ADDRESSES[0]} {ADDRESSES[1]}")
         for number, (guest, act) in enumerate(product((first, second), ("unplug", "plug")), start=1):
             first.wait_for(rf"\b{number}: {act} ", 2 * LIMIT)
             getattr(guest, act)()

@@ -8,7 +8,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.shop.releases import Release, read_lines, read_requests
+from tests.examples.shop.releases import Release, read_lines, read_requests
 
 CENTS = {"book": 1200, "desk": 64000}
 STAGES = ["waiting", "accepted", "paid", "shipped"]

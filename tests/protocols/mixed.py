@@ -26,9 +26,9 @@ from rayrdma.protocols.mixed_consensus import MixedConsensus
 from rayrdma.protocols.mixed_register import Content, MixedRegisters
 from tests.clusters.zoo import ZOO
 from tests.fuzz import Run
-from tests.graphs import runs
-from tests.graphs.bounds import GraphBound
-from tests.graphs.runs import all_but
+from tests.protocols.graphs import runs
+from tests.protocols.graphs.bounds import GraphBound
+from tests.protocols.graphs.runs import all_but
 
 RESILIENCE = {
     "K_4": 3, "K_5": 4, "K_8": 7, "no edges, n=5": 2, "no edges, n=8": 3, "C_5": 4, "C_6": 4, "C_8": 5, "C_9": 6,

@@ -19,8 +19,8 @@ from rayrdma.model.protocol import Protocol
 from rayrdma.protocols import mixed_register
 from rayrdma.protocols.mixed_consensus import MixedConsensus
 from tests.fuzz import Run
-from tests.graphs.runs import all_but
 from tests.mutation import SeededMutant
+from tests.protocols.graphs.runs import all_but
 
 from .mixed import Cliques, Script, graph, history, run_on
 

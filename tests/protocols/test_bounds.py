@@ -1,6 +1,6 @@
 """What happens at the bounds, and one past them: who crashes when, why nobody decides, and that rounds go on.
 
-`tests.test_soak` holds the bounds themselves.
+`tests.laboratory.test_soak` holds the bounds themselves.
 """
 
 from __future__ import annotations

@@ -26,9 +26,9 @@ from rayrdma.protocols.broadcast import (
     books,
     origin_budget_bytes,
 )
-from tests.byzantine.attacks import attack
-from tests.byzantine.lies import Forger, SaysTwoThings, ShowsTwoThings
 from tests.fuzz import Run, run
+from tests.laboratory.faults.byzantine.attacks import attack
+from tests.laboratory.faults.byzantine.lies import Forger, SaysTwoThings, ShowsTwoThings
 from tests.schedules import schedules
 
 VARIANTS = [CopyThenScan, Certified]

@@ -70,7 +70,7 @@ WAITED: dict[type[Protocol], float] = {FastPaxos: FastPaxos.patience}
 
 def test_the_table_names_every_protocol() -> None:
     on_graphs = {protocol for protocol in PROTOCOLS.values() if protocol.binary or protocol.needs_graph}
-    assert set(DELAYS) == set(PROTOCOLS.values()) - on_graphs  # see `tests.graphs`
+    assert set(DELAYS) == set(PROTOCOLS.values()) - on_graphs  # see `tests.protocols.graphs`
     assert set(DELAYS) - set(DELAYS_AFTER_TAKE_OVER) == {CheapQuorum}  # without its leader it aborts
 
 

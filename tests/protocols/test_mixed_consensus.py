@@ -1,6 +1,6 @@
 """Consensus of optimal resilience: it decides where HBO blocks, and beyond its bound nothing can.
 
-At its bound, and one past it, `tests.test_soak` holds it against schedules.
+At its bound, and one past it, `tests.laboratory.test_soak` holds it against schedules.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from rayrdma.protocols import HybridBenOr
 from rayrdma.protocols.ben_or import DECIDED_IN
 from rayrdma.protocols.mixed_consensus import MixedConsensus
 from tests.fuzz import Run
-from tests.graphs.runs import all_but
 from tests.mutation import SeededMutant
+from tests.protocols.graphs.runs import all_but
 from tests.schedules import schedules
 
 from .mixed import PARTITIONED, RESILIENCE, Parted, graph, partition, run_on

@@ -14,8 +14,8 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.trace import Noted
 from tests.clusters.zoo import ZOO
 from tests.fuzz import Run
-from tests.graphs.runs import all_but
 from tests.mutation import SeededMutant
+from tests.protocols.graphs.runs import all_but
 from tests.schedules import schedules
 
 from .mixed import (

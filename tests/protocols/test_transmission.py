@@ -22,8 +22,8 @@ from rayrdma.protocols.dissemination import Decision
 from rayrdma.protocols.paxos import Accept, Accepted, Paxos, PaxosTwoPhase, Prepare
 from rayrdma.protocols.robust_backup import RobustBackup, RobustBackupPaxos
 from rayrdma.protocols.transmission import Peer, Transmission, Transmitter
-from tests.byzantine.attacks import all_decided, attack, lawless
 from tests.fuzz import run
+from tests.laboratory.faults.byzantine.attacks import all_decided, attack, lawless
 from tests.model.hand import HandProcess
 from tests.schedules import schedules
 

@@ -27,7 +27,7 @@ from rayrdma.replication.executor.follower import LOST_RESULT
 from rayrdma.replication.serde.calls import NO_ARGUMENTS
 from rayrdma.testing import SimulatedCluster
 from rayrdma.transports.local_socket import LocalSocketClient
-from tests.actors.determinism import machines
+from tests.actors.replicated.determinism import machines
 from tests.mutation import rejecting_missing_names
 from tests.simulation.actors import SOURCES
 from tests.simulation.generated import FAILURES, LARGE_PADDING_BYTES, Method, Program, check, past_its_trials

@@ -76,34 +76,23 @@ STATUS_PAGE = ("rayrdma/cli/web.py", "rayrdma/ui")
 
 LABORATORY_TESTS = (
     "tests/actors/laboratory",
-    "tests/byzantine",
-    "tests/checks",
-    "tests/claims",
     "tests/cli",
     "tests/clusters",
-    "tests/experiment/test_experiment.py",
-    "tests/faults",
-    "tests/graphs",
+    "tests/laboratory",
     "tests/model",
-    "tests/mutants",
-    "tests/parity",
-    "tests/plays",
     "tests/protocols",
-    "tests/results",
-    "tests/scale",
-    "tests/simulator",
     "tests/test_effects.py",
-    "tests/test_soak.py",
-    "tests/tradeoff",
     "tests/transports",
 )
+VERBS_TESTS = "tests/transports/verbs"
 FRAMEWORK_TESTS_AMONG_THEM = (
     "tests/actors/laboratory/test_clusters.py",
     "tests/actors/laboratory/test_limits.py",
+    "tests/cli/actors",
     "tests/cli/test_storage.py",
     "tests/clusters/test_manifests.py",
     "tests/clusters/test_room.py",
-    "tests/results/test_slots.py",
+    "tests/laboratory/results/test_slots.py",
     "tests/transports/test_message_stream.py",
     "tests/transports/test_shared_space.py",
 )
@@ -112,9 +101,9 @@ ABOUT_THE_LOG = re.compile(r"replicated-log|moving-log")
 
 END_TO_END_TESTS = (
     "tests/actors/ray_support",
-    "tests/bench",
-    "tests/experiment/test_examples.py",
-    "tests/shop",
+    "tests/benchmarks",
+    "tests/examples",
+    "tests/laboratory/bench",
     "tests/test_docs.py",
 )
 """Whole programs, many of which start a Ray of their own: examples, the manual's code, benchmarks, Ray's start."""
@@ -128,7 +117,7 @@ SIMULATOR_TESTS = (
 """The tests whose subject is the simulated world, the workload or its mutants, and not the framework."""
 
 MUTANT_TESTS = (
-    "tests/mutants/test_caught.py",
+    "tests/laboratory/mutants/test_caught.py",
     "tests/simulation/test_execution_rules.py::test_a_mutant_is_caught",
 )
 """The tests that run a mutant instead of the framework. Their subject is the check that has to catch it."""
@@ -143,8 +132,8 @@ def _files_with_live_tests() -> tuple[str, ...]:
     """Return the framework's files with tests that start real processes."""
     files = (file for file in (ROOT / "tests").rglob("test_*.py") if b"mark.live" in file.read_bytes())
     paths = sorted(file.relative_to(ROOT).as_posix() for file in files)
-    others = {*LABORATORY_TESTS, *END_TO_END_TESTS, "tests/guest", "tests/suites", "tests/ui", "tests/verbs"}
-    return tuple(path for path in paths if path in FRAMEWORK_TESTS_AMONG_THEM or not is_within(path, others))
+    others = {*LABORATORY_TESTS, *END_TO_END_TESTS, "tests/guest", "tests/suites", "tests/ui"}
+    return tuple(path for path in paths if is_within(path, FRAMEWORK_TESTS_AMONG_THEM) or not is_within(path, others))
 
 
 _MUTANT_FILES = tuple(test.partition("::")[0] for test in MUTANT_TESTS)
@@ -230,8 +219,8 @@ _SUITES = (
             "tests/actors/replicated/replica/test_failures_in_status.py",
             "tests/actors/process/test_sweeper.py",
             "tests/machines",
-            "tests/shop/payments.py",
-            "tests/shop/releases.py",
+            "tests/examples/shop/payments.py",
+            "tests/examples/shop/releases.py",
         ),
     ),
     Suite(
@@ -276,7 +265,7 @@ _SUITES = (
             "rayrdma",
             "tests/effects.py",
         ),
-        ignored=(*FRAMEWORK, *FRAMEWORK_TESTS_AMONG_THEM),
+        ignored=(*FRAMEWORK, *FRAMEWORK_TESTS_AMONG_THEM, *END_TO_END_TESTS, VERBS_TESTS),
     ),
     Suite(
         "setup",
@@ -323,7 +312,7 @@ _SUITES = (
             "rayrdma/replication/serde/state_parts.py",
             "rayrdma/transports/ray_channel.py",
             "tests/actors/ray_support/test_ray_versions.py",
-            "tests/replication/frames/waits.py",
+            "tests/replication/coroutines/frames/waits.py",
             "tests/versions.py",
         ),
     ),
@@ -340,24 +329,24 @@ _SUITES = (
             "tests/cli/command.py",
             "tests/clusters/zoo.py",
             "tests/effects.py",
-            "tests/graphs",
+            "tests/protocols/graphs",
             "tests/guest",
-            "tests/parity",
+            "tests/transports/parity",
             "tests/protocols/mixed.py",
             "tests/protocols/patient.py",
             "tests/protocols/test_delays.py",
             "tests/replication/killed.py",
-            "tests/verbs",
+            VERBS_TESTS,
         ),
     ),
     Suite(
         "browser",
-        programs=(("-m", "pytest", "--suite", "browser", "tests/results", "tests/ui"),),
+        programs=(("-m", "pytest", "--suite", "browser", "tests/laboratory/results", "tests/ui"),),
         inputs=(
             *_ENVIRONMENT,
             "rayrdma/laboratory/results",
             "tests/fuzz.py",
-            "tests/results",
+            "tests/laboratory/results",
             *STATUS_PAGE,
             "tests/ui",
         ),

@@ -17,7 +17,7 @@ from tests.suites.definitions import PHASES, SUITES, phase_of, suite_of
 
 SIGNS = {
     "world": re.compile(r"\bworld\b|_world|simulated_cluster|SimulatedCluster|tests/(testing|simulation|released)/"),
-    "live": re.compile(r"mark\.live|tests[./]parity"),
+    "live": re.compile(r"mark\.live|tests[./]transports[./]parity"),
 }
 """What occurs in the path or the text of each file with a test of a phase. That phase imports no other file."""
 

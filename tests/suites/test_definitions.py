@@ -13,7 +13,6 @@ from tests.guest import suite as guest_suite
 from tests.suites.definitions import (
     END_TO_END_TESTS,
     FRAMEWORK,
-    FRAMEWORK_TESTS_AMONG_THEM,
     LABORATORY_TESTS,
     ROOT,
     SIMULATOR_TESTS,
@@ -75,17 +74,17 @@ def imported_files(path: str) -> set[str]:
         ("tests/new/test_new.py::test", ["slow"], "framework"),
         ("tests/new/test_new.py::test", ["slow", "live"], "processes"),
         ("tests/testing/test_idle_time.py::test", ["slow", "world"], "simulator"),
-        ("tests/parity/test_races.py::test[shm]", ["live"], "quick"),
-        ("tests/parity/test_races.py::test[tcp]", ["live", "slow"], "laboratory"),
-        ("tests/parity/test_races.py::test[verbs]", ["verbs", "slow"], "verbs"),
-        ("tests/mutants/test_caught.py::test[paxos: a bug]", ["slow"], "laboratory"),
-        ("tests/mutants/test_caught.py::test[replicated-log: a bug]", ["slow"], "mutants"),
+        ("tests/transports/parity/test_races.py::test[shm]", ["live"], "quick"),
+        ("tests/transports/parity/test_races.py::test[tcp]", ["live", "slow"], "laboratory"),
+        ("tests/transports/parity/test_races.py::test[verbs]", ["verbs", "slow"], "verbs"),
+        ("tests/laboratory/mutants/test_caught.py::test[paxos: a bug]", ["slow"], "laboratory"),
+        ("tests/laboratory/mutants/test_caught.py::test[replicated-log: a bug]", ["slow"], "mutants"),
         ("tests/cli/test_storage.py::test", ["slow"], "framework"),
         ("tests/test_docs.py::test", ["live", "slow"], "end-to-end"),
         ("tests/test_docs.py::test", ["world", "slow"], "framework"),
         ("tests/guest/test_guests.py::test", ["guests"], "verbs"),
         ("tests/machines/test_head.py::test", ["machines"], "cluster"),
-        ("tests/results/test_browser.py::test", ["browser"], "browser"),
+        ("tests/laboratory/results/test_browser.py::test", ["browser"], "browser"),
         ("tests/test_wheel.py::test", [], "setup"),
     ],
 )
@@ -106,9 +105,9 @@ def test_every_test_is_collected_by_its_suite() -> None:
     assert SUITES["end-to-end"].paths == END_TO_END_TESTS
     collected = {
         "machines": SUITES["cluster"].paths,
-        "browser": ["tests/results", "tests/ui"],
+        "browser": ["tests/laboratory/results", "tests/ui"],
         "guests": ["tests/guest"],
-        "verbs": ["tests/verbs", "tests/parity"],
+        "verbs": ["tests/transports/verbs", "tests/transports/parity"],
     }
     for marker, places in collected.items():
         assert [path for path in files_with_marker(marker) if not is_within(path, places)] == []
@@ -118,9 +117,9 @@ def test_every_test_over_verbs_runs_in_some_guest() -> None:
     """``verbs-all`` runs all but ``on_ray``, which ``verbs-actors`` runs."""
     ignored = {option.removeprefix("--ignore=") for option in guest_suite.REST if option.startswith("--ignore=")}
     named = {*guest_suite.RAY, *guest_suite.RACES}.union(*guest_suite.ACTOR_PARTS.values())
-    tests = [path for path in python_files("tests/verbs", "tests/parity") if "/test_" in path]
+    tests = [path for path in python_files("tests/transports/verbs", "tests/transports/parity") if "/test_" in path]
     assert [path for path in tests if is_within(path, ignored) and path not in named] == []
-    assert {path for path in tests if path.startswith("tests/verbs/")} <= files_with_marker("verbs")
+    assert {path for path in tests if path.startswith("tests/transports/verbs/")} <= files_with_marker("verbs")
 
 
 @pytest.mark.parametrize("name", ["end-to-end", "laboratory", "setup", "verbs"])
@@ -144,7 +143,7 @@ def test_a_laboratory_test_that_imports_the_framework_counts_as_the_frameworks()
         "rayrdma/version.py",
     ]
     for path in python_files("tests"):
-        if is_within(path, LABORATORY_TESTS) and path not in FRAMEWORK_TESTS_AMONG_THEM:
+        if is_within(path, LABORATORY_TESTS) and not is_within(path, SUITES["laboratory"].ignored):
             used = {file for file in imported_files(path) if is_within(file, FRAMEWORK)}
             assert {file for file in used if not is_within(file, allowed)} == set(), path
 
@@ -173,7 +172,7 @@ def test_a_change_to_the_framework_does_not_run_the_suite(name: str) -> None:
 
 def test_the_names_that_rarely_run_code_imports_from_the_framework_exist() -> None:
     """A change to the framework runs neither these tests nor the benchmarks, so a rename would go unnoticed."""
-    for path in python_files("benchmarks", "tests/machines", "tests/verbs"):
+    for path in python_files("benchmarks", "tests/machines", "tests/transports/verbs"):
         for name in imported_names(path):
             if is_within(file_of(name), FRAMEWORK):
                 pkgutil.resolve_name(name)

@@ -23,7 +23,7 @@ from rayrdma.transports.shm import BadSegment, Endpoint, NoRoom, Segment, ShmCon
 from rayrdma.transports.shm.context import new_context, read_permission
 from rayrdma.transports.shm.layout import encode_rights
 from rayrdma.transports.shm.segment import InstanceSwitch
-from tests.parity.party import Op
+from tests.transports.parity.party import Op
 
 N = 3
 SLOTS = Region("slots", N, exclusive_writer(0, N), bytes, exclusive_write_to_caller, register_bytes=100)
@@ -151,7 +151,7 @@ def test_a_closed_segment_says_so_and_its_endpoints_go_on(segment: Segment) -> N
     assert writer.read(0) == b"still there"
 
 
-# Operations: what `tests.parity` does not ask of every transport
+# Operations: what `tests.transports.parity` does not ask of every transport
 
 
 def test_a_value_that_is_too_large_is_an_error(segment: Segment) -> None:

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 import rayrdma
-from tests.results.browser import browsing
+from tests.laboratory.results.browser import browsing
 from tests.ui.driving import TIMEOUT_S, follow, running_ui, see, text_of, wait_until
 
 pytestmark = [pytest.mark.browser, pytest.mark.live, pytest.mark.slow]

@@ -12,7 +12,7 @@ from rayrdma.laboratory.faults.plan import After, Crash
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols import BenOr, HybridBenOr, HybridBenOrCommonCoin, HybridBenOrRegisters, MMPaxos
-from tests.graphs.test_protocols import Trespasser
+from tests.protocols.graphs.test_protocols import Trespasser
 
 pytestmark = pytest.mark.live
 

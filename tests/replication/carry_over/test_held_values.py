@@ -6,8 +6,8 @@ import cloudpickle
 import pytest
 
 from rayrdma.replication.serde.state import dump_with_code
-from tests.replication.frames import held_values
-from tests.replication.frames.test_held_values import EXPECTED, finish
+from tests.replication.coroutines.frames import held_values
+from tests.replication.coroutines.frames.test_held_values import EXPECTED, finish
 
 pytestmark = pytest.mark.versions
 

@@ -56,14 +56,14 @@ class Object:
 
 
 class World:
-    """Each command of a courier is a turn. ``flushes`` says after which ones an object is stored (M4)."""
+    """Each command of a dispatcher is a turn. ``flushes`` says after which ones an object is stored (M4)."""
 
     def __init__(self, seed, module=REAL, flushes=("Collect", "Receive")):
         self.rng, self.module, self.flushes, self.numbers = random.Random(seed), module, flushes, count()
         self.cancels = self.rng.choice([0, 3])
         self.living = {name: Object(self, name) for name in NAMES}
         self.objects = [*self.living.values()]
-        self.couriers = []
+        self.dispatchers = []
 
     def origin(self, one):
         return one.origin
@@ -80,11 +80,11 @@ class World:
     def begin(self, sender, receiver):
         limits = self.rng.choice([None, {}, {"x": 2}])
         steps = self.module.attempt_commands(self.origin(sender), receiver, 1 + next(self.numbers), limits)
-        self.couriers.append((steps, sender, receiver, next(steps)))
+        self.dispatchers.append((steps, sender, receiver, next(steps)))
 
     def step(self, dies=False, refused=False):
         module = self.module
-        steps, sender, receiver, command = self.couriers.pop(self.rng.randrange(len(self.couriers)))
+        steps, sender, receiver, command = self.dispatchers.pop(self.rng.randrange(len(self.dispatchers)))
         asked = sender if isinstance(command, module.Collect) else self.living.get(receiver.name, sender)
         gone = receiver.origin and self.origin(receiver) != self.origin(asked)
         if isinstance(command, module.Collect):
@@ -101,7 +101,7 @@ class World:
             if type(command).__name__ in self.flushes:
                 asked.store()
             with suppress(StopIteration):
-                self.couriers.append((steps, sender, receiver, steps.send(answer)))
+                self.dispatchers.append((steps, sender, receiver, steps.send(answer)))
 
     def run(self):
         rng = self.rng
@@ -113,7 +113,7 @@ class World:
                 self.send(one)
             elif event == "begin" and one.mail.due:
                 self.begin(one, rng.choice([*one.mail.due]))
-            elif event in ("step", "die", "refuse") and self.couriers:
+            elif event in ("step", "die", "refuse") and self.dispatchers:
                 self.step(event == "die", event == "refuse")
             elif event == "tick":
                 one.time += rng.randrange(3_000)
@@ -127,7 +127,7 @@ class World:
             one.mail.fire_due_timers(one.time + 5_000)
             while one.mail.due:
                 self.begin(one, next(iter(one.mail.due)))
-                while self.couriers:
+                while self.dispatchers:
                     self.step()
             assert not one.mail.pending_count
         self.check()
@@ -178,17 +178,17 @@ def test_a_recreated_receiver_executes_a_late_duplicate_only_once(sends_again):
     def send(word):
         sender.mail.post([REAL.Timer(word, 0, 0, receiver, REAL.Message("x", word.encode()))], sender.time)
 
-    def advance(couriers, steps):
-        world.couriers = couriers
+    def advance(dispatchers, steps):
+        world.dispatchers = dispatchers
         for _ in range(steps):
-            if couriers:
+            if dispatchers:
                 world.step()
-        return couriers
+        return dispatchers
 
     def begin():
-        world.couriers = []
+        world.dispatchers = []
         world.begin(sender, receiver)
-        return advance(world.couriers, 1)
+        return advance(world.dispatchers, 1)
 
     send("first")
     first, second, third = begin(), begin(), begin()
@@ -217,8 +217,8 @@ class CalmWorld(World):
     def drain(self, sender, stored):
         while sender.mail.due:
             steps = self.module.attempt_commands(sender.origin, receiver := self.module.Receiver("a"), 1, {}, stored)
-            self.couriers.append((steps, sender, receiver, next(steps)))
-            while self.couriers:
+            self.dispatchers.append((steps, sender, receiver, next(steps)))
+            while self.dispatchers:
                 self.step()
 
     def run(self):
@@ -261,6 +261,6 @@ def test_a_mistake_is_caught(mistake):
 
 
 @pytest.mark.parametrize("wrong", [{"world": WorldOfNames}, {"flushes": ["Collect"]}, {"flushes": ["Receive"]}])
-def test_couriers_need_origins_and_stored_answers(wrong):
+def test_dispatchers_need_origins_and_stored_answers(wrong):
     with pytest.raises(AssertionError, match=r"^E"):
         attack(**wrong)

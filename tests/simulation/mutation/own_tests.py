@@ -6,9 +6,13 @@ from pathlib import Path
 
 from tests.simulation.mutants.mutant import ROOT
 
-SEARCHED = "tests/actors/replicated", "tests/actors/determinism", "tests/replication", "tests/storage", "tests/released"
+SEARCHED = "tests/actors/replicated", "tests/replication", "tests/storage", "tests/released"
 MAX_FILES = 12
-TESTED_IN = {"executor": ("replica", "state_machine"), "event_loop": ("coroutines",), "code": ("api", "code")}
+TESTED_IN = {
+    "executor": ("executor", "replica", "state_machine"),
+    "event_loop": ("coroutines",),
+    "code": ("api", "code"),
+}
 """The directories with the tests of each package that has no directory of its own name, or tests in several."""
 
 

@@ -7,7 +7,7 @@ objects are used, so the run ends with the first round in which a process decide
 
 That is one legal asynchronous schedule, in which no process is more than one phase ahead. It does not cover processes
 in different rounds, or adversaries that order messages by their content. The event-based simulator covers those. At
-sizes that both can run, tests/scale/lockstep.py makes that simulator follow this schedule.
+sizes that both can run, tests/laboratory/studies/scale/lockstep.py makes that simulator follow this schedule.
 
 *When a shard is lost*, its processes crash and its memories disappear, including those of processes that had crashed
 earlier. No process can vote on behalf of their owners again. This is outside the paper's model, in which memories

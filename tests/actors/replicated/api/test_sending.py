@@ -1,4 +1,4 @@
-"""What `send` and `cancel` do to the state of an object, without Ray: the test is the courier and the clock."""
+"""What `send` and `cancel` do to the state of an object, without Ray: the test is the dispatcher and the clock."""
 
 from functools import partial
 from itertools import count

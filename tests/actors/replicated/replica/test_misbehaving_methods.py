@@ -69,7 +69,7 @@ def test_the_status_names_a_method_that_does_not_return(tmp_path):
 
 @pytest.mark.slow
 def test_a_message_that_a_whole_cluster_never_got_past_is_held_back(tmp_path):
-    with held(restored(tmp_path)) as (_, call):  # which has no courier
+    with held(restored(tmp_path)) as (_, call):  # which has no dispatcher
         call("remind")
     assert not restored(tmp_path).storage.stuck
     spec = restored(tmp_path)

@@ -256,5 +256,5 @@ def test_the_next_cluster_has_what_messages_did_and_restores_their_receivers(cle
 
 
 @pytest.mark.live
-def test_messages_outlive_their_courier_and_their_receivers_leader(on_ray):
+def test_messages_outlive_their_dispatcher_and_their_receivers_leader(on_ray):
     MessageKills().run("shm", 0, random.Random(0), kills=2)
