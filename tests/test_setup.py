@@ -45,7 +45,7 @@ def test_each_requirement_has_one_pin_that_fits(python: str):
     project = PROJECT["project"]
     extras = project["optional-dependencies"]
     needed = project["dependencies"] + PROJECT["build-system"]["requires"]
-    needed += extras["lab"] + extras["docs"] + extras["optuna"] + extras["dev"]
+    needed += extras["lab"] + extras["docs"] + extras["optuna"] + extras["ui"] + extras["dev"]
     for requirement in map(Requirement, needed):
         if requirement.name == project["name"]:  # an extra that another one takes
             continue

@@ -133,9 +133,11 @@ def _check_arguments(arguments: list[str]) -> None:
             warn(f"only the last {option} is used; pass it once, and separate the values with {separator!r}")
 
 
-_EXTRAS = dict.fromkeys(("aiohttp", "matplotlib", "networkx", "pyarrow", "scipy"), "lab") | dict.fromkeys(
-    ("grpc", "google", "pysyncobj"), "compare"
-)
+_EXTRAS = {
+    **dict.fromkeys(("matplotlib", "networkx", "pyarrow", "scipy"), "lab"),
+    **dict.fromkeys(("grpc", "google", "pysyncobj"), "compare"),
+    "aiohttp": "ui",
+}
 """Maps each optional dependency's module name to the pip extra that installs it."""
 _UNWRITABLE_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EROFS}
 

@@ -60,4 +60,4 @@ def test_without_aiohttp_one_line_names_the_extra(capsys, monkeypatch):
     monkeypatch.delitem(sys.modules, "rayrdma.ui.server")
     assert main(["ui"]) == 69
     (line,) = capsys.readouterr().err.splitlines()
-    assert "needs aiohttp: run pip install '.[lab]'" in line
+    assert "needs aiohttp: run pip install '.[ui]'" in line
