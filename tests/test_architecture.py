@@ -1,10 +1,10 @@
-"""docs/architecture.md names only paths that exist, and its map lists every package."""
+"""docs/maintainers/architecture.md names only paths that exist, and its map lists every package."""
 
 import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-PAGE = (ROOT / "docs/architecture.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/maintainers/architecture.md").read_text(encoding="utf-8")
 NAMED = set(re.findall(r"`([\w/]+(?:/|\.py|\.txt))`", PAGE))
 BASES = "", "actors/replicated", "rayrdma/replication", "rayrdma", "rayrdma/laboratory"
 """The directories that a path on the page may be relative to."""

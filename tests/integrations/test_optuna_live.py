@@ -1,4 +1,4 @@
-"""The programs of docs/guides/optuna.md on real Ray, with a real kill."""
+"""The programs of docs/reference/optuna.md on real Ray, with a real kill."""
 
 import os
 import re
@@ -14,7 +14,7 @@ from rayrdma.integrations.optuna import JournalBackend
 from tests.cli.command import ROOT, environment
 from tests.ray_home import ray_home
 
-TUNE, WORKERS = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/optuna.md").read_text(), re.DOTALL)
+TUNE, WORKERS = re.findall(r"```python\n(.*?)```", (ROOT / "docs/reference/optuna.md").read_text(), re.DOTALL)
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""Checks of a finished run against docs/guarantees.md.
+"""Checks of a finished run against docs/guides/guarantees.md.
 
 Each check takes a `History` and raises `Violation` for the first broken guarantee that it finds.
 """

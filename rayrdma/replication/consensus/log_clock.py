@@ -1,4 +1,4 @@
-"""A replica's view of log time, and of the outages since the last batch. See docs/clocks.md.
+"""A replica's view of log time, and of the outages since the last batch. See docs/reference/clocks.md.
 
 Log time is the timestamp that the leader puts on each batch. It is divided into service, when the actor could serve
 calls, and outages, when it could not. Only service counts against a lease or a ttl. A replica computes log time as its

@@ -38,7 +38,7 @@ def open_device() -> Device:
     except ImportError as error:
         if not any(SYSFS.glob("*")):
             raise EnvironmentProblem(
-                "there is no RDMA device here, and no pyverbs; docs/operations/rdma.md explains how to set up both"
+                "there is no RDMA device here, and no pyverbs; docs/reference/rdma.md explains how to set up both"
             ) from None
         check(DEBIAN)
         raise EnvironmentProblem(f"pyverbs cannot be imported here ({error}); run make verbs") from None

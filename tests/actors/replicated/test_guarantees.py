@@ -1,4 +1,4 @@
-"""The rules of docs/guarantees.md, each in a failure that a user can meet."""
+"""The rules of docs/guides/guarantees.md, each in a failure that a user can meet."""
 
 import asyncio
 import random
