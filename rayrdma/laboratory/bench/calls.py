@@ -178,10 +178,17 @@ def measure_kill(contender: Contender, runner: asyncio.Runner) -> list[Figure]:
                 value = retry_until_timeout(lambda: wait_for(contender.get))
             longest = max(longest, time.perf_counter() - start)
             lost = max(lost, acknowledged - value)
-    lost_calls = Figure(f"answered calls lost by kill -9: {contender.name}", lost, None, "")
+    return kill_figures(contender.name, lost, killing.result(), longest)
+
+
+def kill_figures(name: str, lost: int, received_at_kill: int, longest_s: float) -> list[Figure]:
+    """Return the lost calls out of those acknowledged before the kill, and the longest wait."""
+    # A response can be in flight at the kill. If its call is lost, the killed process has acknowledged it.
+    acknowledged = max(received_at_kill, lost)
+    lost_calls = Figure(f"answered calls lost by kill -9: {name}", lost, None, "")
     return [
-        against(lost_calls, "those before it", Figure("", killing.result(), None, "")),
-        Figure(f"longest wait at a kill -9: {contender.name}", longest * 1e3, None, "ms"),
+        against(lost_calls, "those before it", Figure("", acknowledged, None, "")),
+        Figure(f"longest wait at a kill -9: {name}", longest_s * 1e3, None, "ms"),
     ]
 
 

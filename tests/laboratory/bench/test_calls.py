@@ -9,6 +9,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import chain, count
 from pathlib import Path
 
 import pytest
@@ -76,6 +77,18 @@ def test_lost_are_answered_calls_alone(runner: asyncio.Runner, forgets: int, los
     assert gone.bare_p50 is not None
     assert gone.bare_p50 > 1_000
     assert wait.p50 > 0
+
+
+def test_a_lost_call_whose_response_arrives_after_the_kill_counts_in_the_total(runner: asyncio.Runner) -> None:
+    killed, values = threading.Event(), chain([1_001], count(1))
+
+    def add() -> int:
+        killed.wait()
+        time.sleep(0.05)
+        return next(values)
+
+    lost, _ = measure_kill(Contender("a counter", add, lambda: 1_000, killed.set), runner)
+    assert (lost.p50, lost.bare_p50) == (1_001, 1_001)
 
 
 @pytest.mark.slow
