@@ -14,7 +14,7 @@ from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.actors.replicated.common.threads import exit_as_error
 from rayrdma.process_state import per_process_cache
 
-RENEJOURNAL_JOB = "lease renewal"
+RENEWAL_JOB = "lease renewal"
 RENEWALS_PER_LEASE = 3
 STALL_S = 0.02
 """If no renewal completes for this long while others are due, the number of workers is doubled."""
@@ -58,7 +58,7 @@ class LeaseRenewer:
     """
 
     def __init__(self) -> None:
-        self._job = Job("", RENEJOURNAL_JOB, self._schedule, STALL_S)
+        self._job = Job("", RENEWAL_JOB, self._schedule, STALL_S)
         self.forked()
         forks.register(self)
 
@@ -98,7 +98,7 @@ class LeaseRenewer:
         stalled, self._stalled = self._stalled, True
         self._workers = [worker for worker in self._workers if not worker.runs]
         for _ in range(min(max(1, self._started), len(self._due), MAX_WORKERS - len(self._workers)) if stalled else 0):
-            self._workers.append(worker := Job("", RENEJOURNAL_JOB, self._work))
+            self._workers.append(worker := Job("", RENEWAL_JOB, self._work))
             self._started += 1
             worker.run_in(0)
         return STALL_S
@@ -121,7 +121,7 @@ class LeaseRenewer:
             if holder not in self._held:
                 return
             self._failing.add(holder)
-            background_failures.report(renewal.actor_id, RENEJOURNAL_JOB, error)
+            background_failures.report(renewal.actor_id, RENEWAL_JOB, error)
             if holder in self._held:  # Otherwise `end` has run meanwhile, and may have missed the failure.
                 return
             held = False
@@ -136,4 +136,4 @@ class LeaseRenewer:
         self._failing.discard(holder)
         failing = (other.actor_id for other in map(self._held.get, self._failing.copy()) if other is not None)
         if renewal.actor_id not in failing:
-            background_failures.resolve(renewal.actor_id, RENEJOURNAL_JOB)
+            background_failures.resolve(renewal.actor_id, RENEWAL_JOB)

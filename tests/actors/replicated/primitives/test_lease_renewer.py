@@ -15,7 +15,7 @@ import rayrdma
 from rayrdma.actors.replicated.common import background_failures, scheduler
 from rayrdma.actors.replicated.node.errors import ActorStopped
 from rayrdma.actors.replicated.primitives.barriers import PARTY_LEASE_S, Gate
-from rayrdma.actors.replicated.primitives.lease_renewer import RENEJOURNAL_JOB, LeaseRenewer, Renewal
+from rayrdma.actors.replicated.primitives.lease_renewer import RENEWAL_JOB, LeaseRenewer, Renewal
 from rayrdma.actors.replicated.primitives.lock_state import Leases
 from rayrdma.actors.replicated.primitives.queue_state import Items
 from rayrdma.model.errors import EnvironmentProblem
@@ -94,7 +94,7 @@ def test_a_failing_renewal_is_logged_once_and_retried(
     broken.set()
     with caplog.at_level(logging.WARNING), lock:
         wait_until(lambda: len(failures) >= 3)
-        assert background_failures.failures(actor_id) == {RENEJOURNAL_JOB: background_failures.describe(error)}
+        assert background_failures.failures(actor_id) == {RENEWAL_JOB: background_failures.describe(error)}
         broken.clear()
         wait_until(lambda: not background_failures.failures(actor_id))
         broken.set()
