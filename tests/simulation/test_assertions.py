@@ -105,6 +105,7 @@ def run_until_a_crash(scenario):
     [(patch, scenario) for patch in PATCHES for scenario in patch.told_by.split()],
     ids=lambda value: getattr(value, "name", value),
 )
+@pytest.mark.sampled
 def test_a_mutant_fails_its_assertion_and_the_simulation(patch, scenario, monkeypatch):
     install(Mutant(patch.name, "", patch.edits), monkeypatch)
     with pytest.raises(rayrdma.EnvironmentProblem, match=rf"InvariantBroken\('{patch.name}"):
@@ -146,6 +147,7 @@ SITES = {
 
 @pytest.mark.parametrize("pool", [None, "pool"])
 @pytest.mark.parametrize("site", SITES)
+@pytest.mark.sampled
 def test_a_failed_assertion_restarts_one_replica_and_no_caller_notices(site, pool, monkeypatch):
     monkeypatch.setattr(journaler, "MAX_INLINE_WRITE_S", -1 if site == "storage thread" else 10)
     with SimulatedCluster() as cluster:

@@ -102,6 +102,7 @@ while True:
 
 
 @pytest.mark.live
+@pytest.mark.slow
 def test_a_writer_that_is_killed_leaves_what_it_had_put(tmp_path: Path) -> None:
     folder, last = SnapshotFolder(str(tmp_path), "jobs"), 0
     for seed in schedules(5):

@@ -229,6 +229,7 @@ def test_a_read_comes_after_a_call_whose_argument_is_late(tally: Handle, clean_w
 
 
 @pytest.mark.live
+@pytest.mark.slow
 def test_cancelled_calls_hold_up_nothing(on_ray: str, tally: Handle) -> None:
     for _ in range(10):
         calls = [tally.add.remote("a") for _ in range(31)]
@@ -292,6 +293,7 @@ def test_it_says_how_many_machines_it_may_lose(answering: list[int], memories: i
 
 @pytest.mark.live
 @pytest.mark.versions
+@pytest.mark.slow
 def test_its_status_is_shown(on_ray: str, tally: Handle, capsys: pytest.CaptureFixture[str]) -> None:
     ray.get(tally.add.remote("a"))
     with tally.join() as joined:

@@ -104,6 +104,7 @@ def shop(*new: Any) -> type:
 
 
 @pytest.mark.live
+@pytest.mark.slow
 def test_a_dataclass_may_not_lose_a_field_by_an_upgrade() -> None:
     first, plain, made = (
         bundle_class(kind, {"names": False})

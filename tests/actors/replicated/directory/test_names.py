@@ -27,6 +27,7 @@ rayrdma.Group("settings group").stop()
 """
 
 
+@pytest.mark.slow
 def test_each_namespace_has_its_own_names(on_ray: str, monkeypatch: pytest.MonkeyPatch) -> None:
     shared = rayrdma.Dict("settings")
     shared["model"] = "of all others"

@@ -121,6 +121,7 @@ def crashing(**options):
 
 
 @pytest.mark.live
+@pytest.mark.slow
 def test_an_explicit_max_retries_makes_a_crash_the_result(relay, tmp_path):
     relay.tell(crashing(max_retries=1), "", tmp_path)
     assert (heard(relay, 1), len([*tmp_path.iterdir()])) == (["WorkerCrashedError"], 2)

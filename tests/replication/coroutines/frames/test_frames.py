@@ -58,6 +58,7 @@ def frames_only(monkeypatch):
 
 
 @pytest.mark.parametrize(("cls", "seed"), [*((Desk, n) for n in range(12)), *((cls, 1) for cls in patterns.PATTERNS)])
+@pytest.mark.sampled
 def test_a_restore_after_every_command_changes_no_result(frames_only, cls, seed):
     assert play(cls, seed, restores=True) == play(cls, seed, restores=False)
 

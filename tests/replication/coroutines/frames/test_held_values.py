@@ -160,6 +160,7 @@ def test_discarding_a_coroutine_leaves_no_cleanup_to_the_garbage_collector(monke
 
 
 @pytest.mark.parametrize("method", EXPECTED)
+@pytest.mark.sampled
 def test_the_values_of_a_script_are_copied_to_a_process_without_it(monkeypatch, method):
     def restore_elsewhere(actor):
         assert not actor.blockers(), actor.machine.obstacles
