@@ -1,4 +1,9 @@
-"""Measures 100 MB of blobs on MinIO, with 50 ms added to each request: python -m benchmarks.bucket"""
+"""Measures 100 MB of blobs on MinIO, with 50 ms added to each request: python -m benchmarks.bucket
+
+The script runs MinIO behind a proxy that delays each request by 50 ms. It writes and reads a snapshot with 100 MB of
+blobs, including their hashes, in turns with pyarrow's transfer of the same bytes as one object. Those times are medians
+of five rounds. A whole restore also replays the state, and stores it again in its new epoch.
+"""
 
 import os
 import shutil

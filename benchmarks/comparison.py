@@ -1,4 +1,51 @@
-"""Turns the figures of ``rayrdma compare`` into the tables, the chart and the headlines of the documentation."""
+"""Turns the figures of ``rayrdma compare`` into the tables, the chart and the headlines of the documentation.
+
+``make compare`` runs the same counter on each system, on one otherwise idle node. The systems take turns, in four
+rounds of 0.3 s each, so that they see the same noise. Each round of writes follows a warm-up of the same length. Each
+caller makes its next call as soon as it has a result. The 100 callers are threads or coroutines of one process.
+
+Where the time of a call goes (``rayrdma bench`` breaks a direct write down further):
+
+* Both followers execute every write. Unless they have cores of their own, the slowest calls are those that wait while a
+  follower runs.
+* The 100 callers are limited by their own process, which executes one Python thread at a time. That hurts a plain
+  actor's 100 threads most, so its awaited row is the fairer baseline for throughput.
+* A single ``.remote()`` call takes longer than a direct one, because it passes to the thread that sends the process's
+  calls, and back.
+* A stored call adds one sync and one listing of the directory, which checks that no other cluster has taken over.
+  Concurrent calls share both, but a call that arrives during a sync waits for that one and the next.
+* A pooled call also runs under a deadline, and is recorded for rollbacks, on every replica.
+* Calls are fastest when the caller and the leader run on different cores, because both spin briefly before they sleep.
+  If the kernel puts them on the same core, the leader moves itself, provided that the host is otherwise idle and its
+  CPU affinity is unrestricted. Otherwise use ``taskset``.
+* In a process that has joined the actor, a call needs no socket if it is a read, or if that process is the leader. The
+  two rows for joined processes have a baseline of their own, measured later in the same run.
+
+``make compare`` runs a workflow of 50 steps, each of which adds 1 to the previous result. The caller times the whole
+workflow and divides by 50. The systems take turns for ten rounds, after one that warms them up. All storage is in
+``/var/tmp``.
+
+* In the first two rows, a step is ``await task.remote()``, which runs in a Ray worker. A plain actor stores nothing. A
+  replicated one adds a command, which all three replicas execute, and a sync.
+* An awaited ``@rayrdma.step`` runs in the step worker. A blocking one runs in the leader; each gets a ``.remote()``
+  call of its own, so that each is synced.
+* DBOS runs a step in the workflow's own thread, and stores its result in SQLite.
+* Temporal runs a regular activity. It is measured if its CLI, ``temporal``, is on ``PATH``.
+
+For the throughput of calls, a method makes 1,000 calls to a counter in another actor and awaits them with
+``asyncio.gather``. Neither actor is stored.
+
+``make compare`` kills each system's leader once, while a caller increments the counter. The total is the counter's
+value at the kill, which includes all earlier measurements, except for PySyncObj, which is started anew.
+
+``make compare`` writes NumPy arrays to a buffer of 40 MB, or of one array, and reads the last one, all by
+``.remote()``. A plain actor and a stand-alone one without storage take turns. Every write has new contents, and a read
+touches each page.
+
+Both systems copy an argument once, into shared memory. Ray reuses the pages of its object store, whereas a blob is
+hashed and then written to a new file. The time of ``ray.put`` is not counted, so a plain actor's write by ``ObjectRef``
+copies nothing. Its read of 100 MB varies by more than a factor of ten, so do not rely on that ratio.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""A caller's wait after a kill -9 of a busy leader, over several kills: python -m benchmarks.failovers"""
+"""A caller's wait after a kill -9 of a busy leader, over several kills: python -m benchmarks.failovers
+
+The script kills a leader eleven times with ``kill -9``, each time right after 2,048 writes, and times the next direct
+write. The node is otherwise idle. If other programs occupy its cores, a failover can take seconds. A new leader reads
+the whole log first, and a pool's is eight times as long. A stored actor's leader also reads the journal since the last
+snapshot, so its pause depends on how recent that is.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""What objects cost while nobody calls them, beside a plain actor, on three machines made on this one::
+"""The cost of idle actors on three emulated nodes, beside plain actors: python -m benchmarks.idle
 
-python -m benchmarks.idle
+On three nodes, each has two Ray actors: a replica, and the host of a log copy. A pool's log grows with its first calls,
+to at most 16 MB of ``/dev/shm``.
 """
 
 from __future__ import annotations

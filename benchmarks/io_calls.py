@@ -1,4 +1,13 @@
-"""Measures a method that appends a line to a file, with and without a step: python -m benchmarks.io_calls [ROW ...]"""
+"""Measures a method that appends a line to a file, with and without a step: python -m benchmarks.io_calls [ROW ...]
+
+The script times ``.remote()`` calls of a method that appends a line to a file. A plain actor and a replicated one,
+which syncs each call to disk, take turns for 10,000 calls each. A record is a dataclass with a string and a short list.
+The last two columns are for ten consecutive calls without a step, and compare them with ``pickle.dumps`` of the
+records.
+
+Without a step, the leader pickles the state once, or twice if another write has come in between. Both followers then
+load it, here on the same two cores.
+"""
 
 import asyncio
 import dataclasses

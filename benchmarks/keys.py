@@ -1,4 +1,11 @@
-"""Time and memory per call as a state grows, with the longest pause: python -m benchmarks.keys [CASE ...]"""
+"""Time and memory per call as a state grows, with the longest pause: python -m benchmarks.keys [CASE ...]
+
+The script loads stand-alone actors with integers in batches of 10,000, and then times 25,000 direct writes. Besides the
+two primitives, the actors are classes with a dict: one with ``atomic=True``, one with an ``async`` method, one that
+also has a waiting task, and one that has such a task and stores tuples instead of integers. The first 1,000 writes are
+listed separately, because the followers are still catching up with the load. Memory covers all three replicas and
+``/dev/shm``, including their buffers.
+"""
 
 import asyncio
 import sys

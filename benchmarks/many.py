@@ -1,4 +1,11 @@
-"""What thousands of objects cost, beside Redis and Ray's actors: ``python -m benchmarks.many``."""
+"""What thousands of objects cost, beside Redis and Ray's actors: ``python -m benchmarks.many``.
+
+With ``--objects 5000``, the script creates 5,000 named actors of each class in a pool, and calls them in turn. A lock's
+call is an acquisition and a release. Most of the creation time is spent in Ray, which ensures that the name is unique,
+so an unnamed actor is created much faster. For the second table, one actor is called while another in its pool, a
+*neighbour*, misbehaves. Each such neighbour has taken part in transactions, so the pool aborts its call instead of
+moving it out.
+"""
 
 import argparse
 import contextlib

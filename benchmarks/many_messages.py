@@ -1,4 +1,10 @@
-"""Measure how fast pooled actors deliver one message each: ``python -m benchmarks.many_messages``."""
+"""Measure how fast pooled actors deliver one message each: ``python -m benchmarks.many_messages``.
+
+With ``--senders 500``, the script measures messages between 500 distinct pairs of actors. In a *backlog*, all messages
+become due at once, and at *first contact* no pair has exchanged one before. For the last column, one caller calls the
+senders in turn, and each call sends a message. Each such message takes four commands. Many messages between the same
+two actors share those, and are much faster.
+"""
 
 import argparse
 import tempfile

@@ -1,4 +1,11 @@
-"""The longest pauses while an actor outgrows its pool and leaves it: python -m benchmarks.moves [CASE...]"""
+"""The longest pauses while an actor outgrows its pool and leaves it: python -m benchmarks.moves [CASE...]
+
+The script fills a pooled actor until two seconds after it has left its pool, while other threads read it and call a
+neighbour. The actor is a ``Dict``, a user's class or an atomic class. A write adds up to ten values of 100 characters,
+or 5,000 in the ``bulk`` cases. A case with a size receives one value of that size.
+
+The actor's callers wait once, while its state is copied and its processes start. A busy node multiplies that wait.
+"""
 
 import sys
 import tempfile

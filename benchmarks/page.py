@@ -83,7 +83,7 @@ def write_pages(root: Path, commit: str, bench: Bench, tables: Mapping[str, str]
     names = "python", "ray", "pysyncobj", "dbos", "temporalio"
     versions = ", ".join(f"{name} {bench.versions[name]}" for name in names if name in bench.versions)
     run = f"This run measured commit {commit} on {len(os.sched_getaffinity(0))} cores, with {versions}."
-    replace_sections(root / "docs" / "benchmarks.md", {"run": run, **comparison.sections(bench.figures), **tables})
+    replace_sections(root / "docs/benchmarks.md", {"run": run, **comparison.sections(bench.figures), **tables})
     headlines = {"headlines": comparison.headlines(bench.figures), "states": states.headlines(tables["states"])}
     replace_sections(root / "README.md", headlines)
     comparison.draw_chart(bench.figures, root / "docs" / "_static" / "benchmarks.svg")
@@ -94,7 +94,7 @@ def write_script(root: Path, name: str, output: str) -> None:
     tables = tables_in(output)
     if name not in SCRIPTS or not tables:
         sys.exit(f"give one of {', '.join(SCRIPTS)}, and a file with the tables that it has printed")
-    texts = {root / "docs" / "benchmarks.md": tables}
+    texts = {root / "docs/benchmarks.md": tables}
     if name == "states":
         texts[root / "README.md"] = states.headlines(tables)
     for path, text in texts.items():

@@ -1,4 +1,11 @@
-"""Common ways to use an actor, each beside its baseline: python -m benchmarks.patterns"""
+"""Common ways to use an actor, each beside its baseline: python -m benchmarks.patterns
+
+The script alternates each case with its baseline for nine rounds. The quartiles are those of the rounds' medians, and
+of each round's ratio. The first table times a ``.remote()`` call with its ``ray.get``. A task's first call is timed
+inside the task, in a worker that has run such a task before. Passing on the result of a slow call may first have to
+start a relay, which the medians do not show. The second table times direct writes. Their median depends on whether the
+caller and the leader share a core, and so differs widely between tables.
+"""
 
 from __future__ import annotations
 

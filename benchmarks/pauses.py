@@ -1,4 +1,11 @@
-"""The longest pauses of an actor with many objects that stays where it is: python -m benchmarks.pauses [CASE...]"""
+"""The longest pauses of an actor with many objects that stays where it is: python -m benchmarks.pauses [CASE...]
+
+The script fills an actor with 25,000 or 100,000 instances of a script's class, 500 per call. It then calls two methods
+for the first time, and makes 2,500 more writes. The table has the slowest call of each phase. The neighbour is a pooled
+``Counter``, which shares the pool of a pooled actor.
+
+docs/maintainers/determinism.md says which of those calls the leader checks.
+"""
 
 import sys
 import threading

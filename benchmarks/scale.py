@@ -1,4 +1,13 @@
-"""Throughput and idle cost with many calling processes and many pools: python -m benchmarks.scale"""
+"""Throughput and idle cost with many calling processes and many pools: python -m benchmarks.scale
+
+Calling processes make direct writes without a pause, for five rounds of 0.8 s after a warm-up. In the first table they
+share one stand-alone actor. In the second, 16 callers are divided among the pools, which have one actor each. Idle
+costs are measured 20 s later, when heartbeats have slowed down. They are summed over all replicas, and include what any
+Ray worker uses. The plain actors run beside the idle replicas, and so lose that share of a core.
+
+Concurrent calls to one log share its work. Calls to different logs share none, and each busy log has its own polls,
+heartbeats and digests. On two cores, one pool is therefore the fastest.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""What large objects and messages cost, beside plain Ray actors in the same run: python -m benchmarks.sizes"""
+"""What large objects and messages cost, beside plain Ray actors in the same run: python -m benchmarks.sizes
+
+The script fills actors with 50 KB values, on one node. A state's size is that of its pickle. The memory does not
+include the children that replicas fork for snapshots. The script also measures messages, beside one caller's direct
+calls of the same method, and restores.
+"""
 
 import os
 import re

@@ -1,6 +1,9 @@
-"""What agreement between three machines costs, beside a message of ZeroMQ and calls of plain Ray actors::
+"""The cost of a call across three nodes, beside ZeroMQ and plain actors: python -m benchmarks.speed
 
-python -m benchmarks.speed
+The script measures across three emulated nodes. The replicated actor has one replica and one copy of its log on each
+node, so a write takes one round trip between them. Its leader is on the caller's node, and the plain actor on another.
+A call is a write unless its row says otherwise. The ZeroMQ rows show the bare cost of the messages, and the last row is
+the laboratory's protocol underneath.
 """
 
 from __future__ import annotations

@@ -1,4 +1,21 @@
-"""Measures .remote() calls on realistic states, beside a plain actor: python -m benchmarks.states [ROW ...]"""
+"""Measures .remote() calls on realistic states, beside a plain actor: python -m benchmarks.states [ROW ...]
+
+The script times one caller's consecutive ``.remote()`` calls, each with its ``ray.get``, on a stock ``ray.init()``. A
+record is a dataclass with two strings and a short list. Each row fills a plain actor and calls it, and then does the
+same with a replicated one. There is no warm-up, so the means include a method's first call and every pause. ``--help``
+shows how to select rows and their durations.
+
+The plain actor's run is shorter, which favours its longest call.
+
+* CPU covers the caller, all of Ray's processes and their forks. It is counted in ticks of 10 ms, so it is rough in rows
+  with few calls.
+* Memory is that of the replicas or the plain actor at the end, plus the log's files in ``/dev/shm``. It omits forks and
+  Ray's object store.
+* Creation is one sample: the time until all four actors have responded. The first calls are those of four methods.
+  ``ray.put`` counts only towards CPU.
+* On the busy node, one other process per core computes without a pause. Ray runs the workers of both actors at a lower
+  priority than those. So few calls fit into that run that it measures mostly a method's first calls.
+"""
 
 import argparse
 import itertools
@@ -248,7 +265,7 @@ def headlines(table):
 
 def main():
     rows = ROWS | EXTRA_ROWS
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("rows", nargs="*", metavar="ROW", help=f"any of {', '.join(rows)}")
     parser.add_argument("--seconds", type=float, help="for how long to call each replicated actor")
     parser.add_argument("--plain-seconds", type=float, default=PLAIN_S, help="for how long to call each plain actor")
