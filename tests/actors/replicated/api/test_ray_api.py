@@ -254,7 +254,7 @@ DIFFERENCES = {
     "`retry_exceptions`": (lambda api, store: bool(store.get.options(retry_exceptions=True)), True, "UsageError"),
     "`max_pending_calls`": (lambda api, store: bool(api.cls(max_pending_calls=5)), True, "UsageError"),
     "A placement group": (lambda api, store: bool(api.cls(scheduling_strategy=placement_group())), True, "UsageError"),
-    "A decorated base class": (
+    "A decorated superclass": (
         lambda api, store: bool(types.new_class("Child", (api.cls(),))),
         "ActorClassInheritanceException",
         True,
