@@ -64,6 +64,7 @@ def take_credentials(uri: str) -> str:
     The returned URI appears in errors and logs, so it must not contain any part of the secret. A second ``@`` makes
     that uncertain: ``s3://key:a@b/c@d`` is either the secret ``a`` with the path ``b/c@d``, or the secret ``a@b/c``
     with the path ``d``. This function assumes the first reading, but only if the bucket accepts the shorter secret.
+    That check needs permission to list the whole bucket.
 
     Raises:
         UsageError: the URI is ambiguous, and the bucket did not accept the shorter secret.

@@ -32,7 +32,7 @@ class SimulatedCluster:
 
     Inside the ``with`` block, ``Class.remote()``, handles, primitives, ``get_actor``, ``send`` and ``transaction`` work
     as they do on Ray, because the same code runs. Only Ray, the network, the disk and the clock are simulated. The same
-    seed gives the same run. A test that deadlocks raises `Deadlock`.
+    seed gives the same run. A test that deadlocks raises `Deadlock`. Virtual time starts at 2030-01-01.
 
     Args:
         seed: decides the order of concurrent events, and the faults.

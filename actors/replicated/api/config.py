@@ -20,7 +20,8 @@ def init(storage_path: str | Path, flush_seconds: float | None = None, keep: flo
         flush_seconds: how many seconds of acknowledged calls may be lost if the whole cluster is lost. None means 0 for
             a directory and 1 for a bucket.
         keep: how many seconds of history to retain in storage, so that ``rayrdma backup --at`` can recover any state
-            within that period. None retains no extra history.
+            within that period. None uses the value that an earlier cluster has stored, or else retains no extra
+            history.
     Raises:
         UsageError: the storage path is a file, or ``flush_seconds`` or ``keep`` is not a non-negative number.
     """

@@ -100,7 +100,7 @@ def replicated(
 ) -> Callable[[type], ReplicatedClass] | ReplicatedClass:
     """Turn a class into a replicated actor class. Use as ``@replicated`` or ``@replicated(replicas=5)``.
 
-    Every replica executes the same calls in the same order. A method with I/O should have `by_state`. The state, the
+    Every replica executes the same calls in the same order. Put a method's I/O into a `step`. The state, the
     arguments and the results must be picklable. Create an actor with ``Class.remote(...)``.
 
     Args:
@@ -113,7 +113,8 @@ def replicated(
             arrive. Calls are fastest on a single node.
         state_bytes: the maximum size of the pickled state, in bytes. A call that would exceed it raises UsageError. The
             default value is special and sets no fixed limit: the state may then grow to about a sixth of the node's
-            free memory, and a third of the /dev/shm that Ray's object store leaves.
+            free memory, and a third of the /dev/shm that Ray's object store leaves. For a limit of 512 KiB, which
+            equals the default, pass a slightly different number.
         resources: Ray resources that a node must have to host any part of the actor, also when it replaces a lost node.
             None allows any node.
         labels: Ray node labels that a node must have, in the same way as ``resources``.
@@ -127,7 +128,8 @@ def replicated(
             do not wait for the storage. None uses the value from `rayrdma.init`, or else 0 for a directory and 1 for a
             bucket.
         keep: how many seconds of history to retain in storage, so that ``rayrdma backup --at`` can recover any state
-            within that period. None uses the value from `rayrdma.init`, or else retains no extra history.
+            within that period. None uses the value from `rayrdma.init`, or else the one that an earlier cluster has
+            stored. Without either, no extra history is retained.
         shares: the former name of ``pool``.
         ttl: the seconds without a call after which the actor is stopped and its state deleted. None means never.
         pool: the name of a pool. All actors in a pool run in the same processes, so each one costs almost nothing. None
@@ -141,9 +143,10 @@ def replicated(
             a working device, and otherwise shared memory and TCP. "verbs" requires RDMA, even on one node, and "tcp"
             never uses it. In a pool, the option applies to the whole pool.
         ends_with_job: if True, the actor ends with the job that has created or restored it, as if by ``ray.kill``.
-            What it has stored remains. If False, it outlives that job.
+            What it has stored remains. Calls in flight at that time can be lost, and with ``flush_seconds`` also the
+            last acknowledged ones. If False, the actor outlives that job.
         **ray_options: the options of a Ray actor, such as ``num_cpus``, ``runtime_env`` or ``lifetime``. The guide
-            "Migrating from @ray.remote" says what each one does.
+            "Coming from Ray" says what each one does.
     Returns:
         A `ReplicatedClass`, or a decorator that returns one if no class was passed.
     Raises:

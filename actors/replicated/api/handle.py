@@ -145,6 +145,8 @@ class Handle(Generic[T_co]):
         actor is first moved out of its pool and becomes stand-alone. If a stored actor is lost, the next call restores
         it and joins it again.
 
+        Joining changes clocks, random numbers, output and Ray's functions only inside replicated methods.
+
         Args:
             leads: if True, this process becomes the leader, after waiting up to 5 seconds for the actor's calls to Ray.
                 All of the actor's callers then wait whenever this process is busy.
@@ -219,6 +221,8 @@ class Handle(Generic[T_co]):
 
         Args:
             keep_history: whether to leave the stored files, so that ``rayrdma backup --at`` can undo a rollback.
+                If True, the finalizers do not run. The files are protected for ``keep`` seconds, and at least a day.
+                After that, they are deleted when an actor or pool of that name next starts or stops.
         Raises:
             UsageError: called from a replicated method.
             EnvironmentProblem: the actor's stored state cannot be deleted now.
@@ -301,6 +305,7 @@ class Method(Generic[T_co]):
             num_returns: how many ObjectRefs `remote` returns, as with Ray. None takes that from ``@ray.method``.
             call_id: the id of a call of an async method. Whoever repeats it gets the first call's result or error.
                 A timeout, a lost caller or a restore does not cancel such a call, but `cancel_call` does.
+                A blocking call with an id repeats itself if its actor is restored meanwhile.
             keep_seconds: for how long the actor keeps the id and the result after the call's end. None means a day.
             **ray_options: the other options of a Ray actor's method. They have no effect.
         Raises:
@@ -359,7 +364,8 @@ class Method(Generic[T_co]):
 
         Rapid changes may be coalesced: the callback always receives the latest result, but may skip earlier ones. The
         watch continues when the actor is restored or leaves its pool. If the actor is stopped, for example to restore a
-        backup, the watch ends with a warning on the ``rayrdma`` logger.
+        backup, the watch ends with a warning on the ``rayrdma`` logger. It also ends if another cluster takes the actor
+        over. Other failures, including the callback's exceptions, are logged once and listed in ``status().failures``.
 
         Args:
             callback: receives each new result, but not the current one. All callbacks of a process share one thread, so
@@ -390,6 +396,8 @@ class Method(Generic[T_co]):
 
     def remote(self, *args: Any, **kwargs: Any) -> Any:
         """Submit the call without waiting for it, as with a Ray actor's method.
+
+        This may block to find the actor: at a handle's first call, and after a stored actor's handle has been idle.
 
         Args:
             *args: positional arguments for the method. An ObjectRef is replaced by its value.

@@ -62,7 +62,7 @@ def send(
 
     Args:
         method: the receiver. It is a public method of this actor, a method of another replicated actor, of a primitive
-            or of a detached Ray actor, or a function with ``@ray.remote``.
+            or of a plain Ray actor, or a function with ``@ray.remote``.
         *args: positional arguments for the receiver.
         after: the seconds until the message is due. None means immediately, or after one period if ``every`` is given.
         every: repeats the message with this period, in seconds (at least 0.001), until it is cancelled. None sends it

@@ -122,6 +122,7 @@ class Queue(Primitive):
                 while the block runs.
             max_attempts: the number of failed attempts after which the item moves to the `dead_letters` instead of
                 returning. Only attempts that were made with a ``max_attempts`` count. None retries without limit.
+                The count spans workers, failovers and restores. There is no delay between attempts.
         Returns:
             A context manager that provides the item.
         Raises:
