@@ -15,8 +15,10 @@ def accept_state(actor: Handle, timeout: float | None = None, *, repair: Callabl
     """Let an actor that raises `StateDiverged` continue from its current state.
 
     That state does not reflect the acknowledged call that the error names, so callers may have seen a result that is no
-    longer true. Suspended calls are cancelled. For any other actor, this function only copies the leader's state to the
-    followers.
+    longer true. Suspended calls are cancelled, unless they have a ``call_id``, have awaited a step, have made a
+    ``.remote()`` call, or come from a replicated actor.
+
+    If the actor has not diverged, this function only copies the leader's state to the followers.
 
     Args:
         actor: the actor's handle.
