@@ -14,7 +14,9 @@ import rayrdma
 from rayrdma import Experiment, Protocol, RunConfig
 from rayrdma.cli import COMMANDS as OFFERED
 from rayrdma.cli import main
+from rayrdma.laboratory.bench.ports import free_port
 from rayrdma.laboratory.faults.plan import Crash
+from rayrdma.laboratory.studies.claims.measure import measure_table
 from rayrdma.protocols import PROTOCOLS
 from tests.cli.command import environment
 from tests.ray_home import ray_home
@@ -26,8 +28,8 @@ PAGES = {
     for page in sorted((ROOT / "docs").rglob("*.md"))
 }
 TUTORIAL = "\n".join(text for name, text in PAGES.items() if name.startswith("laboratory/tutorial/"))
-TEXT = "\n".join(text for name, text in PAGES.items() if re.fullmatch(r"laboratory/[^/]*", name))
-"""The laboratory's pages apart from the tutorial."""
+TEXT = "\n".join(text for name, text in PAGES.items() if re.fullmatch(r"laboratory/(?!nodes)[^/]*", name))
+"""The laboratory's pages apart from the tutorial and from nodes.md, whose commands depend on each other."""
 CODE = re.findall(r"```python\n(.*?)```", TEXT + PAGES["guides/primitives.md"], re.DOTALL)
 ON_RAY = "import ray\n"
 COMMANDS = [
@@ -42,7 +44,7 @@ ONCE = [command for command in COMMANDS if f"$ {command}" not in TUTORIAL]
 
 
 def delays_in_the_table() -> dict[str, tuple[int, int | None]]:
-    rows = re.findall(r"^\| `([a-z-]+)`.*\| (\d+) delays \| (?:(\d+) delays|aborts|blocks) \|$", TEXT, re.MULTILINE)
+    rows = re.findall(r"^\| `([a-z-]+)`.*\| (\d+) \| (?:(\d+)|aborts|blocks) \|$", TEXT, re.MULTILINE)
     return {name: (int(common), int(after) if after else None) for name, common, after in rows}
 
 
@@ -59,11 +61,26 @@ def test_the_delays_are_those_of_the_simulator(name: str) -> None:
     assert delays_in_the_table()[name] == measured
 
 
-def test_the_readme_shows_its_example_file() -> None:
-    """`tests/examples/test_examples.py` runs the example and compares its output with the README."""
+def test_the_readme_shows_its_example_files() -> None:
+    """`tests/examples/test_examples.py` runs the examples and compares their output with the README."""
     programs = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
-    assert programs == [(ROOT / "examples" / "inventory.py").read_text()]
+    assert programs == [(ROOT / "examples" / name).read_text() for name in ("inventory.py", "mm_experiment.py")]
     assert sum(map(bool, programs[0].splitlines())) <= 10
+
+
+@pytest.mark.slow
+def test_the_readme_shows_the_measured_table(tmp_path: Path) -> None:
+    """The README omits the times on Ray, so the simulator yields every cell."""
+    (block,) = re.findall(r"```text\n(.*?)```", README, re.DOTALL)
+    block = block.replace(" in ...", "").replace("99,999 per NIC", "99 per NIC")  # for 100 processes, not 100,000
+    shown = [re.split(r" {2,}", line)[1:] for line in block.splitlines()]
+    table = measure_table("sim", tmp_path, schedules=30, sizes=(10, 100))
+    expected = [[system.name for system in table.columns]]
+    for row in table.rows:
+        if not row.beyond:
+            expected.append([cell.claim for cell in row.cells])
+            expected.append([("✓ " if cell.holds else "") + cell.measured for cell in row.cells])
+    assert [cells for cells in shown if cells] == expected
 
 
 @pytest.mark.slow
@@ -172,6 +189,30 @@ def test_the_commands_for_monitoring_work(on_ray: str, tmp_path: Path) -> None:
         assert "inventory" in run_in_shell("reference/monitoring.md", tmp_path)[0]
     finally:
         inventory.stop()
+
+
+@pytest.mark.slow
+@pytest.mark.live
+@pytest.mark.timeout(600)
+def test_a_graph_runs_on_three_nodes_as_the_page_says(authenticated: Path, tmp_path: Path) -> None:
+    """The fixture fails the test if the page's clean-up leaves a process behind."""
+    files = {"text": "team.csv", "python": "lose_node.py"}
+    page = PAGES["laboratory/nodes.md"].replace("6390", str(free_port()))
+    script = shown = ""
+    for language, block in re.findall(r"```(\w+)\n(.*?)```", page, re.DOTALL):
+        if language in files:
+            (tmp_path / files[language]).write_text(block)
+        elif language == "sh":
+            script += block
+        else:
+            script += "".join(re.findall(r"(?m)^\$ (.*\n)", block))
+            shown += re.sub(r"(?m)^\$ .*\n", "", block)
+    # The fixture's TMPDIR would make the paths of Ray's sockets too long.
+    script = script.replace("mktemp -d", "mktemp -d -p /tmp")
+    shell = environment(HOME=ray_home(tmp_path), PATH=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
+    ran = subprocess.run(["bash", "-c", script], cwd=tmp_path, env=shell, capture_output=True, text=True)
+    flags = doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE
+    assert doctest.OutputChecker().check_output(shown, ran.stdout, flags), ran.stdout + ran.stderr
 
 
 def test_the_reference_names_everything() -> None:

@@ -122,6 +122,13 @@ def test_the_readme_shows_the_output_of_its_example(on_ray: str, tmp_path: Path)
 
 @pytest.mark.slow
 @pytest.mark.live
+def test_the_readme_shows_the_output_of_its_experiment(on_ray: str, tmp_path: Path) -> None:
+    output = run("mm_experiment.py", tmp_path)
+    assert f" -- python mm_experiment.py\n...\n{output}...\n```" in (ROOT / "README.md").read_text("utf-8")
+
+
+@pytest.mark.slow
+@pytest.mark.live
 def test_an_actor_survives_a_kill_and_a_restart_of_ray(private: tuple[str, Path], tmp_path: Path) -> None:
     """The `private` fixture fails the test if the example leaves a process or a file behind."""
     assert re.findall(r"apples: (\d+)", run("survive_restart.py", tmp_path)) == ["3", "4", "4"]
