@@ -228,11 +228,6 @@ MOVED_NAMES = {
     "replication.mail:Receive": "replication.state_machine.outbox_records:Receive",
     "replication.mail:Receiver": "replication.state_machine.outbox_records:Receiver",
     "replication.mail:Timer": "replication.state_machine.outbox_records:Timer",
-    "results.result:versions": "installed:versions",
-    "results.terminal:REDIRECTED_WIDTH_COLUMNS": "terminal:REDIRECTED_WIDTH_COLUMNS",
-    "results.terminal:console": "terminal:console",
-    "results.terminal:grid": "terminal:grid",
-    "results.terminal:print_indented": "terminal:print_indented",
     "transports.storage_places:place_of": "storage.paths:actor_path_of",
 }
 """Maps ``module:name`` in a release to the current one, if the name has changed or has left its module's successor."""
@@ -250,6 +245,14 @@ def _successor(old_module: str) -> str | None:
     return None
 
 
+def moved_child(package: str, name: str) -> ModuleType:
+    """Return a module that has left a package, for that package's ``__getattr__``."""
+    old_module = f"{package}.{name}".removeprefix(_PREFIX)
+    if old_module not in MOVED_MODULES and old_module not in MOVED_PACKAGES:
+        raise AttributeError(f"module {package!r} has no attribute {name!r}")
+    return import_module(_PREFIX + old_module)
+
+
 def _resolve(old_module: str, name: str) -> Any:
     """Return what a name in a module of an earlier release stands for now."""
     module, _, name = MOVED_NAMES.get(f"{old_module}:{name}", f"{_successor(old_module)}:{name}").partition(":")
@@ -258,7 +261,7 @@ def _resolve(old_module: str, name: str) -> Any:
     current = import_module(_PREFIX + module)
     if name == "__all__" and not hasattr(current, name):  # ``import *`` would read the alias's empty namespace
         return [each for each in vars(current) if not each.startswith("_")]
-    return getattr(current, name)
+    return getattr(current, name) if hasattr(current, name) else moved_child(_PREFIX + old_module, name)
 
 
 class LegacyFinder:

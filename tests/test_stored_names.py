@@ -6,6 +6,8 @@ import inspect
 import io
 import pickle
 import pkgutil
+import subprocess
+import sys
 from importlib import import_module
 from pathlib import Path
 
@@ -98,6 +100,13 @@ def test_a_moved_package_and_its_modules_offer_the_same_objects_under_their_old_
         for attribute in getattr(current, "__all__", [each for each in vars(current) if not each.startswith("_")]):
             value = getattr(current, attribute)
             assert inspect.ismodule(value) or imported[attribute] is value
+
+
+def test_old_paths_work_as_attributes_without_a_warning():
+    paths = "inputs.text.read_text", "replication.harness.replicated_log.ReplicatedLog", "transports.frames.ACKED"
+    program = "".join(f"rayrdma.{path}; " for path in (*paths, "results.result.versions", "faults.plan.Crash"))
+    program += "from rayrdma.results import terminal; terminal.console"
+    subprocess.run([sys.executable, "-W", "error", "-c", f"import rayrdma; {program}"], check=True)
 
 
 def test_every_moved_name_leads_to_its_successor():

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from rayrdma.installed import versions  # noqa: F401  (releases offered it here)
 from rayrdma.laboratory.checks.observation import Observation, Violation
 from rayrdma.model.tasks import Shortfall
 

@@ -6,11 +6,14 @@ from collections.abc import Iterator
 
 from rich.console import Console
 
-from rayrdma.terminal import show_facts
+from rayrdma.terminal import REDIRECTED_WIDTH_COLUMNS, console, grid, print_indented, show_facts
 
 from .folder import full_path
 from .quantities import format_count, format_party_counts, percentile, round_trips, seconds
 from .result import BLOCKED, DECIDED, DONE, UNKNOWN, VIOLATED, Result
+
+# Releases also offered the names of `rayrdma.terminal` here.
+__all__ = ["COLOURS", "REDIRECTED_WIDTH_COLUMNS", "console", "grid", "print_indented", "show_facts", "show_result"]
 
 COLOURS = {DECIDED: "green", DONE: "green", VIOLATED: "red", BLOCKED: "yellow", UNKNOWN: "yellow"}
 
