@@ -235,6 +235,7 @@ _SUITES = (
             "actors/replicated/api",
             "actors/ray_support",
             "clusters",
+            "README.md",
             "docs/guides",
             "docs/laboratory",
             "docs/reference",
