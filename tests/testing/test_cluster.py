@@ -217,7 +217,9 @@ def test_the_guides_example_finds_the_race_and_passes_its_fix(tmp_path):
 
 @pytest.mark.slow
 def test_the_guides_program_runs(tmp_path):
-    (program,) = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/testing.md").read_text(), re.DOTALL)
+    program, *excerpts = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/testing.md").read_text(), re.DOTALL)
+    examples = "".join(file.read_text() for file in (ROOT / "examples").rglob("test_*.py"))
+    assert [excerpt for excerpt in excerpts if excerpt not in examples] == []
     (tmp_path / "program.py").write_text(program)
     ran = subprocess.run([sys.executable, "program.py"], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (ran.returncode, re.sub("(?m)^failover of .*\n", "", ran.stderr)) == (0, "")
