@@ -114,7 +114,7 @@ lock: ## regenerate requirements.lock from pyproject.toml, keeping pins that are
 
 clean: ## remove .venv, builds and caches, but keep run folders
 	rm -rf $(VENV) build dist docs/_build *.egg-info .pytest_cache .hypothesis .mypy_cache .ruff_cache
-	find clusters rayrdma -name '*.so' -delete
+	rm -f clusters/*.so rayrdma/*/*.so rayrdma/*/*/*.so rayrdma/*/*/*/*.so
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # uv installs the packages in ten seconds, whereas pip takes a minute and a half. If uv fails, for example because the

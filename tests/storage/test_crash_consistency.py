@@ -413,7 +413,7 @@ def test_a_missing_sync_is_caught(module: ModuleType, old: str, new: str) -> Non
         new_actor = partial(Actor, REAL[0], mutate(module, "unsynced", [(old, new)], {}))
     else:
         new_actor = partial(Actor, vars(merged_mutant(JOURNAL_MODULES, "unsynced", [(old, new)])), REAL[1])
-    with pytest.raises(AssertionError, match=r"^D[12]"):
+    with pytest.raises(AssertionError, match=r"^J[12]"):
         search(new_actor)
 
 

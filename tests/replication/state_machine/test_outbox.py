@@ -262,5 +262,5 @@ def test_a_mistake_is_caught(mistake):
 
 @pytest.mark.parametrize("wrong", [{"world": WorldOfNames}, {"flushes": ["Collect"]}, {"flushes": ["Receive"]}])
 def test_dispatchers_need_origins_and_stored_answers(wrong):
-    with pytest.raises(AssertionError, match=r"^E"):
+    with pytest.raises(AssertionError, match=r"^Q"):
         attack(**wrong)

@@ -101,7 +101,7 @@ def test_no_device_or_one_that_is_down(hindered: Callable[[], Any], line: str) -
 def test_a_command_says_so_in_one_line(tmp_path: Path) -> None:
     with no_device():
         measured = run_alone("bench", "--transport", "verbs", "--json", folder=tmp_path)  # with no Ray to start first
-    assert (measured.code, measured.said()) == (2, f"{NONE}\n")
+    assert (measured.code, measured.said()) == (69, f"{NONE}\n")
 
 
 WRONG = {
@@ -172,7 +172,7 @@ def test_too_little_memory_may_be_locked(who: str) -> None:
 DIAGNOSIS = """
 import sys
 from pathlib import Path
-from rayrdma.laboratory.studies import doctor
+import rayrdma.doctor as doctor
 from rayrdma.transports.verbs import pyverbs_link
 for folder in sys.argv[1:]:
     pyverbs_link.DEBIAN = Path(folder, "pyverbs")
