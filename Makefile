@@ -99,7 +99,7 @@ compare: $(STAMP) ## benchmark replicated actors against plain actors, PySyncObj
 	@$(BIN)/python -m pip install --quiet $(ISOLATION) -e '.[compare]'
 	$(if $(PAGE),$(BIN)/python -m benchmarks.page,$(BIN)/rayrdma compare)
 
-docs: $(STAMP) ## build the manual in docs/_build, running the commands of the tutorial and the reference
+docs: $(STAMP) ## build the manual in docs/_build, running the commands of the tutorial and the command reference
 	$(BIN)/python -m sphinx -q -W --keep-going -b html docs docs/_build
 	@echo "docs: open docs/_build/index.html"
 

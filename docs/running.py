@@ -1,8 +1,8 @@
 """A Sphinx extension that runs a page's console commands during the build, and inserts their output.
 
-Only the laboratory's tutorial and the reference pages are processed. If a command has a trailing comment, the comment's
-text must appear in the command's output. A command without a comment must exit with code 0. Otherwise the build fails.
-A diagram that a command writes is embedded in the page.
+Only the laboratory's tutorial and the command reference are processed. If a command has a trailing comment, the
+comment's text must appear in the command's output. A command without a comment must exit with code 0. Otherwise the
+build fails. A diagram that a command writes is embedded in the page.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ from sphinx.errors import SphinxError
 from rayrdma.cli import main
 
 ROOT = Path(__file__).parent.parent
-PAGES = ("laboratory/tutorial/", "reference/")
+PAGES = ("laboratory/tutorial/", "reference/command")
+"""The commands of other pages may need a running cluster, so ``tests/test_docs.py`` runs them."""
 DIAGRAM = re.compile(r"^  diagram +(\S+)\n", re.MULTILINE)
 PATHS = re.compile(r"^  (?:folder|diagram) .*\n", re.MULTILINE)
 """Output lines with paths in the build's temporary directory. They are removed, because readers have no such files."""
