@@ -366,6 +366,7 @@ def install(mutant, monkeypatch):
             monkeypatch.setattr(inspect.unwrap(operator.attrgetter(name)(module)), "__code__", code)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_the_rules_hold(name, tmp_path):
     SCENARIOS[name](tmp_path)

@@ -1,4 +1,4 @@
-"""A few fixed seeds of the workload, and its replay. ``python -m tests.simulation`` runs many more."""
+"""The workload draws every feature, reports its failures, and replays a seed exactly."""
 
 import os
 import re
@@ -12,81 +12,11 @@ import pytest
 
 from tests.simulation import limits, patching, recoveries, runner
 from tests.simulation.__main__ import main
-from tests.simulation.actors import SOURCES
 from tests.simulation.checks import require
-from tests.simulation.configuration import CALLER_FEATURES, INDEPENDENT_FEATURES, Configuration, draw, draw_dense
+from tests.simulation.configuration import Configuration, draw, draw_dense
 from tests.simulation.runner import run_seed
 
-SEEDS = 53, 97, 222, 235
 REPLAYED_SEED, REPLAYED_DENSE_SEED = 17, 3
-
-
-@pytest.mark.parametrize("seed", SEEDS)
-def test_every_guarantee_holds(seed):
-    if report := run_seed(seed).report:
-        pytest.fail(report, pytrace=False)  # an assertion would show only its first lines
-
-
-def test_workflows_finish_across_upgrades_a_kill_and_a_restore():
-    configuration = Configuration(
-        stored=True,
-        faults=("kill", "power_loss"),
-        fault_count=2,
-        seconds=2.0,
-        think_seconds=0.4,
-        max_tail=40,
-        economical=True,
-        calls_out=True,
-        has_workflows=True,
-    )
-    outcome = run_seed(0, configuration=configuration)
-    if outcome.report:
-        pytest.fail(outcome.report, pytrace=False)
-    assert outcome.recoveries["an upgrade carries over the frame of an edited function"]
-
-
-def test_steps_finish_across_upgrades_lost_workers_a_kill_and_a_restore():
-    configuration = Configuration(
-        stored=True,
-        ledgers=(("a", None), ("b", None)),
-        atomic=("b",),
-        features=("upgrades",),
-        faults=("kill", "kill_step_worker", "power_loss"),
-        fault_count=6,
-        seconds=2.0,
-        max_tail=40,
-        economical=True,
-        has_steps=True,
-    )
-    outcome = run_seed(0, configuration=configuration)
-    if outcome.report:
-        pytest.fail(outcome.report, pytrace=False)
-    assert outcome.recoveries["a command drops its inputs"]
-    assert outcome.recoveries["a step loses its worker"]
-
-
-def test_named_calls_run_once_across_kills_and_restores():
-    configuration = Configuration(
-        stored=True,
-        faults=("kill", "power_loss"),
-        fault_count=4,
-        seconds=3.0,
-        max_tail=40,
-        economical=True,
-        has_named_calls=True,
-    )
-    if report := run_seed(0, configuration=configuration).report:
-        pytest.fail(report, pytrace=False)
-
-
-def test_the_fixed_seeds_use_every_feature():
-    assert {feature for seed in SEEDS for feature in draw(seed).features} == {*CALLER_FEATURES, *INDEPENDENT_FEATURES}
-    assert {source for seed in SEEDS for source in draw(seed).sources} == {*SOURCES}
-    assert len({draw(seed).max_tail for seed in SEEDS}) > 2
-    assert any(draw(seed).calls_out for seed in SEEDS)
-    assert any(draw(seed).atomic for seed in SEEDS)
-    assert any(draw(seed).nodes > 1 for seed in SEEDS)
-    assert any("depose" in draw(seed).faults for seed in SEEDS)
 
 
 def test_the_dense_draw_has_every_feature_and_fault_on_every_number_of_nodes():

@@ -33,7 +33,11 @@ from tests.actors.leftovers import wait_for
 from tests.actors.replicated.persistence.test_storing import Shop, lose
 from tests.storage.slow_proxy import slow_proxy
 
-pytestmark = [pytest.mark.live, pytest.mark.skipif(not shutil.which("minio"), reason="needs minio, an S3 server")]
+pytestmark = [
+    pytest.mark.live,
+    pytest.mark.slow,
+    pytest.mark.skipif(not shutil.which("minio"), reason="needs minio, an S3 server"),
+]
 USER = {"MINIO_ROOT_USER": "shopkeeper", "MINIO_ROOT_PASSWORD": "shop-key"}
 
 
@@ -98,7 +102,6 @@ def test_calls_wait_for_a_bucket_and_nothing_is_lost(on_ray: str, server: Server
     shop.stop()
 
 
-@pytest.mark.slow
 def test_a_pool_is_found_in_a_bucket_by_the_name_of_one_of_its_objects(on_ray: str, server: Server) -> None:
     uri = server.uri
     pooled = rayrdma.replicated(storage_path=uri, flush_seconds=0, shares="shops")(Shop)
@@ -111,7 +114,6 @@ def test_a_pool_is_found_in_a_bucket_by_the_name_of_one_of_its_objects(on_ray: s
     wait_for(lambda: not running_actor_names(), "the pool to end, which takes its storage")
 
 
-@pytest.mark.slow
 def test_large_arrays_are_stored_in_a_bucket_once_and_restored(on_ray: str, server: Server, tmp_path: Path) -> None:
     class Samples:
         def __init__(self):
@@ -132,7 +134,6 @@ def test_large_arrays_are_stored_in_a_bucket_once_and_restored(on_ray: str, serv
     samples.stop()
 
 
-@pytest.mark.slow
 def test_a_blob_takes_one_upload_and_one_download_and_a_heartbeat_passes_the_uploads(server: Server) -> None:
     requests, released = [], threading.Event()
 
@@ -157,7 +158,6 @@ def test_a_blob_takes_one_upload_and_one_download_and_a_heartbeat_passes_the_upl
     assert Counter(method for method, _ in requests) == dict.fromkeys(("PUT", "HEAD", "GET"), len(sizes))
 
 
-@pytest.mark.slow
 def test_a_leaders_heartbeats_continue_while_its_blob_is_uploaded(on_ray: str, server: Server) -> None:
     uploading, released, heartbeats = threading.Event(), threading.Event(), []
 
