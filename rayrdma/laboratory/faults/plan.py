@@ -382,7 +382,12 @@ def check_faults(faults: Iterable[Fault], processes: int, memories: int) -> None
     known: set[str] = set()
     paused: dict[int, list[Pause]] = {}
     for fault in faults:
+        # Text is a likely slip, because the commands take faults and the names of a graph's processes as text.
+        if isinstance(fault, str):
+            raise UsageError(f"the fault {fault!r} is text; pass an object such as Crash(process=0) or MachineCrash(2)")
         for kind, number, count in _named_parties(fault, processes, memories):
+            if isinstance(number, str):
+                raise UsageError(f"a fault names {kind} {number!r}; pass its number, counted from 0")
             if not 0 <= number < count:
                 available = f"{kind[0]}0 to {kind[0]}{count - 1}" if count else "none"
                 raise UsageError(f"fault {fault} names {kind} {number}, but the run has {available}")

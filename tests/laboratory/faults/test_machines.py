@@ -91,6 +91,8 @@ def test_partitions_that_can_not_be(text: str, message: str) -> None:
         (3, MachineCrash(3), "fault node3@0 names node3, but the run has node0 to node2"),
         (1, Partition((("node0",), ("node1",)), 1, 2), "names node1, but the run has only node0"),
         (3, Partition((("p0",), ("m7",)), 1, 2), "names memory 7, but the run has m0 to m2"),
+        (3, "node2@0", "the fault 'node2@0' is text; pass an object"),
+        (3, Crash(process="ada"), "a fault names process 'ada'; pass its number"),
         (0, Pause(0, 1, 2), "a run needs at least one node, not 0"),
     ],
 )
