@@ -6,7 +6,7 @@ from typing import Any
 
 from sphinx import addnodes
 
-sys.path.insert(0, str(Path(__file__).parent))
+sys.path[:0] = [str(Path(__file__).parent), str(Path(__file__).parents[1])]
 
 project = "rayrdma"
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "running"]

@@ -23,6 +23,7 @@ from sphinx.application import Sphinx
 from sphinx.errors import SphinxError
 
 from rayrdma.cli import main
+from tests.ray_home import use_ray_home
 
 ROOT = Path(__file__).parent.parent
 PAGES = ("laboratory/tutorial/", "reference/command")
@@ -132,6 +133,7 @@ def show(app: Sphinx, workspace: Workspace, diagram: Path) -> nodes.raw:
 
 def setup(app: Sphinx) -> dict[str, Any]:
     """Register the extension with Sphinx."""
+    use_ray_home()  # the tutorial's last page starts Ray
     app.workspace = Workspace()  # type: ignore[attr-defined]
     app.connect("doctree-read", run_all)
     app.connect("build-finished", lambda app, error: print(f"{app.workspace.commands} commands were run"))
