@@ -22,7 +22,7 @@ CALL_OPTIONS = frozenset(
     {"name", "max_task_retries", "retry_exceptions", "concurrency_group", "enable_task_events", "_labels"}
 )
 """The options of a Ray actor's method that are accepted, apart from ``num_returns``."""
-_SELECT_NODES = "Select nodes with resources= or labels= instead"
+_SELECT_NODES = "Select nodes with resources= or label_selector= instead"
 REFUSED_UNLESS_DEFAULT: dict[str, tuple[tuple[Any, ...], str]] = {
     "max_pending_calls": ((-1,), "Limit the calls in flight with ray.wait instead"),
     "object_store_memory": ((0,), "Remove it"),
@@ -122,7 +122,9 @@ def check_known(function: str, options: Iterable[str], known: Iterable[str]) -> 
     """Raise TypeError, as Python does for an unexpected keyword, unless all these options are known."""
     for option in options:
         if option not in known:
-            hint = "".join(f"; did you mean {each!r}?" for each in get_close_matches(option, sorted(known), 1))
+            # Ray's private options have no effect. With ``_labels`` for ``labels``, the actor would run on any node.
+            public = sorted(each for each in known if not each.startswith("_"))
+            hint = "".join(f"; did you mean {each!r}?" for each in get_close_matches(option, public, 1))
             raise TypeError(f"{function}() got an unexpected keyword argument {option!r}{hint}")
 
 

@@ -211,6 +211,8 @@ def test_a_misspelled_option_names_the_right_one():
         rayrdma.replicated(replica=3)
     with pytest.raises(TypeError, match=r"^options\(\) got an unexpected .* 'num_cpu'; did you mean 'num_cpus'\?$"):
         rayrdma.replicated(Hits).options(num_cpu=1)
+    with pytest.raises(TypeError, match=r"'labels'; did you mean 'label_selector'\?$"):
+        rayrdma.replicated(Hits).options(labels={"zone": "a"})
 
 
 def test_an_option_of_a_method_that_cannot_be_honoured(simulated_cluster):
