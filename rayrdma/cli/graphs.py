@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import time
 from pathlib import Path
 from typing import Annotated, Any
@@ -101,6 +102,8 @@ def scale(
 
     check_choice("protocol", protocol, (HybridBenOr.name, MMPaxos.name))
     warn_unused(engine, {"--address": address})
+    # Only the result may need it, but a missing extra must not waste a long run.
+    importlib.import_module("scipy")
 
     reported_at = 0.0
 

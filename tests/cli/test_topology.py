@@ -156,6 +156,12 @@ def test_what_the_extra_brings_is_named(rayrdma: Command, monkeypatch: pytest.Mo
     assert (finished.code, finished.said()) == (69, f"this command needs networkx: {remedy}\n")
 
 
+def test_scale_names_the_extra_before_it_runs(rayrdma: Command, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "scipy", None)
+    rayrdma.fails(69, ["scipy", "[lab]"], "scale", "--engine", "sim", "--topology", "ring", "--processes", "100")
+    assert not Path("runs").exists()
+
+
 def test_one_crash_is_singular(rayrdma: Command) -> None:
     Path("friends.csv").write_text("Ann,Bob\nBob,Eve\n")
     text = shown(rayrdma, "friends.csv")
