@@ -11,7 +11,7 @@ Rules:
         which a restore runs again from their first lines. A base is valid only if a copy that was restored from it
         equals the live actor. A snapshot is the last valid base, and the *tail* of commands since then.
         The routine bases of a large state, or of one with many objects, are taken and checked in the background.
-    W4  The tail is limited. At the limit, the base is taken from the coroutines' frames (see `replication.frames`). If
+    W4  The tail is limited. At the limit, the base is taken from the coroutines' frames (see `coroutines.frames`). If
         that fails too, the leader holds new calls back, so that running ones can finish. It then cancels the calls,
         and restarts or fails the background tasks, that still *block* a new base. See `planner` and `eviction`.
     W5  Awaiting anything outside the actor is refused, except a durable reference (see `outside_calls`).
