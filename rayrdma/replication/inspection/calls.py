@@ -17,6 +17,7 @@ from rayrdma.replication.carry_over.older_code import older_version
 from rayrdma.replication.coroutines.by_id import task_with_id
 from rayrdma.replication.coroutines.call_table import CallOrigin, FailedCall
 from rayrdma.replication.coroutines.event_loop.tasks import Task
+from rayrdma.replication.coroutines.frames.liveness import is_read_later
 from rayrdma.replication.coroutines.named_calls import NamedCall
 from rayrdma.replication.coroutines.protocol import CallCancelled
 from rayrdma.replication.coroutines.scheduler import Scheduler, given_name
@@ -180,9 +181,17 @@ def _describe_wait(task: Task, stack: list[FrameType]) -> str:
 
 def _frame(frame: FrameType, has_variables: bool) -> CallFrame:
     variables = islice(variables_of(frame).items(), MAX_ENTRIES) if has_variables else ()
-    texts = {name: describe(value, MAX_ENTRY_CHARS) for name, value in variables}
+    known = ((name, value) for name, value in variables if not _may_be_dropped(frame, name, value))
+    texts = {name: describe(value, MAX_ENTRY_CHARS) for name, value in known}
     code = frame.f_code
     return CallFrame(code.co_filename, frame.f_lineno, code.co_qualname, source_line(frame, frame.f_lineno), texts)
+
+
+def _may_be_dropped(frame: FrameType, name: str, value: Any) -> bool:
+    """Return whether a variable may have had another value. A copy of a frame has None for each that it never reads."""
+    code = frame.f_code
+    is_plain = name in code.co_varnames and name not in code.co_cellvars
+    return value is None and is_plain and not is_read_later(code, frame.f_lasti, name)
 
 
 def _without_task(scheduler: Scheduler, call_id: str) -> CallInfo | None:

@@ -1,5 +1,6 @@
 """Rules N1 and N4: tracebacks, uncollected failures, and the functions that look at an actor."""
 
+import asyncio
 import traceback
 
 import pytest
@@ -87,6 +88,27 @@ def test_looking_logs_nothing_and_shows_variables_only_on_request(simulated_clus
     assert (frame.source, frame.variables["order"]) == ("await self.approved.wait()", "'secret'")
     assert show_state(orders, "runs[0]").value == "'secret'"
     assert orders.status().applied == applied
+
+
+class Drafts:
+    async def hold(self, text, reviewer):
+        self.last = text
+        await asyncio.sleep(1000)
+        return reviewer
+
+
+class EditedDrafts:
+    async def hold(self, text, reviewer):
+        await asyncio.sleep(2000)
+
+
+def test_a_variable_that_a_copy_has_dropped_is_not_shown_as_none(simulated_cluster):
+    drafts = rayrdma.replicated(Drafts).remote()
+    drafts.hold.options(call_id="draft").remote("hello", None)
+    simulated_cluster.advance(1)
+    assert describe_call(drafts, "draft", variables=True).stack[0].variables["text"] == "'hello'"
+    drafts.upgrade(EditedDrafts, let_finish=True)
+    assert describe_call(drafts, "draft", variables=True).stack[0].variables == {"reviewer": "None"}
 
 
 @pytest.mark.slow
