@@ -14,7 +14,8 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
+from typing import Any
 
 from rayrdma.model.errors import UsageError
 
@@ -22,6 +23,14 @@ from .behaviour import Behaviour
 
 OPERATIONS = ("read", "write", "permission", "swap", "send", "operation")
 """The operation types that `After` can count. ``operation`` counts all memory operations, and ``send`` messages."""
+
+
+def _refuse_text(fault: Any) -> None:
+    """Raise UsageError if a field that takes no text has some. It is a likely slip, because the commands take text."""
+    for field in fields(fault):
+        value = getattr(fault, field.name)
+        if isinstance(value, str) and "str" not in str(field.type):
+            raise UsageError(f"{type(fault).__name__}({field.name}={value!r}) takes no text; pass {field.type}")
 
 
 @dataclass(frozen=True)
@@ -37,6 +46,7 @@ class After:
     count: int
 
     def __post_init__(self) -> None:
+        _refuse_text(self)
         if self.operation not in OPERATIONS:
             raise UsageError(f"there is no operation {self.operation!r} to crash at; use {', '.join(OPERATIONS)}")
         if self.count < 1:
@@ -61,6 +71,7 @@ class Crash:
     at: float | After = 0.0
 
     def __post_init__(self) -> None:
+        _refuse_text(self)
         if (self.process is None) == (self.memory is None):
             raise UsageError("a crash must name either a process or a memory")
         if not isinstance(self.at, After) and not 0 <= self.at < math.inf:
@@ -91,6 +102,7 @@ class Restart:
     writes: int | None = None
 
     def __post_init__(self) -> None:
+        _refuse_text(self)
         if not 0 <= self.at < math.inf:
             raise UsageError(f"a process cannot restart at time {self.at:g}; times count from 0")
         if self.writes is not None and self.writes < 0:
@@ -109,6 +121,7 @@ class Pause:
     until: float
 
     def __post_init__(self) -> None:
+        _refuse_text(self)
         if not 0 <= self.at < self.until < math.inf:
             raise UsageError(f"a pause must end after it starts, so it cannot last from {self.at:g} to {self.until:g}")
 
@@ -132,6 +145,7 @@ class Byzantine:
     behaviour: type[Behaviour] | str
 
     def __post_init__(self) -> None:
+        _refuse_text(self)
         if not issubclass(self.does, Behaviour):
             raise UsageError(f"{self.does.__qualname__} is not a behaviour; derive a class from rayrdma.Behaviour")
 
@@ -168,6 +182,7 @@ class LostCompletion:
     at: After
 
     def __post_init__(self) -> None:
+        _refuse_text(self)
         if self.at.operation == "send":
             raise UsageError(f"fault {self}: a message has no completion; name an operation on the memory")
 
@@ -190,6 +205,7 @@ class ClockSkew:
     until: float
 
     def __post_init__(self) -> None:
+        _refuse_text(self)
         if not 0 < self.rate < math.inf:
             raise UsageError(f"a clock cannot run at {self.rate:g} times its rate; give a rate above 0")
         if not 0 < self.until < math.inf:
@@ -219,6 +235,9 @@ class Partition:
     one_way: bool = False
 
     def __post_init__(self) -> None:
+        _refuse_text(self)
+        if any(isinstance(side, str) or not all(isinstance(party, str) for party in side) for side in self.sides):
+            raise UsageError('each side of a partition is a tuple of names, as in (("p0",), ("p1", "node2"))')
         named = [party for side in self.sides for party in side]
         if len(self.sides) < 2 or not all(self.sides):
             raise UsageError(f"fault {self}: a partition needs at least two sides, as in p0,m0|p1,p2,m1,m2@1-4")
@@ -266,6 +285,9 @@ class MachineCrash:
 
     machine: int
     at: float = 0.0
+
+    def __post_init__(self) -> None:
+        _refuse_text(self)
 
     def __str__(self) -> str:
         return f"node{self.machine}@{self.at:g}"
@@ -357,7 +379,7 @@ def expand_node_faults(faults: Iterable[Fault | MachineCrash], machines: Sequenc
     def parties(fault: Fault | MachineCrash, machine: int) -> Sequence[str]:
         if not machines:
             raise UsageError(f"fault {fault} names a node; give the number of nodes (--machines 3)")
-        if machine >= len(machines):
+        if not 0 <= machine < len(machines):
             there = f"node0 to node{len(machines) - 1}" if len(machines) > 1 else "only node0"
             raise UsageError(f"fault {fault} names node{machine}, but the run has {there}")
         return machines[machine]
@@ -382,12 +404,9 @@ def check_faults(faults: Iterable[Fault], processes: int, memories: int) -> None
     known: set[str] = set()
     paused: dict[int, list[Pause]] = {}
     for fault in faults:
-        # Text is a likely slip, because the commands take faults and the names of a graph's processes as text.
         if isinstance(fault, str):
-            raise UsageError(f"the fault {fault!r} is text; pass an object such as Crash(process=0) or MachineCrash(2)")
+            raise UsageError("a fault is given as text; pass a list of objects, such as [Crash(process=0)]")
         for kind, number, count in _named_parties(fault, processes, memories):
-            if isinstance(number, str):
-                raise UsageError(f"a fault names {kind} {number!r}; pass its number, counted from 0")
             if not 0 <= number < count:
                 available = f"{kind[0]}0 to {kind[0]}{count - 1}" if count else "none"
                 raise UsageError(f"fault {fault} names {kind} {number}, but the run has {available}")

@@ -91,14 +91,32 @@ def test_partitions_that_can_not_be(text: str, message: str) -> None:
         (3, MachineCrash(3), "fault node3@0 names node3, but the run has node0 to node2"),
         (1, Partition((("node0",), ("node1",)), 1, 2), "names node1, but the run has only node0"),
         (3, Partition((("p0",), ("m7",)), 1, 2), "names memory 7, but the run has m0 to m2"),
-        (3, "node2@0", "the fault 'node2@0' is text; pass an object"),
-        (3, Crash(process="ada"), "a fault names process 'ada'; pass its number"),
+        (3, "node2@0", "a fault is given as text; pass a list of objects"),
+        (3, MachineCrash(-1), "names node-1, but the run has node0 to node2"),
         (0, Pause(0, 1, 2), "a run needs at least one node, not 0"),
     ],
 )
 def test_machines_that_are_not_there(machines: int | None, fault: Fault | MachineCrash, message: str) -> None:
     with pytest.raises(UsageError) as refused:
         Experiment("disk-paxos", scaling=ScalingConfig(machines=machines), faults=[fault]).scenario()
+    assert message in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("kind", "arguments", "message"),
+    [
+        (Crash, ("ada",), "Crash(process='ada') takes no text; pass int | None"),
+        (Crash, (0, None, "write:2"), "Crash(at='write:2') takes no text; pass float | After"),
+        (MachineCrash, ("node0",), "MachineCrash(machine='node0') takes no text; pass int"),
+        (Pause, (1, "3", "9"), "Pause(at='3') takes no text; pass float"),
+        (Partition, ("node0|node1", 1, 2), "each side of a partition is a tuple of names"),
+        (Partition, (("node0", "node1"), 1, 2), "each side of a partition is a tuple of names"),
+        (Partition, (((0,), (1, 2)), 1, 2), "each side of a partition is a tuple of names"),
+    ],
+)
+def test_a_fault_refuses_text_for_a_number_and_a_number_for_a_name(kind, arguments, message):
+    with pytest.raises(UsageError) as refused:
+        kind(*arguments)
     assert message in str(refused.value)
 
 
