@@ -23,6 +23,9 @@ def check_ray_keywords(function: Callable[..., Any], options: Mapping[str, Any],
     """Raise TypeError unless a function's extra keyword arguments are options of a Ray actor, or among ``others``."""
     if options:
         own = [each.name for each in inspect.signature(function).parameters.values() if each.default is not each.empty]
+        # The closest match would mislead: Ray's ``memory`` has nothing to do with ``memories``.
+        if misplaced := [option for option in options if option in STANDALONE_OPTIONS and option not in own]:
+            raise TypeError(f"{function.__name__}() does not take {misplaced[0]}=; pass it to @rayrdma.replicated")
         check_known(function.__name__, options, {*ACTOR_OPTIONS, *own, *others})
 
 

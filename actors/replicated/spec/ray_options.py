@@ -122,15 +122,15 @@ def check_known(function: str, options: Iterable[str], known: Iterable[str]) -> 
     """Raise TypeError, as Python does for an unexpected keyword, unless all these options are known."""
     for option in options:
         if option not in known:
-            # Ray's private options have no effect. With ``_labels`` for ``labels``, the actor would run on any node.
-            public = sorted(each for each in known if not each.startswith("_"))
-            hint = "".join(f"; did you mean {each!r}?" for each in get_close_matches(option, public, 1))
+            # A hint must not lead to a refusal, or to one of Ray's private options, which have no effect.
+            useful = sorted(each for each in known if not each.startswith("_") and each not in REFUSED_UNLESS_DEFAULT)
+            hint = "".join(f"; did you mean {each!r}?" for each in get_close_matches(option, useful, 1))
             raise TypeError(f"{function}() got an unexpected keyword argument {option!r}{hint}")
 
 
 def check_call_options(options: Mapping[str, Any]) -> None:
     """Raise TypeError if one of these is not an option of a Ray actor's method."""
-    check_known("options", options, {*CALL_OPTIONS, "timeout", "stale", "num_returns"})
+    check_known("options", options, {*CALL_OPTIONS, "timeout", "stale", "num_returns", "call_id", "keep_seconds"})
 
 
 def apply_ray_options(settings: Settings, options: Mapping[str, Any]) -> Settings:

@@ -211,8 +211,14 @@ def test_a_misspelled_option_names_the_right_one():
         rayrdma.replicated(replica=3)
     with pytest.raises(TypeError, match=r"^options\(\) got an unexpected .* 'num_cpu'; did you mean 'num_cpus'\?$"):
         rayrdma.replicated(Hits).options(num_cpu=1)
-    with pytest.raises(TypeError, match=r"'labels'; did you mean 'label_selector'\?$"):
-        rayrdma.replicated(Hits).options(labels={"zone": "a"})
+    with pytest.raises(TypeError, match=r"unexpected keyword argument 'placement'$"):
+        rayrdma.replicated(Hits).options(placement=None)
+
+
+@pytest.mark.parametrize("option", ["replicas", "memories", "machines", "labels"])
+def test_an_option_of_the_decorator_is_sent_there(option):
+    with pytest.raises(TypeError, match=rf"^options\(\) does not take {option}=; pass it to @rayrdma.replicated$"):
+        rayrdma.replicated(Hits).options(**{option: 3})
 
 
 def test_an_option_of_a_method_that_cannot_be_honoured(simulated_cluster):
