@@ -373,6 +373,7 @@ def test_a_deployment_changes_nothing_that_an_object_does(private: tuple[str, Pa
     (tmp_path / "deploys.py").write_text(DEPLOYS)
     (tmp_path / "later.py").write_text(LATER)
     ended = run(tmp_path, "deploys.py")
+    assert (tmp_path / "told").exists(), ended.stderr
     assert (tmp_path / "told").read_text().splitlines() == [
         *(f"paid {sum}" for sum in (30, 60, 90, 120)),
         "['', '', '']",
