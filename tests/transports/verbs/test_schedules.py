@@ -73,7 +73,8 @@ class Weather:
             return
         if fate < self._lost * 0.75 and len(requests) == 2:
             requests[-1].set_wr_rdma(0, 8)  # nowhere
-        self._requests.append((self._polls + self._rng.choice(LATE), post, first))
+        # Keep the whole list alive: pyverbs links a request to the next one by a bare pointer.
+        self._requests.append((self._polls + self._rng.choice(LATE), post, requests))
 
     def _answer(self, ended: Ended) -> None:
         if ended.wr_id in self._unanswered:
@@ -83,8 +84,8 @@ class Weather:
     def poll(self, most: int) -> tuple[int, list[Ended]]:
         self._polls += 1
         while self._requests and self._requests[0][0] <= self._polls:
-            _, post, first = self._requests.popleft()
-            post(first)
+            _, post, requests = self._requests.popleft()
+            post(requests[0])
         for found in self._poll(most)[1]:
             self._answer(Ended(found.wr_id, found.status))
         answers = []
