@@ -41,10 +41,9 @@ ESSENTIAL = [
     "tests/transports/verbs/test_log.py::test_nothing_that_was_answered_is_lost_with_a_leader[3-1]",
     *_files("transports/verbs", "replicas"),
 ]
-RAY, RACES = (
-    _files("transports/verbs", "ray"),
-    [*_files("transports/verbs", "races"), *_files("transports/parity", "races")],
-)
+RAY = _files("transports/verbs", "ray")
+RACES = [*_files("transports/verbs", "races", "log"), *_files("transports/parity", "races")]
+"""These need two processors. On one, the heartbeats of five replicas leave the log almost no time."""
 REST = [
     "tests/transports/verbs",
     "tests/transports/parity",
