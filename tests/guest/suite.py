@@ -43,7 +43,7 @@ ESSENTIAL = [
 ]
 RAY = _files("transports/verbs", "ray")
 RACES = [*_files("transports/verbs", "races", "log"), *_files("transports/parity", "races")]
-"""These need two processors. On one, the heartbeats of five replicas leave the log almost no time."""
+"""These need two processors. On one, the log test with five replicas takes about as long as its time limit."""
 REST = [
     "tests/transports/verbs",
     "tests/transports/parity",
