@@ -36,6 +36,7 @@ def text_tests(tree):
             yield code
 
 
+@pytest.mark.slow
 def test_the_source_tests_types_and_fields():
     found = {path: codes for path, tree in modules().items() if (codes := list(text_tests(tree)))}
     assert {path: len(codes) for path, codes in found.items()} == Counter(path for path, _ in ALLOWED), found

@@ -192,6 +192,7 @@ def test_what_the_simulator_runs_does_no_io() -> None:
             assert banned & used == allowed.get(path, set()), path
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("module", "unneeded"),
     [

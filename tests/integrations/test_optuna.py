@@ -136,6 +136,7 @@ def test_a_journal_is_stand_alone_unless_a_pool_is_named(simulated_cluster, opti
     assert bool(JournalBackend("journal", **options)._actor.status().pool) == pooled
 
 
+@pytest.mark.slow
 def test_only_the_backend_needs_optuna():
     code = """if True:
         import sys

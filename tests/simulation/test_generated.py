@@ -33,6 +33,7 @@ def test_the_programs_cover_every_combination():
     assert len(calls) == len(SOURCES) * len(USES) * 2 * len(HOSTS)
 
 
+@pytest.mark.sampled
 @ROLLBACK_HOSTS
 @pytest.mark.parametrize("use", ["state", "both"])
 def test_a_rollback_does_not_replay_a_verified_call(host, use, tmp_path):
@@ -40,12 +41,14 @@ def test_a_rollback_does_not_replay_a_verified_call(host, use, tmp_path):
     assert check(Program(steps, host, verify=True), tmp_path) is None
 
 
+@pytest.mark.sampled
 @ROLLBACK_HOSTS
 def test_a_rollback_does_not_replay_an_audited_call(host, tmp_path):
     steps = *FAILURES, *past_its_trials(Method("global", "state")), "read", "settle", "roll_back"
     assert check(Program(steps, host, padding=LARGE_PADDING_BYTES), tmp_path) is None
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("host", ["atomic", "pooled atomic"])
 def test_a_rollback_that_changes_an_acknowledged_result_names_the_method(host, tmp_path):
     steps = *FAILURES, *past_its_trials(Method("perf_counter", "both")), "roll_back"

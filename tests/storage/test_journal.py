@@ -349,6 +349,7 @@ def test_a_deposed_leader_does_not_delete_the_stream_of_its_successor() -> None:
     late_garbage_collection(REAL)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("keep", "max_snapshots"), [(0, 3), (400, 4 + journal_writer.CHECKPOINTS_PER_RETENTION + 1)])
 def test_frequent_snapshots_do_not_accumulate(keep: int, max_snapshots: int) -> None:
     storage, journal = Storage(), journal_writer.JournalWriter(1, "a")

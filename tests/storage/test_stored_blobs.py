@@ -96,6 +96,7 @@ def overtake_a_writer(module):
         assert run_storage_steps(storage, module.read_epoch(1)).slot == 9
 
 
+@pytest.mark.slow
 def test_no_needed_blob_is_deleted():
     overtake_a_writer(REAL)
     for seed in range(30):

@@ -47,6 +47,7 @@ for _ in range(2):
 """
 
 
+@pytest.mark.slow
 def test_no_patch_outlasts_a_simulation():
     subprocess.run([sys.executable, "-c", PROGRAM], check=True)
 

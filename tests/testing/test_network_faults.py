@@ -72,7 +72,7 @@ def test_calls_and_watches_survive_a_failover_on_one_node(fault):
     run(1, 1, fault)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill", "pause", "reset", "partition", "lose node"])
 def test_calls_and_watches_survive_the_failure_of_a_remote_leader(fault):
     run(1, 3, fault)

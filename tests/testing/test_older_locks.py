@@ -108,6 +108,7 @@ def test_an_older_event_and_queue_wait_in_virtual_time():
             items.get()
 
 
+@pytest.mark.slow
 def test_an_older_executor_works_alongside_the_simulation():
     event, done = threading.Event(), threading.Event()
     with ThreadPoolExecutor(1) as executor:

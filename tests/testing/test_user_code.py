@@ -84,7 +84,7 @@ def test_a_patch_lasts_no_longer_than_its_test(pool, monkeypatch):
         assert members.items() <= vars(plain).items()
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_watchers_and_workers_do_not_prevent_skipping(nodes):
     def work():

@@ -227,6 +227,7 @@ class TestARevealedDifferenceIsLoud:
         with pytest.raises(EnvironmentProblem, match=r"replaying Journal\.stamp"):
             journal.get()
 
+    @pytest.mark.sampled
     def test_after_a_rollback(self, world, pool, copies):
         world.linker.patch(Auditor, "receive_report", lambda *args: [])  # no repair comes first
         journal, _ = start(world, atomic=True, pool=pool)
@@ -262,7 +263,7 @@ class LargeMembers(Members):
         return list(self.ids)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("padding", [100_000, 2_000_000])
 @pytest.mark.parametrize("pool", [None, "pool"])
 def test_a_rollback_after_a_listed_set_costs_only_a_pause(world, pool, padding):

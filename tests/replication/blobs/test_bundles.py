@@ -69,6 +69,7 @@ def test_every_form_of_a_bundle_loads_as_its_value(kind):
         assert digest(load(form)) == digest(value)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", VALUES)
 def test_a_buffer_is_the_same_blob_in_an_argument_a_result_and_a_state(kind):
     value = VALUES[kind]()

@@ -140,6 +140,7 @@ def test_a_snapshot_never_runs_older_code_again_as_the_new(deploy):
     assert finish(actor, ticket) == "first"
 
 
+@pytest.mark.sampled
 def test_three_versions_side_by_side_and_back(deploy):
     actor = deploy(SHOP)
     tickets = [actor.start("order", 10)]
@@ -153,6 +154,7 @@ def test_three_versions_side_by_side_and_back(deploy):
     assert [finish(actor, ticket)[0] for ticket in tickets] == ["old", "new"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("body", "expected"),
     [
@@ -209,6 +211,7 @@ def test_a_subclass_that_overrides_a_workflow_edits_it(deploy):
 SET_STATE = "def __setstate__(self, state): |  vars(self).update(state) |  "
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("edit", "message"),
     [
@@ -240,6 +243,7 @@ def test_a_refused_upgrade_changes_nothing(deploy, edit, message):
     assert (finish(actor, ticket), actor.value.money, actor.value.log) == (("old", "booked"), 111, ["began", "ended"])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "edits",
     [
@@ -261,6 +265,7 @@ def test_a_compatible_edit_is_accepted(deploy, edits):
     assert hasattr(actor.value, "cents") == ("cents" in actor.source)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "use",
     [
@@ -282,6 +287,7 @@ def test_indirect_uses_are_checked(deploy, use):
         actor.upgrade((use, "None"), ("total(", "sum("), ("amount, note)", "amount, note, by)"), let_finish=True)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seconds", [0.5, 5])
 @pytest.mark.parametrize("is_call", [False, True])
 def test_an_edited_endless_task_must_be_restarted(deploy, seconds, is_call):
@@ -332,6 +338,7 @@ def running(deploy, body, top=""):
     return actor, actor.start("run")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("body", "top", "edit"),
     [
@@ -349,6 +356,7 @@ def test_a_held_function_finds_its_successor(deploy, body, top, edit):
     assert finish(actor, ticket) == 2
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("held", "use", "top", "edit", "message"),
     [
@@ -406,6 +414,7 @@ def test_a_migration_must_keep_the_result_of_a_future(deploy):
         actor.upgrade(added("def __setstate__(self, old): |  vars(self).update(old) |  self.f.result()[0] *= 100"))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("loop", "is_idle"),
     [

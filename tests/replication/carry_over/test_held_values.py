@@ -60,18 +60,20 @@ def add_method(actor):
     actor.upgrade(("class Shop:", f"class Shop:\n    def added_{actor.seed}(self): pass"))
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("method", EXPECTED)
 def test_an_upgrade_at_every_wait_changes_no_result(deploy, method):
     actor = deploy(Path(held_values.__file__).read_text().replace("class Holder:", "class Shop:"))
     assert finish(actor, actor.start(method), add_method) == EXPECTED[method]
 
 
+@pytest.mark.sampled
 def test_a_loop_continues(deploy):
     actor = deploy(SHOP)
     assert finish(actor, actor.start("loops"), add_method) == [((3, 2), "x"), ((2, 1), "y")]
 
 
+@pytest.mark.sampled
 def test_a_variable_keeps_its_value_and_gets_its_new_default(deploy):
     actor = deploy(SHOP)
     ticket = actor.start("greets")
@@ -79,12 +81,14 @@ def test_a_variable_keeps_its_value_and_gets_its_new_default(deploy):
     assert finish(actor, ticket) == ("ann", None, "new")
 
 
+@pytest.mark.sampled
 def test_tenacity_continues_its_attempts(deploy):
     pytest.importorskip("tenacity")
     actor = deploy("import tenacity" + SHOP.replace("# decorator", "@tenacity.retry(wait=tenacity.wait_fixed(1))"))
     assert finish(actor, actor.start("flaky"), add_method) == 3
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("sends", [False, True])
 def test_only_a_task_that_has_not_acted_is_restarted_afterwards(deploy, sends):
     actor = deploy(SHOP)

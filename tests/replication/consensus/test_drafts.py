@@ -124,6 +124,7 @@ def test_readers_always_find_a_correct_snapshot():
     assert check_seeds(range(60)) > 60
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("patch", read_patches(Path(__file__).with_name("drafts.diff")), ids=lambda patch: patch.name)
 def test_a_mutant_is_caught(patch, monkeypatch):
     install(Mutant(patch.name, "", patch.edits), monkeypatch)

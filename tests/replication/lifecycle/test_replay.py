@@ -190,6 +190,7 @@ def test_digests_stay_within_their_share_of_the_time():
     assert 110 <= len(slots) <= 120, "a burst of half the budget, one in 250 after that, and a few with a trial"
 
 
+@pytest.mark.slow
 def test_a_slow_node_checks_the_same_calls():
     slow = Host(clock=count(step=10**9).__next__)
     assert digested_slots(1_000, host=slow) == digested_slots(1_000)

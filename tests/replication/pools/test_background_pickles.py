@@ -78,6 +78,7 @@ def run(seed):
         assert pool.size == sum(record.size for record in pool.records.values())
 
 
+@pytest.mark.slow
 def test_rollbacks_snapshots_and_reloads_keep_every_call():
     for seed in range(SEEDS):
         run(seed)

@@ -75,6 +75,7 @@ def with_checksums(part):
     return tag, content
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(5))
 def test_random_values_have_the_references_digests(seed, monkeypatch):
     random = Random(seed)

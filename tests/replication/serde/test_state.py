@@ -282,6 +282,7 @@ def test_a_pydantic_model_keeps_its_private_attributes_and_which_fields_were_set
     assert (state.job, state.job._attempts, state.job.model_fields_set) == (job, 2, {"name"})
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("length", [0, 1000])
 def test_pandas_objects_stay_independent_of_each_other(copy, length):
     times = pandas.date_range("2030", periods=3, tz="UTC")
@@ -325,6 +326,7 @@ def torch():
         return pytest.importorskip("torch", reason="needs PyTorch")
 
 
+@pytest.mark.slow
 def test_training_continues_identically_on_a_copy(copy, torch):
     def accumulate(state):
         state.model(torch.arange(6.0).reshape(3, 2)).square().sum().backward()

@@ -80,6 +80,7 @@ def test_a_large_state_is_brought_back(store: Handle) -> None:
     assert ray.get(store.size.remote()) == 6_001_100
 
 
+@pytest.mark.slow
 def test_nothing_is_lost_or_done_twice_when_leaders_die_while_it_grows(clean_world: Any) -> None:
     """The state grows past the size at which only one follower takes snapshots, and shrinks again."""
     log = Log.remote()

@@ -107,6 +107,7 @@ def test_it_is_used_as_a_ray_actor(on_ray: str, tally: Handle, monkeypatch: pyte
         rayrdma.get_actor("tally")
 
 
+@pytest.mark.slow
 def test_an_event_loop_calls_it_and_goes_on(tally: Handle) -> None:
     async def calls() -> None:
         told = await asyncio.gather(*(tally.add.call_async("a", amount) for amount in range(200)))

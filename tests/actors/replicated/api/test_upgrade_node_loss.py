@@ -76,6 +76,7 @@ def test_a_dry_run_ignores_a_replica_that_lags_behind_the_previous_upgrade(world
     assert tally.get_units() == ["kg"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("fault", [{"return_value": None}, {"side_effect": ActorStopped}], ids=["restart", "stop"])
 def test_an_interrupted_dry_run_is_repeated_until_the_timeout(world, fault):
     ledger = rayrdma.replicated(ledger_class(0)).remote()

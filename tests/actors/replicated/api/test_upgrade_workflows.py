@@ -137,6 +137,7 @@ def test_an_actor_without_coroutines_takes_the_options_and_has_a_version(world, 
     assert (actor.number(), len({"", before, actor.status().version})) == (2, 3)
 
 
+@pytest.mark.slow
 def test_a_new_field_of_a_pydantic_model_needs_a_value_and_the_remedy_works(world):
     def version(has_field, has_hook):
         class Order(pydantic.BaseModel):
@@ -167,6 +168,7 @@ def test_a_new_field_of_a_pydantic_model_needs_a_value_and_the_remedy_works(worl
     assert ray.get(waiting) == {"note": "none"}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("interrupt", "done"), [(False, [("old", 1), ("new", 2)]), (True, [("new", 2)])])
 def test_a_restart_waits_for_the_job_in_progress(world, interrupt, done):
     class Worker:

@@ -245,7 +245,7 @@ class Shop:
 """
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new"),
     [

@@ -160,6 +160,7 @@ class Collector:
         return self.drawn[-len(names) :]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("number", range(10))
 def test_two_machines_agree(number):
     chance, leader, follower = random.Random(number), machine_of(Collector), machine_of(Collector)
@@ -237,6 +238,7 @@ class Sampler:
         return sys.modules["torch"].rand(2).tolist()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_dedicated", [True, False])
 def test_pytorch(monkeypatch, is_dedicated):
     torch = pytest.importorskip("torch", reason="needs PyTorch")
@@ -306,6 +308,7 @@ def test_a_seed_reaches_libraries_that_use_the_hidden_generator(seed_with, hidde
     assert pickle.dumps(hidden()) == outside
 
 
+@pytest.mark.slow
 def test_a_seed_reaches_scipy_and_networkx():
     stats = pytest.importorskip("scipy.stats", reason="needs SciPy")
     networkx = pytest.importorskip("networkx", reason="needs NetworkX")

@@ -32,6 +32,7 @@ def test_an_actor_without_storage_ends_and_frees_its_name(pool):
         assert successor.add() == 1
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("flush_seconds", [0, 60])
 def test_a_stored_actor_is_restored_by_its_next_use(nodes, flush_seconds):

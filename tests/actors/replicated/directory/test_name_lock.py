@@ -48,6 +48,7 @@ def paused_holder() -> NameLock:
     return lock
 
 
+@pytest.mark.slow
 def test_a_holder_keeps_the_lock_for_longer_than_its_lease(store: Store) -> None:
     waiter = NameLock("shop")
     with ThreadPoolExecutor(1) as threads:
@@ -61,6 +62,7 @@ def test_a_holder_keeps_the_lock_for_longer_than_its_lease(store: Store) -> None
     wait_for(lambda: not store, "all keys to be deleted")
 
 
+@pytest.mark.slow
 def test_a_paused_holder_learns_of_its_successor_and_does_not_release_it(store: Store) -> None:
     paused = paused_holder()
     with NameLock("shop") as successor:
@@ -85,6 +87,7 @@ def test_only_one_waiter_replaces_a_dead_holder(store: Store, monkeypatch: pytes
     assert not second._take_over(dead._token, 1)
 
 
+@pytest.mark.slow
 def test_a_waiter_that_dies_while_it_takes_over_blocks_nobody(store: Store) -> None:
     store[b"name takeover 0 " + paused_holder()._token] = b""
     with NameLock("shop") as lock:

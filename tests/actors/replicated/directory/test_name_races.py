@@ -246,6 +246,7 @@ def test_a_handle_of_a_lost_actor_learns_that_it_was_stopped_since(world, stored
         recovery.resolve(tally._info, lost.value)
 
 
+@pytest.mark.slow
 def test_a_move_after_a_takeover_outlasts_a_claim_by_the_previous_owner(world, stored):
     def take_over(path):
         before(world, manager_actor, "write_first_heartbeat", lose_the_claim, lambda spec: not spec.is_pool)

@@ -31,6 +31,7 @@ class Reporter:
         return self.result
 
 
+@pytest.mark.slow
 def test_a_call_waits_until_the_state_is_accepted(monkeypatch):
     monkeypatch.setenv(LIBRARY, "original")
     with SimulatedCluster() as cluster:

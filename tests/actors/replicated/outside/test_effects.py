@@ -23,6 +23,7 @@ def cluster():
         yield cluster
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("options", [{}, {"atomic": True}, {"verify": True}], ids=str)
 def test_no_replica_or_restore_repeats_a_blocking_call(cluster, options, caplog):
     office, actor = Office.remote(), create(Plain, 0, name="it", **options)
@@ -219,6 +220,7 @@ def test_a_failover_repeats_only_the_method_that_is_blocking(cluster):
     assert ray.get(office.noted.remote()) == [0, 1, 2, 3, 4, 4, 5]
 
 
+@pytest.mark.slow
 def test_a_new_leader_stores_its_snapshot_before_a_method_blocks(cluster):
     actor = create(Plain, name="it", flush_seconds=50)
     assert actor.run(lambda self: ray.get(double.remote(1))) == 2

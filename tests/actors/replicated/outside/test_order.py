@@ -59,6 +59,7 @@ def run(method, pool=None):
         return ray.get(office.noted.remote()), clerk.outcome("first"), clerk.outcome("second")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("method", "pool"), [("send", None), ("send", "pool"), ("block", None)])
 def test_an_overtaken_call_does_not_report_success(method, pool):
     assert run(method, pool) == (["second", "first"], "unknown", 1)

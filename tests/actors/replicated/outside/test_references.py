@@ -57,6 +57,7 @@ def test_a_waiting_call_outlasts_any_traffic(cluster, monkeypatch):
     assert not actor.status().nondeterministic
 
 
+@pytest.mark.sampled
 @in_any_actor
 def test_calls_to_a_plain_actor_arrive_once_and_in_order(cluster, options):
     office = Office.remote()
@@ -69,6 +70,7 @@ def test_calls_to_a_plain_actor_arrive_once_and_in_order(cluster, options):
     assert not actor.status().nondeterministic
 
 
+@pytest.mark.sampled
 @in_any_actor
 @pytest.mark.parametrize("restarts", [False, True])
 def test_references_in_the_state_are_settled_after_a_failure(cluster, options, restarts):
@@ -164,6 +166,7 @@ def test_transfers_conserve_money_through_kills_a_lost_node_and_a_restart(seed):
         assert [(money, sorted(entries)) for money, entries in books] == [(110, [*range(20)]), (90, [*range(20)])]
 
 
+@pytest.mark.slow
 def test_a_background_task_continues_after_a_restore(cluster):
     async def charges(self, account):
         await account.add.remote(-10)
@@ -195,6 +198,7 @@ def test_a_result_waits_for_its_references_and_the_actor_does_not(cluster, cls):
     assert ray.get(outer) == 8
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("how", ["direct", "remote", "async", "constructor"])
 def test_a_nested_object_ref_outlives_its_cluster(cluster, how):
     refs = [double.remote("a", 2), ray.put(5), apply.remote(int, "x")]
@@ -210,6 +214,7 @@ def test_a_nested_object_ref_outlives_its_cluster(cluster, how):
         ray.get(actor.get()[2])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("call", "error"),
     [
@@ -296,6 +301,7 @@ def test_an_upgrade_keeps_pending_references_and_the_coroutines_that_await_them(
     assert (actor.version(), actor.wait(lambda self: self.kept)) == (2, 2)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("method", "function", "text"),
     [

@@ -53,6 +53,7 @@ def outbox_sizes(monkeypatch):
     return sizes
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("source", ["put", "finished task", "pending task"])
 def test_tasks_share_a_value_through_a_failover_and_a_restore(simulated_cluster, puts, outbox_sizes, source):
     async def fans_out(self):

@@ -46,7 +46,7 @@ def result(cluster, orders, key):
     return orders.result(key)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", [None, "market"])
 def test_pending_calls_keep_their_version_through_upgrades_a_failover_and_a_restore(release, tmp_path, pool):
     gate = tmp_path / "gate"
@@ -73,6 +73,7 @@ def test_pending_calls_keep_their_version_through_upgrades_a_failover_and_a_rest
         assert orders.status().tasks.older_code == {}
 
 
+@pytest.mark.slow
 def test_blocking_calls_nested_tasks_and_created_actors_have_the_actors_code_and_namespace(release):
     with SimulatedCluster() as cluster:
         orders = release(1).options(name="orders", namespace="sales").remote()
@@ -95,7 +96,7 @@ def test_the_members_of_one_pool_run_their_own_versions(release):
         assert [(result(cluster, each, "first"), each.received()) for each in members] == [(10, [10]), (20, [20])]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("at_import", ["", "TEXT = CATALOG.read_text()"])
 def test_a_restore_needs_a_job_with_the_data_files(release, tmp_path, at_import):
     gate = tmp_path / "gate"
@@ -112,6 +113,7 @@ def test_a_restore_needs_a_job_with_the_data_files(release, tmp_path, at_import)
         assert result(cluster, rayrdma.get_actor("orders"), "waiting") == ["inks"] * 3
 
 
+@pytest.mark.slow
 def test_neither_a_task_nor_a_restore_reads_a_data_file_that_an_upgrade_has_replaced(release, tmp_path):
     with SimulatedCluster() as cluster:
         orders = release(1, catalog="pens").options(name="orders").remote()
@@ -151,7 +153,7 @@ def test_an_upgrade_of_only_a_data_file_takes_effect(release):
         assert orders.block("read") == ["inks"] * 3
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", [None, "market"])
 def test_an_upgrade_is_refused_if_the_nodes_have_only_the_older_data(release, tmp_path, monkeypatch, pool):
     with SimulatedCluster() as cluster:
@@ -168,7 +170,7 @@ def test_an_upgrade_is_refused_if_the_nodes_have_only_the_older_data(release, tm
         assert result(cluster, orders, "data") == ["inks"] * 3
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", [None, "market"])
 def test_an_upgrade_must_keep_the_class_of_a_result(release, tmp_path, pool):
     gate = tmp_path / "gate"
@@ -189,7 +191,7 @@ def test_an_upgrade_must_keep_the_class_of_a_result(release, tmp_path, pool):
         assert orders.result("first") == 10
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", [None, "market"])
 def test_a_task_waits_for_a_restore_that_has_its_variable(release, monkeypatch, pool):
     complete = job = JobEnvironment(("BAZAAR_URL",))

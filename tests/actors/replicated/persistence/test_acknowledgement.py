@@ -147,6 +147,7 @@ def test_who_would_rather_lose_something_does_not_wait(tmp_path: Path, flush_sec
     assert begin(spec_of(tmp_path))[1] == stored
 
 
+@pytest.mark.slow
 def test_who_does_not_wait_for_the_storage_is_told_nothing_by_a_cluster_that_was_replaced(tmp_path: Path) -> None:
     first = spec_of(tmp_path)
     first, _ = begin(replace(first, storage=replace(first.storage, flush_seconds=1_000.0)))

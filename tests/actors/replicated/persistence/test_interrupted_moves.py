@@ -197,6 +197,7 @@ def test_a_stopped_actor_is_neither_listed_nor_backed_up_from_its_frozen_record(
         backups.back_up(world.disk.path, "notes", tmp_path / "backup")
 
 
+@pytest.mark.slow
 def test_stopping_an_actor_whose_move_fails_deletes_what_the_move_has_stored(world):
     def fail_until_stopped(spec):
         if not stopped:
@@ -226,6 +227,7 @@ def test_stopping_a_frozen_record_reports_that_another_cluster_runs_the_actor(wo
     assert notes.get() == ["outside", "later"]
 
 
+@pytest.mark.slow
 def test_a_stop_without_a_response_from_the_manager_is_final(world):
     notes = interrupt_after_publication(world)
     before(world, manager_actor.ActorManager, "_delete", lambda: time.sleep(600))

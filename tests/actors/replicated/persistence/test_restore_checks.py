@@ -187,7 +187,7 @@ def test_a_refused_restore_loses_nothing(cluster, monkeypatch):
     assert cluster.rows() == [3]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 def test_a_backup_keeps_the_outcomes(cluster, monkeypatch, tmp_path):
     with cluster.run():
         cluster.call("scale", 3)
@@ -199,7 +199,7 @@ def test_a_backup_keeps_the_outcomes(cluster, monkeypatch, tmp_path):
         copy.rows()
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 def test_results_that_vary_do_not_prevent_a_restore(cluster):
     with cluster.run():
         cluster.call("process_id")
@@ -220,6 +220,7 @@ def test_a_replayed_state_is_not_replayed_again(cluster, monkeypatch):
     assert cluster.rows() == [3]
 
 
+@pytest.mark.slow
 @pooled_only
 def test_the_neighbours_of_an_actor_that_differs_continue(cluster, monkeypatch):
     with cluster.run():
@@ -235,6 +236,7 @@ def test_the_neighbours_of_an_actor_that_differs_continue(cluster, monkeypatch):
         ]
 
 
+@pytest.mark.slow
 @pooled_only
 def test_the_ttl_of_an_actor_that_is_withheld_does_not_run(cluster, monkeypatch):
     cluster.ttl = 3_600
@@ -273,7 +275,7 @@ def test_a_transaction_that_differs_refuses_the_pool(cluster, monkeypatch):
     assert cluster.rows() == [6]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 def test_a_call_that_ends_the_replay_is_named(cluster, monkeypatch):
     with cluster.run():
         cluster.call("scale", 3)
@@ -292,7 +294,7 @@ def test_an_idle_actor_is_restored_without_a_replay(cluster, monkeypatch):
     assert cluster.rows() == [3]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 def test_calls_continue_while_a_snapshot_does_not_fit_on_the_disk(cluster, monkeypatch, caplog):
     is_full, execute = True, storage_files.Folder.execute
 
@@ -317,7 +319,7 @@ def test_calls_continue_while_a_snapshot_does_not_fit_on_the_disk(cluster, monke
     assert cluster.rows() == [3, 4]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 def test_an_exception_with_its_own_constructor_is_kept(cluster, monkeypatch):
     with cluster.run():
         cluster.call("decline")
@@ -327,7 +329,7 @@ def test_an_exception_with_its_own_constructor_is_kept(cluster, monkeypatch):
     assert (str(kept), kept.card, str(wrapped)) == ("visa: no money", "visa", "amex: stolen")
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["unpicklable", "unloadable"])
 def test_a_call_that_leaves_a_state_that_cannot_be_copied_is_refused(cluster, how):
     with cluster.run():
@@ -356,6 +358,7 @@ def test_a_state_that_was_spoiled_unnoticed_has_a_way_back(cluster, monkeypatch,
     assert cluster.rows() == [3]
 
 
+@pytest.mark.slow
 def test_a_step_that_hangs_is_named():
     def hang():
         begin_step("replaying Ledger.add", 1)

@@ -43,6 +43,7 @@ def stored_files(world):
     return [name for epoch in files.execute(Epochs()) for name in files.execute(List(epoch))]
 
 
+@pytest.mark.sampled
 @in_any_layout
 def test_a_rollback_to_the_wrong_time_can_be_undone(world, restore_at, pool):
     actor = rayrdma.Dict("it", pool=pool)

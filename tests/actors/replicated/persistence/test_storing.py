@@ -209,6 +209,7 @@ def alive(spec: ActorSpec) -> Iterator[None]:
         thread.join()
 
 
+@pytest.mark.slow
 def test_a_cluster_that_lives_keeps_its_objects_unless_they_are_taken_over(tmp_path: Path) -> None:
     first, _ = begin(spec_of(tmp_path))
     again = spec_of(tmp_path)
@@ -248,6 +249,7 @@ def test_what_can_not_be_read_is_neither_lost_nor_begun_anew(
     assert {*tmp_path.rglob("*")} == there
 
 
+@pytest.mark.slow
 def test_a_class_that_is_gone_and_another_class_are_named(tmp_path: Path) -> None:
     spec = spec_of(tmp_path)
     assert spec.storage is not None
@@ -277,6 +279,7 @@ def test_another_python_takes_classes_from_their_modules(tmp_path: Path) -> None
     assert (sold, cloudpickle.loads(begun.code.kind)().sell(1)) == (6, 1)
 
 
+@pytest.mark.slow
 def test_another_python_refuses_a_class_that_no_module_has(tmp_path: Path) -> None:
     spec = spec_of(tmp_path, next_version())
     as_another_python(begin_epoch(spec, spec.storage))

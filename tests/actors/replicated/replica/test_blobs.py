@@ -106,6 +106,7 @@ def kill_leader(actor):
     os.kill(actor.status().leader.pid, 9)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("options", [{}, {"pool": "pool"}, {"atomic": True}], ids=str)
 def test_a_method_may_change_its_argument_and_keep_two_views_of_it(world, options):
     buffer, given = stored(world, Buffer, **options), sample(1)
@@ -163,6 +164,7 @@ def test_an_acknowledged_value_survives_the_node_of_its_leader(world):
     assert values(buffer)[-1] == [9]
 
 
+@pytest.mark.sampled
 @on_any_nodes
 def test_a_value_that_fits_on_no_majority_is_refused(world, nodes):
     replicas, buffer = Replicas(world), rayrdma.replicated(Buffer).remote()
@@ -193,6 +195,7 @@ def test_a_call_waits_while_the_disk_has_no_room_for_its_value(world):
     assert values(restored(world)) == [[0], [1]]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("method", "size", "pool"), [("write", 2 * MB, None), ("write", 2 * MB, "pool"), ("declared", 17 * MB, None)]
 )
@@ -223,6 +226,7 @@ def test_a_large_set_hands_out_each_element_once(world, pool):
     assert (len(taken), frontier.size()) == (9, 60_000 - 9)
 
 
+@pytest.mark.slow
 def test_a_new_leader_does_not_repeat_the_trial_of_a_large_state(world):
     frontier, trials, try_call = rayrdma.replicated(Frontier).remote(9 * MB), [], Executor._try
     frontier.add(10)
@@ -234,6 +238,7 @@ def test_a_new_leader_does_not_repeat_the_trial_of_a_large_state(world):
     assert (frontier.size(), len(trials)) == (10, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.world(nodes=3)
 def test_a_value_is_refused_if_one_node_is_full_and_another_is_lost(world):
     buffer = rayrdma.replicated(Buffer).remote()
@@ -271,6 +276,7 @@ def test_a_call_that_leaves_the_set_alone_is_not_the_last_one_to_be_tried(world,
     assert [*frontier.status().nondeterministic] == ["Frontier.take_if"]
 
 
+@pytest.mark.slow
 def test_a_sample_of_a_huge_state_checks_only_that_it_can_be_pickled(world):
     frontier = rayrdma.replicated(Frontier).remote(17 * MB)
     frontier.add(10)

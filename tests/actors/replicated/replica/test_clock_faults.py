@@ -102,6 +102,7 @@ def test_the_wait_for_the_leaders_mutex_ignores_the_wall_clock(tmp_path, set_clo
     assert time.monotonic() > began + 0.04
 
 
+@pytest.mark.slow
 def test_an_actor_is_deleted_only_after_the_log_has_decided_its_expiry():
     stopped = threading.Event()
     with log_of(spec := lease_spec()) as folder, closing(LogClient(LocalDialer(folder))) as client:

@@ -330,6 +330,7 @@ def test_the_status_measures_a_large_state_in_the_background(monkeypatch):
         assert forks
 
 
+@pytest.mark.slow
 def test_a_late_measurement_keeps_the_growth_and_yields_to_a_newer_one(monkeypatch):
     with SimulatedCluster(storage=False) as cluster:
         sessions = next(iter(Scene(cluster, monkeypatch).incarnations.values())).executor

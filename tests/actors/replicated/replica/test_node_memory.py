@@ -30,6 +30,7 @@ class Records:
         return len(self.records)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("pool", [None, "pool"])
 def test_a_bulk_load_of_small_objects_is_refused_while_a_rollback_still_fits(world, pool):
     count, node_bytes = 0, 100 * MB

@@ -169,6 +169,7 @@ def test_a_bad_value_from_a_call_with_io_is_never_logged(simulated_cluster, tmp_
     assert (tmp_path / "lines").read_text() == written
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("write", [append, lambda path: append.__wrapped__(path), bool], ids=["step", "open", "none"])
 @pytest.mark.parametrize("size", [0, 100_000], ids=["unpicklable", "too large"])
 def test_a_refusal_says_whether_io_has_happened(simulated_cluster, tmp_path, write, size):

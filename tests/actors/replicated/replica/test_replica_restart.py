@@ -145,7 +145,7 @@ def test_an_interrupt_while_a_follower_catches_up_leaves_no_half_applied_call(cl
     assert result(joined.call("count", NO_ARGUMENTS, True, TIMEOUT_S)) == 3
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster", ["stored"], indirect=True)
 @pytest.mark.parametrize(
     ("owner", "step"),
@@ -188,6 +188,7 @@ def test_an_error_between_two_steps_does_not_end_the_replica(cluster: Cluster) -
     assert cluster.sell(1) == 2
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("cluster", ["stored"], indirect=True)
 @pytest.mark.parametrize("thread", ["heartbeat", "storage"])
 def test_a_replica_restarts_if_one_of_its_threads_has_ended(cluster: Cluster, thread: str) -> None:

@@ -73,7 +73,7 @@ def test_a_paused_leader_returns_as_a_follower_and_callers_go_straight_to_its_su
         assert dialer.next_candidate(-1) == successor.incarnation.replica_id.process != dialer.nearest()
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.5, 3])
 @pytest.mark.parametrize("pool", [None, "pool"])
 def test_neither_a_leader_nor_a_follower_takes_over_after_it_was_cut_off(pool, seconds):
@@ -91,7 +91,7 @@ def test_neither_a_leader_nor_a_follower_takes_over_after_it_was_cut_off(pool, s
             assert leaders == {leader_of(cluster)[0]} != {first}
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", [None, "pool"])
 @pytest.mark.parametrize("seed", range(3))
 def test_a_claim_that_a_partition_has_hidden_does_not_depose_the_next_leader(pool, seed):
@@ -184,6 +184,7 @@ def test_the_lead_returns_to_the_node_that_the_user_has_named():
         assert leader_of(cluster)[0].node is cluster._world.kernel.nodes[1]
 
 
+@pytest.mark.slow
 def test_a_process_that_has_only_joined_is_elected_last(simulated_cluster):
     actor = started(simulated_cluster, Plain)
     with actor.join() as joined:
@@ -214,6 +215,7 @@ def test_a_task_that_starts_after_a_failover_runs_once(simulated_cluster, max_re
     assert ray.get(office.noted.remote()) == ["began", "ended"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("stall_s", "attempts"), [(0.7, 1), (1.5, 2)])
 def test_a_leader_that_stalls_briefly_keeps_its_tasks(stall_s, attempts):
     with SimulatedCluster(nodes=3) as cluster:

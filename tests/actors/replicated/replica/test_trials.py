@@ -58,6 +58,7 @@ def test_a_method_whose_result_only_varies_is_not_replicated_by_state(world, poo
     assert jobs.get_started() == []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("rows", "seconds"), [(ROWS, 0), (10, 0.5)], ids=["many objects", "slow call"])
 def test_the_first_call_is_tried_before_it_is_acknowledged(world, pool, rows, seconds):
     jobs = rayrdma.replicated(pool=pool)(Jobs).remote(rows)

@@ -48,6 +48,7 @@ def test_a_committed_call_outlasts_two_deaths_of_every_replica(world):
     assert tally.status().pool
 
 
+@pytest.mark.slow
 def test_a_committed_call_that_kills_every_replica_does_not_stop_the_pool(world):
     tally, neighbour = Pooled.remote(), rayrdma.Counter(pool="pool")
     kill_replicas_after_commit(world, math.inf)

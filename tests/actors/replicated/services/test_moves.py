@@ -245,14 +245,14 @@ def test_a_mutant_is_caught(world, patch, monkeypatch):
         SCENARIOS[patch.told_by](world)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.world(nodes=3)
 @pytest.mark.parametrize("scenario", [unflushed_call, call_after_the_copy])
 def test_a_move_changes_nothing_on_several_nodes(world, scenario):
     scenario(world)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("victim", ["the process of that step", "the pool's leader", "the cluster"])
 @pytest.mark.parametrize("step", STEPS)
 def test_a_kill_at_any_step_loses_and_repeats_no_call(world, step, victim):
@@ -298,7 +298,7 @@ def awaited(notes):
     return asyncio.run(main())
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("kills_leader", [False, True])
 @pytest.mark.parametrize("caller", [blocking, through_ray, remote, awaited])
 def test_the_calls_after_an_oversized_write_keep_their_order(world, caller, kills_leader):
@@ -401,6 +401,7 @@ def test_a_backlog_of_remote_calls_does_not_cost_their_process_its_lease(world):
         assert lock.locked()
 
 
+@pytest.mark.slow
 def test_a_stopped_actor_does_not_return_from_a_pool_that_missed_the_end_of_its_move(world):
     Move(world, "finish").restored()
     get = partial(rayrdma.get_actor, storage_path=world.disk.path)

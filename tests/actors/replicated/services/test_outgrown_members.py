@@ -56,6 +56,7 @@ def call_until_moved(hoard):
     return seconds
 
 
+@pytest.mark.sampled
 def test_calls_wait_once_for_the_processes_to_start(world, create):
     before(world, manager_actor, "load_spec", lambda: time.sleep(5))
     hoard, seconds = create(), []
@@ -120,7 +121,7 @@ def test_a_stop_does_not_wait_for_the_backoff_of_earlier_attempts(world, create)
     assert time.monotonic() < started + 3
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 def test_a_member_takes_calls_until_there_is_memory_for_its_processes(world, create):
     free_bytes = 0
     world.linker.patch(pool_controller, "free_ram_bytes", lambda: free_bytes)

@@ -29,6 +29,7 @@ FAILURES = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("lost", FAILURES)
 def test_only_the_step_in_flight_is_repeated_and_it_keeps_its_key(cluster, runs, lost):
     async def pays(self):
@@ -44,6 +45,7 @@ def test_only_the_step_in_flight_is_repeated_and_it_keeps_its_key(cluster, runs,
     assert len(workers(cluster)) == 1
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("start", [note_later, note.remote], ids=["async", "def"])
 def test_steps_run_side_by_side_while_the_actor_serves_calls(cluster, runs, start):
     actor = create(Async, 7)
@@ -147,6 +149,7 @@ class Desk:
 """
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("lost", [None, "cluster"])
 def test_a_running_step_keeps_its_version_through_an_upgrade(release, cluster, lost):  # noqa: F811
     def desk_class(number):

@@ -80,6 +80,7 @@ DEPARTURES = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("difference", DEPARTURES)
 @pytest.mark.parametrize("earlier_calls", [0, 4], ids=["in a trial", "on a follower"])
 def test_a_replay_that_departs_from_its_inputs_has_diverged(cluster, runs, difference, earlier_calls):

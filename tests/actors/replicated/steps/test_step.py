@@ -62,6 +62,7 @@ class Remembering:
         remember(value)
 
 
+@pytest.mark.sampled
 @each_form
 def test_no_replica_or_restore_repeats_a_step_or_its_output(cluster, runs, form, capsys, caplog):
     def speak(label):

@@ -58,7 +58,7 @@ def frames_only(monkeypatch):
 
 
 @pytest.mark.parametrize(("cls", "seed"), [*((Desk, n) for n in range(12)), *((cls, 1) for cls in patterns.PATTERNS)])
-@pytest.mark.sampled
+@pytest.mark.slow
 def test_a_restore_after_every_command_changes_no_result(frames_only, cls, seed):
     assert play(cls, seed, restores=True) == play(cls, seed, restores=False)
 
@@ -223,6 +223,7 @@ def test_every_iterator_continues_like_its_original(taken, grows):
     assert result_after_a_change(iterates_over_all) == original.result(ticket)
 
 
+@pytest.mark.slow
 def test_a_long_chain_of_tasks_is_copied():
     async def after(task):
         return 1 + await task
@@ -241,6 +242,7 @@ def test_a_long_chain_of_tasks_is_copied():
     assert actor.result(ticket) == 1001
 
 
+@pytest.mark.slow
 def test_other_code_of_a_library_is_refused(monkeypatch):
     monkeypatch.setattr(definitions, "is_library", lambda *_: True)
     actor = Driven(Waiter)

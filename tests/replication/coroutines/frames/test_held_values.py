@@ -72,6 +72,7 @@ VIEWS = ["items", "items.keys()", "items.values()", "items.items()"]
 REVERSED_VIEWS = [f"reversed({view})" for view in VIEWS]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("container", "others"),
     [
@@ -141,6 +142,7 @@ def load_module(monkeypatch, name):
     return module
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", EXPECTED)
 def test_the_values_of_a_module_are_copied(method):
     actor = Driven(Holder)
@@ -160,7 +162,7 @@ def test_discarding_a_coroutine_leaves_no_cleanup_to_the_garbage_collector(monke
 
 
 @pytest.mark.parametrize("method", EXPECTED)
-@pytest.mark.sampled
+@pytest.mark.slow
 def test_the_values_of_a_script_are_copied_to_a_process_without_it(monkeypatch, method):
     def restore_elsewhere(actor):
         assert not actor.blockers(), actor.machine.obstacles
@@ -185,6 +187,7 @@ def test_frames_whose_variable_is_gone_load_so_that_they_can_be_dropped(monkeypa
     assert "Holder.sets_variables" in [frame.name for frame in stand_ins.frames]
 
 
+@pytest.mark.slow
 def test_the_variable_of_a_local_class_is_copied():
     class Local:
         variable = contextvars.ContextVar("local", default=0)
@@ -244,6 +247,7 @@ async def traces(self):
     return *inside, dict(context.get_current())
 
 
+@pytest.mark.slow
 def test_the_spans_of_opentelemetrys_api_continue_in_a_process_with_other_keys(monkeypatch, caplog):
     propagation = pytest.importorskip("opentelemetry.trace.propagation")
 
@@ -278,6 +282,7 @@ def test_a_span_of_opentelemetrys_sdk_is_refused_with_a_remedy_that_works():
     assert result_of(records_a_span, True) == "done"
 
 
+@pytest.mark.slow
 def test_a_variable_that_nothing_names_is_refused():
     async def sets(self):
         contextvars.ContextVar("stray").set(1)

@@ -37,6 +37,7 @@ def snapshot_of(actor):
         return machine.snapshot()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("way", waits.WAYS)
 def test_each_wait_continues_or_is_dropped(way, change_bytecode):
     stored = waits.store(way)

@@ -68,6 +68,7 @@ def test_reads_and_writes_keep_their_order_across_a_failover(world, tally):
     assert ray.get(calls) == [total + step for total in range(0, 40, 2) for step in (1, 2, 2)]
 
 
+@pytest.mark.sampled
 def test_reads_keep_their_order_while_another_handle_writes(tally):
     other = rayrdma.get_actor("tally")
     writer = threading.Thread(target=lambda: [other.add() for _ in range(100)])
@@ -113,6 +114,7 @@ def test_a_write_waits_for_a_read_although_the_write_before_it_was_cancelled(wor
     assert ray.get(read) == 0
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("hooks", ["0", "1"])
 def test_a_write_is_either_reported_as_cancelled_or_seen_by_the_next_read(world, tally, hooks):
     os.environ[SWITCH] = hooks

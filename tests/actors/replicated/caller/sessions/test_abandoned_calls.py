@@ -119,6 +119,7 @@ LATER_CALLS: dict[str, Callable[[Any], list[str]]] = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("later", LATER_CALLS)
 @pytest.mark.parametrize("abandon", [time_out, interrupt, cancel, cancel_wait])
 def test_an_abandoned_call_never_executes_after_a_later_one(journal: Any, abandon: Any, later: str) -> None:

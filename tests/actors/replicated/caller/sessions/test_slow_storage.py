@@ -37,6 +37,7 @@ def short_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(async_session, "MIN_LONG_POLL_TICK_S", DELAY_S / 20)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("caller", ["joined", "thread", "event loop"])
 def test_a_call_returns_while_the_disk_is_slow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caller: str) -> None:
     with held(restored(tmp_path)) as (replica, _), monkeypatch.context() as disk:

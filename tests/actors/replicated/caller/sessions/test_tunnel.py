@@ -31,6 +31,7 @@ def tally(world):
     return handle
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("hooks", ["0", "1"])
 def test_calls_execute_once_and_in_order_although_the_tunnel_and_the_leader_die(world, tally, hooks):
     os.environ[SWITCH] = hooks
@@ -95,6 +96,7 @@ def test_calls_survive_the_loss_of_the_leaders_node(world, tally):
     assert ray.get(calls, timeout=20) == [*range(2, 22)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("paused", ["tally", "tally/replica-0", "tally/replica-1"])
 @pytest.mark.parametrize("has_firewall", [False, True])
 def test_a_caller_on_another_node_avoids_a_paused_process_of_a_single_node_actor(world, paused, has_firewall):
