@@ -42,6 +42,7 @@ def test_a_backup_brings_an_object_back(rayrdma: Command, storage: Path) -> None
         assert begin(spec_of(storage))[1] == sold
 
 
+@pytest.mark.slow
 def test_what_can_not_be_had_is_named(rayrdma: Command, storage: Path, tmp_path: Path) -> None:
     begin(spec_of(storage))
     (tmp_path / "empty").touch()

@@ -29,7 +29,7 @@ def numbered(count, padding=0):
     return [{"number": number, "padding": "x" * padding} for number in range(count)]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", [None, "studies"])
 def test_a_study_survives_a_restart_of_the_cluster(simulated_cluster, pool):
     study = open_study(pool=pool)

@@ -32,6 +32,7 @@ class LeaderKiller:
             self.kernel.call_later(self.random.uniform(0, MAX_KILL_DELAY_S), lambda: self.kernel.kill(leader))
 
 
+@pytest.mark.slow
 class TestPlain(pytest_storages.StorageTestCase):
     @pytest.fixture
     def storage(self, simulated_cluster):

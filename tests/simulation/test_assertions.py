@@ -182,6 +182,7 @@ class AsyncFetcher(Fetcher):
         super().fetch(item)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("cls", [Fetcher, AsyncFetcher])
 def test_a_method_that_waits_for_a_broken_journal_runs_again(cls):
     with SimulatedCluster() as cluster:
@@ -197,6 +198,7 @@ def test_a_method_that_waits_for_a_broken_journal_runs_again(cls):
         assert "in fetch" in "".join(traceback.format_exception(cluster._world.kernel.crashes.pop()[1]))
 
 
+@pytest.mark.slow
 def test_a_restart_that_fails_an_assertion_is_retried():
     with SimulatedCluster() as cluster:
         notes = create("notes")
@@ -212,6 +214,7 @@ def test_a_restart_that_fails_an_assertion_is_retried():
         cluster._world.kernel.crashes.clear()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("pool", [None, "pool"])
 def test_the_assertion_of_a_method_is_its_result(pool):
     with SimulatedCluster() as cluster:
@@ -226,7 +229,7 @@ def test_a_failed_assertion_fails_a_seed_of_the_workload(monkeypatch):
     assert "InvariantBroken: X1: injected" in run_seed(53).report
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("log", [ReplicatedLog, MovingLog])
 def test_the_assertions_hold_under_the_schedules_of_the_laboratory(log, monkeypatch):
     monkeypatch.delattr(RegisterSessions, "fail_assertion")

@@ -21,12 +21,13 @@ ROLLBACK_HOSTS = pytest.mark.parametrize("host", ["atomic", "pooled", "pooled at
 pytestmark = pytest.mark.world
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", schedules(24))
 def test_results_stay_true_or_a_call_fails(seed, tmp_path):
     check(generate(seed), tmp_path, seed)
 
 
+@pytest.mark.slow
 def test_the_programs_cover_every_combination():
     programs = [generate(seed) for seed in range(6000)]
     calls = {(step[0], each.host) for each in programs for step in each.steps if isinstance(step, tuple)}
@@ -48,7 +49,7 @@ def test_a_rollback_does_not_replay_an_audited_call(host, tmp_path):
     assert check(Program(steps, host, padding=LARGE_PADDING_BYTES), tmp_path) is None
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("host", ["atomic", "pooled atomic"])
 def test_a_rollback_that_changes_an_acknowledged_result_names_the_method(host, tmp_path):
     steps = *FAILURES, *past_its_trials(Method("perf_counter", "both")), "roll_back"

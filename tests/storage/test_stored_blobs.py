@@ -167,6 +167,7 @@ def test_finding_a_time_reads_the_blobs_of_few_batches():
     assert len(files_by_slot(BLOB_FILE, names)) <= 2 + (52).bit_length()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("lost", [13, 27, 52])
 def test_a_lost_blob_never_gives_the_state_of_another_time(lost):
     storage, _ = sliding_window(keep=100.0)

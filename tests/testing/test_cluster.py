@@ -84,6 +84,7 @@ def test_timers_fire_in_virtual_time(simulated_cluster):
     assert account.balance() == 5
 
 
+@pytest.mark.slow
 def test_transactions_and_primitives_work(simulated_cluster):
     first, second = (Account.options(name=name, pool="bank").remote(10) for name in "ab")
     jobs = rayrdma.Queue(name="jobs")

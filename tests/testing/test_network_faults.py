@@ -67,6 +67,7 @@ def run(seed, nodes, fault):
         return world.kernel.digest
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 def test_calls_and_watches_survive_a_failover_on_one_node(fault):
     run(1, 1, fault)

@@ -148,7 +148,7 @@ def test_a_class_of_a_script_survives_a_power_loss(tmp_path):
     subprocess.run([sys.executable, "-W", "error", script], check=True)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["crash", "hang"])
 def test_a_method_that_crashes_or_hangs_spares_its_pool_and_the_test(method):
     with World(0) as world:

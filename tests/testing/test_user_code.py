@@ -106,7 +106,7 @@ def test_watchers_and_workers_do_not_prevent_skipping(nodes):
         assert cluster._world.kernel.switches < 15_000
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["Queue", "SimpleQueue"])
 def test_a_queue_of_the_standard_library_waits_in_virtual_time(kind, simulated_cluster):
     sample, changes = Sample.remote(), getattr(queue, kind)()

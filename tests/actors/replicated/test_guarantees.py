@@ -210,6 +210,7 @@ def test_a_different_result_is_harmless_if_a_digest_matches(world):
 @pytest.mark.parametrize("copies", [1, 1000])
 @pytest.mark.parametrize("pool", [None, "pool"])
 class TestARevealedDifferenceIsLoud:
+    @pytest.mark.sampled
     def test_after_a_failover(self, world, pool, copies):
         journal, kill_leader = start(world, pool=pool)
         journal.sign(copies)
@@ -277,6 +278,7 @@ def test_a_rollback_after_a_listed_set_costs_only_a_pause(world, pool, padding):
             members.fail()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("pool", [None, "pool"])
 def test_a_refused_call_renews_the_ttl(world, pool):
     journal = rayrdma.replicated(Journal).options(ttl=3, pool=pool).remote()

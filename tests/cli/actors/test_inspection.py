@@ -26,6 +26,7 @@ def test_the_help_has_two_groups_and_a_version(capsys):
     assert Command(capsys)("--version").output == f"rayrdma {VERSION}\n"
 
 
+@pytest.mark.slow
 def test_a_users_text_stays_text(command):
     orders = create()
     abandon(orders, HOSTILE, HOSTILE)
@@ -38,6 +39,7 @@ def test_a_users_text_stays_text(command):
     ]
 
 
+@pytest.mark.slow
 def test_the_smallest_group_comes_first_and_a_large_one_is_cut(command):
     orders = create()
     for number in range(7):
@@ -51,6 +53,7 @@ def test_the_smallest_group_comes_first_and_a_large_one_is_cut(command):
     assert "order-6" in command("calls", "orders", "--all").output
 
 
+@pytest.mark.slow
 def test_bad_input_gets_one_line(command):
     create().pad.options(call_id="done")(3)
     command.fails(64, ["no call or task 'gone'"], "calls", "orders", "gone")

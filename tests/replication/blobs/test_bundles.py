@@ -59,6 +59,7 @@ def bundled(value):
     return dump(value, "it", reducers=RESULT_REDUCERS, new_blob=blob_in_heap)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", VALUES | WITHOUT_THAT_BUFFER)
 def test_every_form_of_a_bundle_loads_as_its_value(kind):
     value = (VALUES | WITHOUT_THAT_BUFFER)[kind]()

@@ -103,6 +103,7 @@ def finish(actor, ticket):
     return actor.result(ticket)
 
 
+@pytest.mark.sampled
 def test_an_unedited_workflow_continues_with_new_helpers_and_globals(deploy):
     actor = deploy(SHOP)
     tickets = [actor.start("order", amount) for amount in (100, 200)]
@@ -112,6 +113,7 @@ def test_an_unedited_workflow_continues_with_new_helpers_and_globals(deploy):
     assert (actor.value.money, actor.value.log) == (1122 + 1242, ["began", "began", "ended", "ended"])
 
 
+@pytest.mark.sampled
 def test_an_edited_workflow_needs_consent_and_finishes_with_its_own_code(deploy):
     actor = deploy(SHOP)
     ticket = actor.start("order", 100)
@@ -123,6 +125,7 @@ def test_an_edited_workflow_needs_consent_and_finishes_with_its_own_code(deploy)
     assert (actor.call("order", 1), actor.older_code) == (("new", "booked"), {})
 
 
+@pytest.mark.sampled
 def test_a_docstring_is_no_edit(deploy):
     actor = deploy(SHOP)
     ticket = actor.start("order", 100)
@@ -130,6 +133,7 @@ def test_a_docstring_is_no_edit(deploy):
     assert (actor.older_code, finish(actor, ticket)) == ({}, ("old", "booked"))
 
 
+@pytest.mark.sampled
 def test_a_snapshot_never_runs_older_code_again_as_the_new(deploy):
     actor = deploy(SHOP)
     ticket = actor.start("wait")
@@ -184,6 +188,7 @@ def test_a_retry_runs_the_new_code(deploy):
     assert finish(actor, ticket) == "fixed"
 
 
+@pytest.mark.sampled
 def test_a_queued_call_starts_in_the_new_code(deploy):
     actor = deploy(SHOP, limits={"": 1})
     tickets = [actor.start("order", amount) for amount in (1, 2)]
@@ -198,6 +203,7 @@ def test_old_code_keeps_an_import_that_the_new_class_does_not_use(deploy):
     assert finish(actor, ticket) == 1
 
 
+@pytest.mark.sampled
 def test_a_subclass_that_overrides_a_workflow_edits_it(deploy):
     actor = deploy(SHOP.replace('"first"', "super().name()"))
     ticket = actor.start("wait")
@@ -312,6 +318,7 @@ def test_restart_leaves_an_unedited_task_alone(deploy):
     assert actor.value.log == ["swept"]
 
 
+@pytest.mark.sampled
 def test_a_restarted_task_needs_its_function_but_not_its_old_helpers(deploy):
     actor = deploy(SHOP.replace('self.log.append("swept")', "self.prepare()"))
     actor.call("begin")
@@ -386,6 +393,7 @@ def test_held_values_and_later_ones_are_checked(deploy, held, use, top, edit, me
         actor.upgrade(edit, ("'before'", "'after'"), let_finish=True)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "body",
     [
@@ -401,6 +409,7 @@ def test_an_edited_helper_that_will_end_restarts_nothing(deploy, body):
     assert actor.value.log == ["began"]
 
 
+@pytest.mark.sampled
 def test_a_nested_loop_finishes_with_its_workflow(deploy):
     beat = "async def beat(): |   while True: await asyncio.sleep(7)"
     actor, ticket = running(deploy, f"{beat} |  t = asyncio.create_task(beat()) |  await self.wait() |  t.cancel()")

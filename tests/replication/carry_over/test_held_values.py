@@ -73,7 +73,7 @@ def test_a_loop_continues(deploy):
     assert finish(actor, actor.start("loops"), add_method) == [((3, 2), "x"), ((2, 1), "y")]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 def test_a_variable_keeps_its_value_and_gets_its_new_default(deploy):
     actor = deploy(SHOP)
     ticket = actor.start("greets")

@@ -180,6 +180,7 @@ def resubmit_blindly(session, command, response, repeated, on_response=Session.o
     return on_response(session, command, response, False)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("owner", "name", "mutant", "violation"),
     [

@@ -481,6 +481,7 @@ CAUGHT_BY = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("mutant", read_patches(Path(__file__).with_name("clocks.diff")), ids=lambda each: each.name)
 def test_a_mutant_is_caught(mutant, monkeypatch):
     monkeypatch.setitem(globals(), "LogClock", mutate(log_clock, mutant.name, mutant.edits, {})["LogClock"])

@@ -9,6 +9,7 @@ from rayrdma.replication.consensus.command_parts import join_parts, split_comman
 from rayrdma.replication.consensus.entries import Command
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("method", ["add", "ƒ", "a" * 0xC6, "a" * 300, ""])
 @pytest.mark.parametrize("length", [0, 300, MIN_TAIL_BYTES - 1, MIN_TAIL_BYTES, 3 * MIN_TAIL_BYTES - 10])
 @pytest.mark.parametrize("size", [30, 4096, MIN_TAIL_BYTES])

@@ -120,6 +120,7 @@ def check_seeds(seeds):
     return len(adoptions)
 
 
+@pytest.mark.slow
 def test_readers_always_find_a_correct_snapshot():
     assert check_seeds(range(60)) > 60
 

@@ -435,6 +435,7 @@ def test_a_tail_that_replays_differently_is_reported():
     assert actor.machine.execution.unreproduced
 
 
+@pytest.mark.slow
 def test_the_tail_stays_short_while_nothing_blocks():
     actor = Driven(patterns.BoundedQueue)
     ticket = actor.start("get", 0)

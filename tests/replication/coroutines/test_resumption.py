@@ -66,6 +66,7 @@ WAIT, SLEEP, LIMITED = "await self.go.wait()", "await asyncio.sleep(12)", "await
 COUNTED = f"self.tickets += 1 | {WAIT} | self.tickets -= 1"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("old", "new"),
     [
@@ -84,6 +85,7 @@ def test_an_upgrade_that_changes_what_a_task_does_before_its_wait_is_refused(old
     check_ends_after(actor, 7)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("old", "new"),
     [
@@ -103,6 +105,7 @@ def test_any_other_upgrade_resumes_the_task(old, new):
     check_ends_after(actor, 7)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("old", "new", "name"),
     [
@@ -131,6 +134,7 @@ def moved(template, change=ADD, wait=SLEEP):
     return template.format(f"{change}; {wait}"), template.format(f"{wait}; {change}")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("old", "new"),
     [

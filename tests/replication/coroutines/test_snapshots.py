@@ -74,6 +74,7 @@ def without_value_stack(monkeypatch):
     monkeypatch.setattr(comparison, "frame_content", content)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mutate", "cls"),
     [

@@ -112,6 +112,7 @@ def test_exactly_the_replays_that_differ_are_reported():
     check(factory.create_sessions)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("bug", read_patches(Path(__file__).with_name("replay.diff")), ids=lambda each: each.name)
 def test_a_mutant_is_caught(bug):
     names = mutate(factory, bug.name, bug.edits, {}, [outcomes, verifier, follower, auditor, executor, stand_alone])
@@ -185,6 +186,7 @@ def digested_slots(step_ns, rows=0, host=factory.NO_HOST):
     return [slot for slot, batch in enumerate(batches) if any(outcome.state for outcome in batch.outcomes)]
 
 
+@pytest.mark.slow
 def test_digests_stay_within_their_share_of_the_time():
     slots = digested_slots(1_000_000, rows=185)  # each call and each digest takes a millisecond
     assert 110 <= len(slots) <= 120, "a burst of half the budget, one in 250 after that, and a few with a trial"

@@ -141,6 +141,7 @@ def test_removing_a_member_releases_its_fork():
     assert not forks
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "patch", read_patches(Path(__file__).with_name("background_pickles.diff")), ids=lambda each: each.name
 )

@@ -294,6 +294,7 @@ def test_a_member_that_is_slow_again_and_again_is_moved():
     assert led.pool.records[origin].leaves == "put takes 0.10 s"
 
 
+@pytest.mark.slow
 def test_a_member_that_grows_faster_than_it_moves_is_frozen_with_what_was_acknowledged(led, monkeypatch):
     monkeypatch.setattr(member_checks, "MAX_OUTGROWN_BYTES", 2 * MAX_MEMBER_BYTES)
     own, entries = led.make(Account()), led.make(Entries(), ready_made=True)

@@ -20,6 +20,7 @@ from rayrdma.replication.serde.digest import digest
 from tests.replication.states import STATES, Colour, Order, Point, Slots
 
 
+@pytest.mark.slow
 @given(STATES)
 def test_a_copy_has_the_same_digest(state: Any) -> None:
     assert digest(pickle.loads(pickle.dumps(state))) == digest(state)
@@ -46,6 +47,7 @@ def elsewhere() -> Iterator[list[subprocess.Popen[bytes]]]:
         assert other.returncode == 0
 
 
+@pytest.mark.slow
 @given(state=STATES)
 def test_processes_that_hash_differently_give_the_same_digest(
     elsewhere: list[subprocess.Popen[bytes]], state: Any

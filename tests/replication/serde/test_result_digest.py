@@ -20,6 +20,7 @@ def doubled(value):
     return value
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("wrap", [lambda value: [value], lambda value: SimpleNamespace(a=value), in_cycle, doubled])
 def test_only_equal_values_have_equal_digests(wrap):
     def of(value):

@@ -182,7 +182,7 @@ def chain(kind, length):
     return newest
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Link, SlotLink, ListLink, CountingLink])
 def test_a_long_chain_is_kept(copy, kind):
     newest, flat = chain(kind, 2000), np.zeros(2)
@@ -221,6 +221,7 @@ class Index:
         self.__init__(state["newest"])
 
 
+@pytest.mark.sampled
 def test_setstate_sees_complete_objects_beside_and_above_a_long_chain(copy):
     newest, item = chain(Link, 1000), Item(5)
     newest.key = Cart(item)
@@ -241,7 +242,7 @@ class Bookmark:
         return Bookmark, (self.link,)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 def test_no_load_code_sees_an_empty_link(copy):
     newest = chain(Link, 1000)
     assert copy(bookmark=Bookmark(newest)).bookmark.key == 999
@@ -249,6 +250,7 @@ def test_no_load_code_sees_an_empty_link(copy):
     assert "a Bookmark holds a long chain, and would be loaded" in refusal(owner=Owner(bookmark=Bookmark(newest)))
 
 
+@pytest.mark.sampled
 def test_a_chain_in_an_array_is_kept(copy):
     assert copy(cells=np.array([chain(Link, 1000)])).cells[0].older.key == 998
 
@@ -302,6 +304,7 @@ def test_pandas_objects_stay_independent_of_each_other(copy, length):
     assert (state.column.tolist(), state.rows["n"].tolist(), state.all["n"].tolist()) == ([1, 2, 3], [2, 3], [1, 2, 3])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("dtype", ["str", "category", "Int64", "period[D]"])
 def test_a_write_to_a_frame_does_not_change_the_column_that_was_taken_from_it(copy, dtype):
     frame = pandas.DataFrame({"a": pandas.Series(["2030", "2031", "2032"]).astype(dtype)})
@@ -354,6 +357,7 @@ def halve_rate(optimizer, args, kwargs):
     optimizer.param_groups[0]["lr"] /= 2
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["SGD", "LBFGS"])
 def test_an_optimizer_keeps_its_hooks_and_private_attributes(copy, torch, name):
     def step(state):

@@ -73,6 +73,7 @@ class Tally:
         self.total += amount
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("per_second", [5, 100, 200])
 def test_a_steady_caller_causes_few_digests_per_second(per_second):
     leader = LedActor(Tally, host=Host(is_unlimited=True))

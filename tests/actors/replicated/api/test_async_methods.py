@@ -341,6 +341,7 @@ def test_a_step_that_cannot_be_stored_fails_its_call(box):
     assert box.progress(0.1) == 0
 
 
+@pytest.mark.slow
 def test_an_upgrade_adds_async_methods(cluster):
     def version(**members):
         return type("Versioned", (), {"ping": lambda self: "pong", **members})

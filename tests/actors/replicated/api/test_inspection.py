@@ -32,6 +32,7 @@ def test_a_caller_gets_each_frame_and_the_cause_once(simulated_cluster):
         assert [report.count(each) for each in expected] == [1] * 4, report
 
 
+@pytest.mark.slow
 def test_a_traceback_leads_through_another_actor_and_its_step(simulated_cluster):
     front, back = create("front"), create("back")
     for report in report_of(lambda: front.parse(back)), report_of(lambda: ray.get(front.parse.remote(back))):
@@ -59,6 +60,7 @@ def test_an_uncollected_failure_is_logged_once_listed_and_counted(simulated_clus
     assert {text: caplog.text.count(text) for text in expected} == expected
 
 
+@pytest.mark.slow
 def test_ids_survive_a_failover_a_restore_and_an_upgrade(simulated_cluster):
     orders = create()
     orders.start("a", "first")

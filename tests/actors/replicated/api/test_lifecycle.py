@@ -57,7 +57,7 @@ def events(path):
     return path.read_text().splitlines()
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @everywhere
 def test_only_a_new_actor_is_constructed(simulated_cluster, path, pool):
     get = partial(create, Buffer, path, name="buffer", pool=pool, get_if_exists=True)
@@ -81,7 +81,7 @@ def test_a_constructor_that_raises_or_gets_its_own_actor_leaves_the_name_free(si
     assert get(False) == get(True)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"atomic": True}, {"pool": "pool"}], ids=str)
 def test_the_finalizers_run_once_with_the_last_state(simulated_cluster, path, options):
     buffer = create(Buffer, path, name="buffer", **options)

@@ -106,7 +106,7 @@ def test_special_members_survive_a_failover_and_a_restore(simulated_cluster, poo
     assert (rayrdma.get_actor("hits"), rayrdma.get_actor("hits").total) == (hits, 5)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @POOLS
 def test_a_state_holds_one_handle_of_each_actor(simulated_cluster, pool):
     hits, other = (rayrdma.replicated(pool=pool)(Hits).options(name=name).remote() for name in ("hits", "other"))

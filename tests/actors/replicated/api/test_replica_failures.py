@@ -114,6 +114,7 @@ class Log:
         return [part for part, _ in self.entries]
 
 
+@pytest.mark.slow
 def test_whoever_leads_may_be_stopped_and_no_method_ends_it(store: Handle, clean_world: Any) -> None:
     with pytest.raises(MethodError, match="SystemExit"):
         ray.get(store.leave.remote())

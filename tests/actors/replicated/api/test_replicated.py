@@ -243,6 +243,7 @@ def test_cancelled_calls_hold_up_nothing(on_ray: str, tally: Handle) -> None:
         assert told == sorted(set(told))
 
 
+@pytest.mark.slow
 def test_an_interrupted_call_holds_up_nothing(tally: Handle, monkeypatch: pytest.MonkeyPatch) -> None:
     under_way = tally.add.remote("a")
     monkeypatch.setattr(handle_queue, "DirectCall", Mock(side_effect=KeyboardInterrupt))

@@ -69,6 +69,7 @@ def test_verify_survives_an_upgrade_and_a_restore(simulated_cluster):
     assert rayrdma.get_actor("tally")._info.fetch_full_spec().verify
 
 
+@pytest.mark.slow
 def test_a_pooled_actor_keeps_its_options_through_a_restore_a_backup_and_a_move(simulated_cluster):
     pooled = rayrdma.replicated(pool="shop", verify=True)(Tally)
     pooled.options(name="tally", call_deadline=7).remote().upgrade(rayrdma.replicated(Tally))

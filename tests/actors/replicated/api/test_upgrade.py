@@ -63,6 +63,7 @@ class Asking(Pairs):
         return cls()
 
 
+@pytest.mark.slow
 def test_an_upgrade_that_can_not_be_changes_nothing(clean_world: Any) -> None:
     tally = rayrdma.replicated()(Counts).remote()
     try:
@@ -116,6 +117,7 @@ def test_a_dataclass_may_not_lose_a_field_by_an_upgrade() -> None:
     assert str(told).startswith("Item.tags is a new field, which existing Item instances would lack; ")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shares", [None, "tills"])
 def test_a_captured_value_is_upgraded_and_a_waiting_timer_must_fit(clean_world: Any, shares: str | None) -> None:
     def with_fees(fees: dict[str, int]) -> Any:

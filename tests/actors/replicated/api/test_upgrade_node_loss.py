@@ -76,7 +76,7 @@ def test_a_dry_run_ignores_a_replica_that_lags_behind_the_previous_upgrade(world
     assert tally.get_units() == ["kg"]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", [{"return_value": None}, {"side_effect": ActorStopped}], ids=["restart", "stop"])
 def test_an_interrupted_dry_run_is_repeated_until_the_timeout(world, fault):
     ledger = rayrdma.replicated(ledger_class(0)).remote()
@@ -90,6 +90,7 @@ def test_an_interrupted_dry_run_is_repeated_until_the_timeout(world, fault):
     assert ledger.class_version() == 1
 
 
+@pytest.mark.slow
 @pytest.mark.world(nodes=3)
 def test_an_upgrade_survives_a_gateway_that_is_stopped_in_its_dry_run(world, monkeypatch):
     def list_and_stop(name):
@@ -115,6 +116,7 @@ def test_an_upgrade_follows_a_move_that_another_thread_has_followed_first(world,
     assert ledger.class_version() == 1
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("timeout", [60, 3], ids=["shorter than the timeout", "longer than the timeout"])
 def test_a_return_to_the_first_version_waits_for_a_paused_actor(world, timeout):
     ledger = rayrdma.replicated(ledger_class(0)).remote()

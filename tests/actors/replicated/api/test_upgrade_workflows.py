@@ -105,6 +105,7 @@ def test_a_call_that_can_run_again_does_so_unless_it_is_to_finish(world, let_fin
     assert ray.get(waiting) == expected
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("stage", ["_try_carrying_over", "_carry_over"], ids=["before-commit", "after-commit"])
 def test_the_leader_is_killed_during_the_upgrade(world, monkeypatch, stage):
     def die_once(machine, *args):
@@ -120,6 +121,7 @@ def test_the_leader_is_killed_during_the_upgrade(world, monkeypatch, stage):
     assert (killed, finish(shop), ray.get(waiting)) == ([leader], FINISHED, [None, None])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("options", [{}, {"atomic": True}, {"pool": "shared"}], ids=str)
 def test_an_actor_without_coroutines_takes_the_options_and_has_a_version(world, options):
     def version(number):
@@ -168,7 +170,7 @@ def test_a_new_field_of_a_pydantic_model_needs_a_value_and_the_remedy_works(worl
     assert ray.get(waiting) == {"note": "none"}
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(("interrupt", "done"), [(False, [("old", 1), ("new", 2)]), (True, [("new", 2)])])
 def test_a_restart_waits_for_the_job_in_progress(world, interrupt, done):
     class Worker:
@@ -202,6 +204,7 @@ def test_a_restart_waits_for_the_job_in_progress(world, interrupt, done):
     assert worker.finished() == done
 
 
+@pytest.mark.slow
 def test_a_restart_waits_for_a_batch_in_a_local_variable(world):
     class Batcher:
         def __init__(self):

@@ -143,6 +143,7 @@ upgrade()
 """
 
 
+@pytest.mark.slow
 def test_a_new_value_reaches_the_actor_and_does_not_repeat_the_migration(tmp_path):
     (tmp_path / "script.py").write_text(UPGRADES)
     assert run(tmp_path, PYTHONPATH=os.getcwd()) == ["(1, 300) (1, 300) 3 None", "(2, 300) (2, 300) 3 None"]
@@ -218,7 +219,7 @@ print(upgrade and upgrade.modules["prices"].text)
 """
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "differs"), [("class Price: cents = 2", True), ("class Price: cents = 1  # !", False)]
 )

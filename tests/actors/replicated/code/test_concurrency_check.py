@@ -42,6 +42,7 @@ class AsyncGate(Gate):
         await self.opened.wait()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("cls", [Gate, Poller])
 @pytest.mark.parametrize("options", [{"max_concurrency": 2}, {"concurrency_groups": {"group": 1}}])
 def test_a_method_that_waits_for_another_call_is_reported(simulated_cluster, cls, options):

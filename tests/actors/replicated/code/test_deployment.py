@@ -291,6 +291,7 @@ class Payments(networkx.Graph):
 """
 
 
+@pytest.mark.slow
 def test_an_installed_package_stays_where_it_is(tmp_path: Path) -> None:
     (tmp_path / "payments.py").write_text(EXTENDS)
     assert told(tmp_path, CHECK).endswith(" ['payments']\n")
@@ -389,6 +390,7 @@ def test_a_deployment_changes_nothing_that_an_object_does(private: tuple[str, Pa
     ], ended.stderr
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("change", ["class Shop:\n def total(self): return 2", "def rate(): return 2", "RATE = 2"])
 def test_what_a_script_defines_again_is_another_version(change: str, tmp_path: Path) -> None:
     """Else an upgrade to it would do nothing."""

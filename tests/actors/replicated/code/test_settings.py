@@ -31,7 +31,7 @@ class Till:
         return str(Decimal("0.125").quantize(Decimal("0.01")))
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @POOLS
 @pytest.mark.parametrize("in_constructor", [True, False])
 def test_the_decimal_context_survives_failures_and_stays_in_its_actor(pool, in_constructor):

@@ -69,6 +69,7 @@ def test_the_main_thread_can_still_exit():
         sys.exit(0)
 
 
+@pytest.mark.slow
 @in_world
 def test_a_lease_is_renewed_after_an_exit(world):
     exit_once(world, rayrdma.Lock, "_renew")

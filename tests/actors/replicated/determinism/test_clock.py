@@ -171,6 +171,7 @@ def test_patched_functions_are_copied_by_name():
             assert pickle.loads(data) == function
 
 
+@pytest.mark.slow
 def test_only_install_patches_for_good_and_it_changes_no_digest():
     code = """
 import inspect, os, random, sys, time, uuid, numpy.random

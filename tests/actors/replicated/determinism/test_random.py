@@ -186,6 +186,7 @@ def run_script(code):
     subprocess.run([sys.executable, "-W", "error", "-c", prelude + code], check=True)
 
 
+@pytest.mark.slow
 def test_names_that_a_script_imports_are_shipped_by_name():
     run_script("""
 import pickle
@@ -214,6 +215,7 @@ for cls in (pickle.loads(data), pickle.loads(dumps_current(Script))):
 """)
 
 
+@pytest.mark.slow
 def test_a_method_may_import_numpy_first():
     run_script("""
 import sys
@@ -321,6 +323,7 @@ def test_a_seed_reaches_scipy_and_networkx():
     assert run(body) == run(body, moment(1)) == body()
 
 
+@pytest.mark.slow
 def test_processes_that_a_method_forks_draw_different_values():
     run_script("""
 import multiprocessing, random, secrets, time, uuid

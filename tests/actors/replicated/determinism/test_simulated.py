@@ -199,6 +199,7 @@ class LargeStopwatch:
         return self.durations
 
 
+@pytest.mark.slow
 def test_a_rollback_keeps_the_clock_readings_of_an_earlier_call_with_an_effect():
     def fail():
         with pytest.raises(KeyError):

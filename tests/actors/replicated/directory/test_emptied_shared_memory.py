@@ -76,6 +76,7 @@ def test_an_actor_survives_on_its_other_nodes(world, pool, stored):
     check_reads_and_watches_continue(world, pool)
 
 
+@pytest.mark.slow
 @pytest.mark.world(nodes=3)
 def test_a_call_raises_if_the_other_nodes_have_no_majority(world):
     tally = rayrdma.replicated(Tally).remote()
@@ -88,6 +89,7 @@ def test_a_call_raises_if_the_other_nodes_have_no_majority(world):
         tally.add.options(timeout=30)()
 
 
+@pytest.mark.sampled
 @pytest.mark.world(nodes=3)
 @pytest.mark.parametrize("pool", [None, "pool"])
 def test_another_node_reports_the_status(world, pool):
@@ -156,7 +158,7 @@ def test_a_joined_process_calls_the_other_nodes(world, stored):
             time.sleep(1)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.world(nodes=3)
 @pytest.mark.parametrize("emptied_again", [False, True])
 def test_a_joined_process_restores_an_actor_that_every_node_has_lost(world, emptied_again):
@@ -223,6 +225,7 @@ def test_a_watch_outlasts_a_restore_that_waits_for_the_disk(world, pool):
     assert seen == [1, 1]
 
 
+@pytest.mark.slow
 def test_an_actor_whose_pool_was_restored_is_found_although_another_pool_is_stalled(world):
     rayrdma.init(world.disk.path)
     tally = rayrdma.replicated(Tally).options(name="tally", pool="own").remote()

@@ -62,6 +62,7 @@ def test_every_feature_survives_in_the_next_ray(private: tuple[str, Path], tmp_p
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("stored")
 def test_a_late_mover_does_not_stop_an_actor_that_was_lost_after_its_move(monkeypatch: pytest.MonkeyPatch) -> None:
     """The caller and the pool's controller both move a member. The pool forgets it while the slower one is at work."""
@@ -86,6 +87,7 @@ def test_a_late_mover_does_not_stop_an_actor_that_was_lost_after_its_move(monkey
         neighbour.stop()
 
 
+@pytest.mark.sampled
 @pytest.mark.usefixtures("stored")
 @pytest.mark.parametrize("shares", [None, "pool"])
 def test_a_watch_warns_when_its_actor_is_stopped(shares: str | None, caplog: pytest.LogCaptureFixture) -> None:

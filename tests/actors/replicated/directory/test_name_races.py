@@ -117,7 +117,7 @@ def test_a_pool_that_another_thread_restores_during_a_creation_is_searched(world
         stored(pool="another")
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("creates", [False, True], ids=["lookup", "creation"])
 def test_an_actor_that_leaves_its_pool_during_a_search_of_the_storage_is_found(world, stored, creates):
     start_move(stored(pool="pool"))

@@ -55,6 +55,7 @@ def test_a_takeover_outlasts_another_cluster_that_claims_the_actor_meanwhile(wor
     assert takeover.result() == 3
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("flush_seconds", "paused"), [(0, False), (1, False), (1, True)])
 def test_a_deposed_cluster_serves_no_read_that_misses_a_call_in_the_new_one(world, flush_seconds, paused):
     rayrdma.init(world.disk.path, flush_seconds=flush_seconds)

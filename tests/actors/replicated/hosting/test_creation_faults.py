@@ -105,6 +105,7 @@ def test_a_node_that_fills_up_during_the_creation_is_reported_in_one_line(clean_
         Tally.options(name="tally").remote()
 
 
+@pytest.mark.slow
 def test_a_log_time_that_could_not_be_saved_is_saved_later(world):
     def fill_for_a_second():
         world.host.fill_shared_memory(node := world.kernel.process.node)

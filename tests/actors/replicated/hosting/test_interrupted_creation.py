@@ -37,7 +37,7 @@ def test_a_node_that_fails_during_the_choice_of_nodes_is_no_usage_error(monkeypa
     assert choose_nodes(3, None, needs) == ("a", "b", "c")
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.world(nodes=3)
 @pytest.mark.parametrize("fault", ["lost node", "killed memory", "emptied /dev/shm"])
 def test_a_fault_before_the_check_of_the_ports_does_not_stop_an_actor_that_is_in_use(world, monkeypatch, fault):

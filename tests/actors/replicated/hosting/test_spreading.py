@@ -51,7 +51,7 @@ def add_two_nodes(world):
     return world.add_node(), world.add_node()
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("stored", [False, True])
 @pytest.mark.parametrize("pool", [None, "pool"])
 def test_an_actor_spreads_under_load_and_then_survives_without_its_first_node(world, caplog, pool, stored):
@@ -97,7 +97,7 @@ def test_an_actor_that_was_restored_on_one_node_spreads(world):
     assert results == [*range(2, 2 + len(results))]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["record_spread", "open_to_other_nodes", "_reserve_new_nodes"])
 def test_spreading_continues_after_the_manager_is_killed(world, step):
     owner = {"record_spread": manager_actor, "open_to_other_nodes": LogDirectory}.get(step, placement.MemoryPlacement)
@@ -175,6 +175,7 @@ def test_a_waiting_caller_and_a_watch_continue(world):
     assert seen[-1] == 2
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("options", [{"machines": 1}, {"replicas": 1}, {"memories": 1}])
 def test_an_actor_stays_if_its_options_say_so(world, options):
     tally = create(**options)

@@ -74,6 +74,7 @@ def test_whoever_has_a_blob_can_use_it_and_recreate_its_file(files):
     assert files.find(blob.id).content == DATA
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("step", ["write", "link", "unlink", "afterwards"])
 def test_a_killed_writer_leaves_nothing(files, tmp_path, step):
     with subprocess.Popen([sys.executable, "-c", CHILD, tmp_path, step], stdout=subprocess.PIPE) as child:

@@ -50,6 +50,7 @@ def test_a_blocking_call_overtakes_none_and_repeats_no_earlier_one(cluster):
     assert (notes[:5], {*notes[5:]}) == ([*range(5)], {"last"})
 
 
+@pytest.mark.slow
 def test_references_that_a_blocking_method_holds_in_variables_are_settled(cluster):
     def takes_one(self):
         refs, self.kept = self.kept, None
@@ -98,6 +99,7 @@ def test_one_poll_is_no_effect_and_a_polling_loop_ends(cluster):
         actor.run(polls, lambda self: self.kept.add.remote(1))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("pool", "remedy"), [(None, "await it in an async method"), ("pool", "without pool=")])
 def test_a_refused_wait_does_not_make_its_call(cluster, pool, remedy):
     account = create(Account)
@@ -108,6 +110,7 @@ def test_a_refused_wait_does_not_make_its_call(cluster, pool, remedy):
     assert (account.books(), actor.status().messages.due) == ((100, []), 0)
 
 
+@pytest.mark.slow
 def test_coroutines_block_beside_others_that_wait(cluster):
     async def mixes(self, number):
         first = await double.remote(number, number)
@@ -122,6 +125,7 @@ def test_coroutines_block_beside_others_that_wait(cluster):
     assert ray.get(results) == [10, 18, 42]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("options", [{}, {"name": "room"}, {"name": "room", "lifetime": "detached"}], ids=str)
 def test_an_actor_is_created_once_and_ends_with_its_creator(cluster, options):
     def creates(self):

@@ -63,6 +63,7 @@ def check_charged_once(cluster, shop):
         cluster.advance(1)
 
 
+@pytest.mark.slow
 def test_a_workflow_that_loops_over_an_ordered_dict_continues():
     with SimulatedCluster() as cluster:
         shop = shop_with_order(cluster, OrderedDict(book=10, pen=20), str)

@@ -65,6 +65,7 @@ def test_an_overtaken_call_does_not_report_success(method, pool):
     assert run(method, pool) == (["second", "first"], "unknown", 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seconds", "outcome"), [(0.1, 1), (2, "unknown")])
 def test_a_later_call_waits_briefly_for_a_leader_that_has_stepped_down(simulated_cluster, seconds, outcome):
     clerk = create(Clerk, Office.remote())
@@ -84,6 +85,7 @@ def test_a_leader_that_ignores_the_earlier_calls_is_caught(monkeypatch):
     assert run("send") == (["second", "first"], 2, 1)
 
 
+@pytest.mark.slow
 def test_a_neighbour_in_the_pool_starts_no_call_that_would_overtake(simulated_cluster):
     def kill_and_look_up(self):
         ray.kill(self.kept)

@@ -41,6 +41,7 @@ def cluster():
         yield cluster
 
 
+@pytest.mark.slow
 def test_a_waiting_call_outlasts_any_traffic(cluster, monkeypatch):
     async def takes_a_ticket(self):
         ticket = self.kept = self.kept + 1
@@ -179,6 +180,7 @@ def test_a_background_task_continues_after_a_restore(cluster):
     assert actor.wait(lambda self: self.kept) == 92
 
 
+@pytest.mark.slow
 def test_actors_await_each_other_and_themselves(cluster):
     async def bounces(self, count, *actors):
         return count and 1 + await actors[0].wait.remote(bounces, count - 1, *actors[1:], actors[0])
@@ -187,6 +189,7 @@ def test_actors_await_each_other_and_themselves(cluster):
     assert first.wait(bounces, 6, first, second) == 6
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("cls", [Plain, Async])
 def test_a_result_waits_for_its_references_and_the_actor_does_not(cluster, cls):
     actor = create(cls, "free")
@@ -288,6 +291,7 @@ def test_a_socket_across_a_wait_is_named(cluster):
         create(Async).wait(connects)
 
 
+@pytest.mark.slow
 def test_an_upgrade_keeps_pending_references_and_the_coroutines_that_await_them(cluster):
     class Newer(Async):
         def version(self):

@@ -53,7 +53,7 @@ def outbox_sizes(monkeypatch):
     return sizes
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["put", "finished task", "pending task"])
 def test_tasks_share_a_value_through_a_failover_and_a_restore(simulated_cluster, puts, outbox_sizes, source):
     async def fans_out(self):
@@ -74,6 +74,7 @@ def test_tasks_share_a_value_through_a_failover_and_a_restore(simulated_cluster,
     assert SIZE < max(outbox_sizes) < 1.5 * SIZE
 
 
+@pytest.mark.slow
 def test_calls_to_a_replicated_actor_share_a_value(simulated_cluster, outbox_sizes):
     async def fans_out(self):
         value = ray.put(bytes(SIZE))

@@ -87,6 +87,7 @@ def test_blocking_calls_nested_tasks_and_created_actors_have_the_actors_code_and
         assert result(cluster, orders, "clerk") == 20
 
 
+@pytest.mark.slow
 def test_the_members_of_one_pool_run_their_own_versions(release):
     with SimulatedCluster() as cluster:
         members = [release(number).options(name=f"orders-{number}", pool="market").remote() for number in (1, 2)]
@@ -145,6 +146,7 @@ def test_a_task_of_an_undone_upgrade_finishes_with_the_restoring_jobs_data(relea
         assert result(cluster, rayrdma.get_actor("orders"), "data") == ["pens"] * 3
 
 
+@pytest.mark.slow
 def test_an_upgrade_of_only_a_data_file_takes_effect(release):
     with SimulatedCluster():
         orders = release(1, catalog="pens").remote()

@@ -39,6 +39,7 @@ class Desk:
         return self.notes
 
 
+@pytest.mark.slow
 def test_the_next_restore_does_not_replay_the_accepted_call(world, monkeypatch):
     monkeypatch.setenv(LIBRARY, "original")
     desk = rayrdma.replicated(Desk).options(name="desk", storage_path=world.disk.path).remote()

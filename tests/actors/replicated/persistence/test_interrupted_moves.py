@@ -151,7 +151,7 @@ def test_a_damaged_stop_marker_neither_revives_nor_deletes_the_actor(world):
         get(world).get()
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["freeze", "start"])
 def test_a_restored_pool_deletes_an_abandoned_provisional_epoch(world, step):
     Move(world, step)

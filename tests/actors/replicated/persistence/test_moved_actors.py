@@ -32,6 +32,7 @@ class Clock:
         return rayrdma.now()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("stored", [False, True])
 def test_log_time_does_not_go_back_when_an_actor_leaves_its_pool(world, stored):
     clock = rayrdma.replicated(Clock).options(

@@ -68,6 +68,7 @@ def test_a_plain_stop_deletes_the_history(restore_at, pool):
         restore_at(then)
 
 
+@pytest.mark.slow
 @in_any_layout
 def test_the_next_actor_of_that_name_starts_empty_and_has_its_own_history(world, restore_at, pool):
     earlier = write(actor := rayrdma.Dict("it", pool=None), "earlier")
@@ -83,6 +84,7 @@ def test_the_next_actor_of_that_name_starts_empty_and_has_its_own_history(world,
     assert [restore_at(earlier, "a")["value"], restore_at(later, "b")["value"]] == ["earlier", "later"]
 
 
+@pytest.mark.slow
 def test_a_member_is_rolled_back_while_its_neighbour_continues(restore_at):
     actor, neighbour = rayrdma.Dict("it"), rayrdma.Dict("neighbour")
     times = {value: write(actor, value) for value in (1, 2)}
@@ -93,6 +95,7 @@ def test_a_member_is_rolled_back_while_its_neighbour_continues(restore_at):
         assert (actor["value"], len(neighbour)) == (value, value)
 
 
+@pytest.mark.slow
 def test_the_end_of_a_later_pool_leaves_the_history(restore_at):
     then = write(actor := rayrdma.Dict("it"), 1)
     actor.stop(keep_history=True)

@@ -363,6 +363,7 @@ def test_the_next_cluster_finds_an_object_by_its_name(
         rayrdma.get_actor("shop")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("shares", [None, "pool"])
 def test_a_handle_goes_on_with_an_object_that_was_lost(
     stored_world: Any, shares: str | None, monkeypatch: pytest.MonkeyPatch

@@ -169,6 +169,7 @@ def test_the_forms_can_be_mixed_and_check_the_same_arguments(cluster: SimulatedC
     assert holds_nothing(permits)
 
 
+@pytest.mark.sampled
 @ROUTES
 def test_a_wait_times_out_while_the_loop_runs_and_the_lease_is_renewed(
     cluster: SimulatedCluster, route: str, monkeypatch: pytest.MonkeyPatch
@@ -422,6 +423,7 @@ def test_take_still_decorates_a_function(cluster: SimulatedCluster) -> None:
     assert (size(), size(), jobs.qsize()) == (2, 1, 0)
 
 
+@pytest.mark.sampled
 @ROUTES
 def test_dict_counter_and_agreement(cluster: SimulatedCluster, route: str) -> None:
     entries, counter, agreement = (routed(kind(), route) for kind in (rayrdma.Dict, rayrdma.Counter, rayrdma.Agreement))
@@ -470,6 +472,7 @@ class Caller:
         return await getattr(primitive, method)(*args)
 
 
+@pytest.mark.slow
 def test_a_replicated_method_cannot_wait_or_hold_a_lease(cluster: SimulatedCluster) -> None:
     caller = Caller.remote()
     with pytest.raises(rayrdma.UsageError, match="cannot use a lease"):

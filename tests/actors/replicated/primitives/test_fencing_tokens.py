@@ -115,6 +115,7 @@ def test_calls_that_an_earlier_release_stored_replay_as_they_ran() -> None:
     assert jobs.value.items == deque(["a", "b"])
 
 
+@pytest.mark.slow
 def test_tokens_rise_across_a_move_a_stop_and_a_restored_backup(clean_world: World, tmp_path: Path) -> None:
     storage, backup = tmp_path / "storage", tmp_path / "lock.backup"
 

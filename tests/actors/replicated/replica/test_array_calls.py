@@ -49,7 +49,7 @@ class Buffer:
         return [int(each.sum()) for each in self.samples], float(self.weights[0])
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", [None, "pool"])
 def test_the_leader_loads_an_array_once(world, pool):
     buffer, sample = rayrdma.replicated(pool=pool)(Buffer).remote(), np.zeros(MB, np.uint8)

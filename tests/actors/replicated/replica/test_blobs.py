@@ -106,7 +106,7 @@ def kill_leader(actor):
     os.kill(actor.status().leader.pid, 9)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"pool": "pool"}, {"atomic": True}], ids=str)
 def test_a_method_may_change_its_argument_and_keep_two_views_of_it(world, options):
     buffer, given = stored(world, Buffer, **options), sample(1)
@@ -126,6 +126,7 @@ def test_a_method_may_change_its_argument_and_keep_two_views_of_it(world, option
     assert not buffer.status().nondeterministic
 
 
+@pytest.mark.slow
 def test_a_waiting_call_keeps_its_argument_through_snapshots_and_failovers(world):
     buffer = rayrdma.replicated(WaitingBuffer).remote()
     echo = buffer.echo.remote(sample(7))
@@ -152,6 +153,7 @@ def test_each_node_keeps_a_bounded_number_of_blobs(world, nodes):
     assert 3 <= min(counts) <= max(counts) < 70
 
 
+@pytest.mark.slow
 @pytest.mark.world(nodes=3)
 def test_an_acknowledged_value_survives_the_node_of_its_leader(world):
     buffer = rayrdma.replicated(Buffer).remote()
@@ -184,6 +186,7 @@ def test_a_value_that_fits_on_no_majority_is_refused(world, nodes):
     assert values(buffer) == [[1], [3]]
 
 
+@pytest.mark.slow
 def test_a_call_waits_while_the_disk_has_no_room_for_its_value(world):
     buffer = stored(world, Buffer)
     buffer.add(sample(0))
@@ -195,7 +198,7 @@ def test_a_call_waits_while_the_disk_has_no_room_for_its_value(world):
     assert values(restored(world)) == [[0], [1]]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "size", "pool"), [("write", 2 * MB, None), ("write", 2 * MB, "pool"), ("declared", 17 * MB, None)]
 )

@@ -77,6 +77,7 @@ def test_a_replica_that_starts_after_a_clock_step_continues_the_log_time(set_clo
             assert before < call("when") < before + PATIENCE
 
 
+@pytest.mark.slow
 def test_a_replica_on_a_node_with_another_clock_adopts_the_leaders_time(monkeypatch):
     monkeypatch.setattr(node_clock, "SYNC_TIMEOUT_S", 0.5)
     clock = LogClock(lambda: time.time_ns() + DAY * SECOND, elapsed_ns)

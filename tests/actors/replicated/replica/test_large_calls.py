@@ -91,6 +91,7 @@ def test_a_large_call_executes_once_if_the_leader_dies_while_it_is_distributed(w
     assert blobs.sizes() == [LARGE]
 
 
+@pytest.mark.sampled
 def test_the_blobs_of_a_call_count_towards_the_limit(world, transfers, pool):
     blobs = rayrdma.replicated(pool=pool, state_bytes=2_000_000)(Blobs).remote()
     for _ in range(10):

@@ -78,6 +78,7 @@ def test_a_model_outside_the_state_does_not_lower_the_limit(monkeypatch):
     assert limits.state_capacity_bytes(5 * MB, owns_process=True) > 90 * MB
 
 
+@pytest.mark.slow
 def test_the_arguments_of_refused_calls_are_deleted(world):
     directories, create = set(), blob_files.create_file
     world.linker.patch(blob_files, "create_file", lambda path: directories.add(Path(path).parent) or create(path))

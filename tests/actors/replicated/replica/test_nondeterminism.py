@@ -257,7 +257,7 @@ def test_a_follower_that_disagrees_is_repaired_within_a_second(cluster, pool, me
     assert_lasts(cluster, notes, items * 2)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @POOLS
 def test_a_rare_divergence_of_the_state_alone_is_found_by_an_audit_and_then_named(cluster, pool):
     notes = create(pool, "notes", 200_000)
@@ -372,7 +372,7 @@ def test_a_state_that_becomes_slow_to_copy_causes_one_warning(cluster, tmp_path,
     assert sum("each call of Notes.write pickles 2.1 MB" in message for message in caplog.messages) == 1
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 def test_a_declared_method_may_leave_a_huge_state(cluster):
     notes = create()
     notes.load(HUGE)

@@ -82,7 +82,7 @@ def check_refuses(feed):
         feed.bump()
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @every_kind
 @pytest.mark.parametrize("kind", ["generator", "unloadable"])
 def test_a_bad_value_can_be_removed_after_a_failover_and_two_restores(simulated_cluster, cls, options, kind):

@@ -125,6 +125,7 @@ def test_an_ordinary_exception_of_a_signal_handler_is_not_the_result_of_a_method
     assert result(cluster.joined.call("count", NO_ARGUMENTS, True, TIMEOUT_S)) in (41, 43)
 
 
+@pytest.mark.slow
 def test_an_interrupt_while_a_follower_catches_up_leaves_no_half_applied_call(cluster: Cluster) -> None:
     joined, follower = SessionPool("shop", LocalDialer(cluster.folder), cluster.follower.calls), cluster.follower
     parked, resume = threading.Event(), threading.Event()
@@ -180,6 +181,7 @@ def test_a_restart_that_fails_is_shown_and_retried(
     wait_for(lambda: len(threads()) <= 3, "the threads of failed restarts to end")
 
 
+@pytest.mark.slow
 def test_an_error_between_two_steps_does_not_end_the_replica(cluster: Cluster) -> None:
     before = cluster.leader._supervisor.incarnation
     before.wait_for_work = Mock(side_effect=OSError(errno.EMFILE, os.strerror(errno.EMFILE)))
@@ -188,7 +190,7 @@ def test_an_error_between_two_steps_does_not_end_the_replica(cluster: Cluster) -
     assert cluster.sell(1) == 2
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster", ["stored"], indirect=True)
 @pytest.mark.parametrize("thread", ["heartbeat", "storage"])
 def test_a_replica_restarts_if_one_of_its_threads_has_ended(cluster: Cluster, thread: str) -> None:

@@ -42,7 +42,7 @@ def started(cluster, cls, **options):
     return actor
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @everywhere
 def test_each_kill_is_one_failover(nodes, pool):
     with SimulatedCluster(nodes=nodes) as cluster:
@@ -206,6 +206,7 @@ def start_work(self, office, seconds, max_retries=3):
     return work.options(max_retries=max_retries).remote(office, seconds)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("max_retries", [0, 3])
 def test_a_task_that_starts_after_a_failover_runs_once(simulated_cluster, max_retries):
     actor = started(simulated_cluster, Async)
@@ -215,7 +216,7 @@ def test_a_task_that_starts_after_a_failover_runs_once(simulated_cluster, max_re
     assert ray.get(office.noted.remote()) == ["began", "ended"]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(("stall_s", "attempts"), [(0.7, 1), (1.5, 2)])
 def test_a_leader_that_stalls_briefly_keeps_its_tasks(stall_s, attempts):
     with SimulatedCluster(nodes=3) as cluster:

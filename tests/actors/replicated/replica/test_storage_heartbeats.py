@@ -49,7 +49,7 @@ def test_another_cluster_is_refused_while_the_owner_is_idle(world):
     assert tally.add() == 2
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("is_bucket", [False, True])
 def test_another_cluster_is_refused_while_the_owner_writes_blobs(world, is_bucket):
     def execute_slowly(files, operation):

@@ -22,6 +22,7 @@ class Alarm:
         return len(self.data)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("pool", [None, "p"])
 def test_a_timer_waits_until_shared_memory_has_space(world, pool):
     alarm, node = rayrdma.replicated(Alarm).options(name="alarm", pool=pool).remote(), world.kernel.nodes[0]

@@ -57,6 +57,7 @@ def test_a_committed_call_that_kills_every_replica_does_not_stop_the_pool(world)
     assert tally.status().moved == "add crashed its process twice"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seconds", [CALL_DEADLINE_S, None], ids=["another call hung", "too slow"])
 def test_a_committed_call_keeps_its_result_if_its_actor_has_become_a_suspect(world, seconds):
     tally, original = Pooled.remote(), MemberCalls.call_member

@@ -238,6 +238,7 @@ def test_a_message_brings_its_module_to_a_task_and_waits_while_a_ray_actor_lacks
     assert ("No module named 'parcels'" in why, notes) == (True, ["Parcel"])
 
 
+@pytest.mark.slow
 def test_the_next_cluster_has_what_messages_did_and_restores_their_receivers(clean_world, tmp_path):
     """Nothing else would be stored for an hour."""
     stored = rayrdma.replicated(replicas=1, storage_path=tmp_path, flush_seconds=3600)(Relay)

@@ -56,7 +56,7 @@ def call_until_moved(hoard):
     return seconds
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 def test_calls_wait_once_for_the_processes_to_start(world, create):
     before(world, manager_actor, "load_spec", lambda: time.sleep(5))
     hoard, seconds = create(), []
@@ -82,7 +82,7 @@ def test_no_call_is_lost_if_a_process_of_the_move_is_killed(world, create, owner
     assert max(call_until_moved(create())) < 8
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 def test_a_failed_move_is_reported_and_repeated(world, create):
     def fail(*args, **kwargs):
         raise EnvironmentProblem("no room")

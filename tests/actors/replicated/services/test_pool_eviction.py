@@ -68,6 +68,7 @@ def test_calls_follow_an_object_that_never_ends_once_and_in_their_order(on_ray, 
         each.stop()
 
 
+@pytest.mark.slow
 def test_an_object_that_kills_whoever_holds_it_keeps_its_state_and_kills_its_own(clean_world, tmp_path):
     stored = Account.options(storage_path=tmp_path)
     neighbour, killer = (stored.options(name=name).remote(5) for name in ("neighbour", "killer"))

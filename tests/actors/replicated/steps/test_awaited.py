@@ -29,7 +29,7 @@ FAILURES = {
 }
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", FAILURES)
 def test_only_the_step_in_flight_is_repeated_and_it_keeps_its_key(cluster, runs, lost):
     async def pays(self):
@@ -45,7 +45,7 @@ def test_only_the_step_in_flight_is_repeated_and_it_keeps_its_key(cluster, runs,
     assert len(workers(cluster)) == 1
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("start", [note_later, note.remote], ids=["async", "def"])
 def test_steps_run_side_by_side_while_the_actor_serves_calls(cluster, runs, start):
     actor = create(Async, 7)
@@ -149,7 +149,7 @@ class Desk:
 """
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", [None, "cluster"])
 def test_a_running_step_keeps_its_version_through_an_upgrade(release, cluster, lost):  # noqa: F811
     def desk_class(number):
@@ -168,6 +168,7 @@ def test_a_running_step_keeps_its_version_through_an_upgrade(release, cluster, l
     assert len(workers(cluster)) == 1
 
 
+@pytest.mark.slow
 def test_a_method_that_blocks_does_not_start_its_steps_before_its_commit(cluster, runs):
     actor = create(Async)
     actor.wait(lambda self: note_later("warm"))

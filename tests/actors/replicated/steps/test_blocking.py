@@ -50,6 +50,7 @@ def is_replay():
     return current_context().execution.is_replay
 
 
+@pytest.mark.slow
 def test_a_failover_repeats_only_the_command_in_flight(cluster, runs):
     actor = create(Plain)
     leader = cluster._world.kernel.processes[actor.status().leader.pid]
@@ -61,6 +62,7 @@ def test_a_failover_repeats_only_the_command_in_flight(cluster, runs):
     assert runs == [0, 1, 2, 3, 4, 5, 5, 6, 7]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [1 << 20, 600])
 def test_a_rollback_replays_each_message_with_its_own_inputs(cluster, runs, limit, monkeypatch):
     monkeypatch.setattr(step_inputs, "MAX_INPUT_BYTES", limit)
@@ -103,6 +105,7 @@ def test_a_large_input_is_a_blob(cluster, outcomes):
     assert actor.get() == kept
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("cls", [Plain, Async])
 def test_only_a_command_with_too_many_inputs_logs_its_state(cluster, runs, outcomes, cls, monkeypatch):
     monkeypatch.setattr(step_inputs, "MAX_INPUT_BYTES", 10_000)
@@ -120,6 +123,7 @@ def test_inputs_fill_a_tail():
     assert tail.is_at_limit
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("uses_frames", [False, True])
 def test_a_coroutine_keeps_a_steps_result_across_a_restore(cluster, runs, uses_frames):
     async def waits(self):
@@ -174,6 +178,7 @@ def test_a_copy_that_is_discarded_runs_no_step_in_its_cleanup(cluster, runs):
     assert runs == ["open", "close"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "block", [lambda: note("slow", 20), lambda: ray.get(double.remote(1, 20))], ids=["step", "get"]
 )

@@ -62,7 +62,7 @@ class Remembering:
         remember(value)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @each_form
 def test_no_replica_or_restore_repeats_a_step_or_its_output(cluster, runs, form, capsys, caplog):
     def speak(label):
@@ -90,6 +90,7 @@ def test_a_step_gets_copies(cluster, form):
     assert actor.get() == [1, 2]
 
 
+@pytest.mark.sampled
 @each_form
 def test_an_exception_arrives_as_itself_with_its_traceback(cluster, form):
     async def catches(self, function):
@@ -109,6 +110,7 @@ def test_an_exception_arrives_as_itself_with_its_traceback(cluster, form):
         actor.wait(form, sys.exit, 3)
 
 
+@pytest.mark.sampled
 @each_form
 def test_a_result_that_cannot_be_logged_is_refused(cluster, form, monkeypatch):
     monkeypatch.setattr(answers, "MAX_RESULT_BYTES", 1 << 20)
@@ -160,6 +162,7 @@ def test_the_check_of_globals_does_not_enter_a_step(cluster, caplog):
     assert not caplog.text
 
 
+@pytest.mark.slow
 def test_a_decorator_outside_a_step_retries_it_durably(cluster, runs):
     actor = create(Async)
     call = actor.wait.remote(lambda self: third_time_lucky())
@@ -243,6 +246,7 @@ def throw(make):
     raise make()
 
 
+@pytest.mark.sampled
 @each_form
 def test_every_exception_becomes_an_answer(cluster, form):
     actor = create(Async)

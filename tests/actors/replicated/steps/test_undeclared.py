@@ -42,6 +42,7 @@ async def workflow(self):
     return job
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("cls", "workflows"), [(Plain, 0), (Async, 0), (Async, 3)])
 def test_a_call_with_undeclared_io_takes_one_pickle(cluster, cls, workflows, monkeypatch, caplog):
     actor = create(cls, [Job(str(number)) for number in range(10)])

@@ -127,6 +127,7 @@ def evict(actor):
     return is_restarted
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize(
     "name",

@@ -82,6 +82,7 @@ class Waiter:
         self.event.set()
 
 
+@pytest.mark.slow
 def test_only_a_full_tail_is_replaced_by_frames(monkeypatch):
     monkeypatch.setattr(tail, "MAX_TAIL_COMMANDS", 20)
     actor = Driven(Waiter)

@@ -103,13 +103,14 @@ ADAPTERS = [
 ]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("container", ["deque({}, 9)", "list({})", "array('i', {})", "bytearray({})", "UserList({})"])
 def test_a_loop_follows_its_sequence_also_through_itertools(container):
     taken = check_loops(container.format([1, 2, 3, 4]), ADAPTERS, "items.__setitem__(0, 8), items.__setitem__(3, 9)")
     assert taken["pairwise(items)"][:4] == [(1, 2), (2, 3), (3, 9), "end"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("size", [2, 4])
 @pytest.mark.parametrize(
     ("container", "change"),

@@ -26,6 +26,7 @@ def create(request, world):
     return lambda **options: rayrdma.replicated(ledger_class(0)).options(name="ledger", **options).remote()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_stored", [False, True])
 def test_the_first_call_of_a_copy_looks_nothing_up(world, create, is_stored):
     ledger = create(storage_path=world.disk.path if is_stored else None)

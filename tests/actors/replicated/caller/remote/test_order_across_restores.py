@@ -82,7 +82,7 @@ class Reader:
         return register.read()
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("in_transaction", [False, True])
 def test_a_handle_that_finds_its_restored_pool_late_overtakes_no_call_of_another(in_transaction):
     with World(1, 1, environ={SWITCH: "1"}) as world:

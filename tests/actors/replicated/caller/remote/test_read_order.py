@@ -61,6 +61,7 @@ def test_a_write_does_not_overtake_a_read(tally, write):
         assert (WRITES[write](tally), ray.get(read)) == (total + 1, total)
 
 
+@pytest.mark.sampled
 def test_reads_and_writes_keep_their_order_across_a_failover(world, tally):
     leader = world.kernel.processes[tally.status().leader.pid]
     calls = [method.remote() for _ in range(20) for method in (tally.add, tally.add, tally.get)]

@@ -43,6 +43,7 @@ def test_small_commands_share_a_slot_and_large_ones_keep_their_place(notes):
     assert (add_together(notes, *sizes), notes.all()[12:]) == ([*range(13, 20)], sizes)
 
 
+@pytest.mark.slow
 def test_a_group_continues_in_a_new_session_if_the_idle_one_has_expired(notes):
     add_together(notes, 1, 2)
     with notes._info.callers.borrow() as client:

@@ -37,7 +37,7 @@ def short_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(async_session, "MIN_LONG_POLL_TICK_S", DELAY_S / 20)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("caller", ["joined", "thread", "event loop"])
 def test_a_call_returns_while_the_disk_is_slow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caller: str) -> None:
     with held(restored(tmp_path)) as (replica, _), monkeypatch.context() as disk:
@@ -55,6 +55,7 @@ def test_a_call_returns_while_the_disk_is_slow(tmp_path: Path, monkeypatch: pyte
             assert result(callers.call("sell", pack([3]), False, TIMEOUT_S)) == 3
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("in_loop", [False, True])
 def test_a_waiting_command_gets_its_slow_response(log: LogDouble, in_loop: bool) -> None:  # noqa: F811
     client = LogClient(log)

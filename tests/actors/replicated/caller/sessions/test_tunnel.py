@@ -31,7 +31,7 @@ def tally(world):
     return handle
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("hooks", ["0", "1"])
 def test_calls_execute_once_and_in_order_although_the_tunnel_and_the_leader_die(world, tally, hooks):
     os.environ[SWITCH] = hooks
@@ -60,6 +60,7 @@ def test_a_tunnel_that_cannot_start_is_reported_once(world, tally, caplog):
     assert caplog.text.count("a tunnel cannot start") == 1
 
 
+@pytest.mark.slow
 def test_a_tunnel_is_reported_if_it_keeps_crashing_but_not_if_it_works_in_between(world, tally, caplog):
     for _ in range(4):
         world.kernel.kill(*tunnels(world))
