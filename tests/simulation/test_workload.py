@@ -19,7 +19,6 @@ from tests.simulation.runner import run_seed
 REPLAYED_SEED, REPLAYED_DENSE_SEED = 17, 3
 
 
-@pytest.mark.slow
 def test_the_dense_draw_has_every_feature_and_fault_on_every_number_of_nodes():
     def combinations(draw):
         drawn = map(draw, range(3000))
@@ -40,7 +39,6 @@ def test_every_limit_and_recovery_path_exists():
         patching.current("channel.NO_SUCH_LIMIT")
 
 
-@pytest.mark.slow
 def test_a_small_ring_is_overtaken_only_while_its_seed_runs():
     configuration = Configuration(
         features=("remote",), faults=("kill",), fault_count=2, seconds=0.5, economical=True, limits=(("shape.ring", 8),)
