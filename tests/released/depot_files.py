@@ -102,9 +102,11 @@ def decode_stored(snapshot, batches):
 
 
 def epoch_files(scenario, name):
-    """Return the files of an actor's only epoch, by name."""
+    """Return the files of an actor's last epoch, by name."""
     prefix = f"storage/{name.replace('.', '-')}-"
-    return {Path(path).name: content for path, content in files_of(scenario).items() if path.startswith(prefix)}
+    files = {Path(path): content for path, content in files_of(scenario).items() if path.startswith(prefix)}
+    last = max(path.parent for path in files)
+    return {path.name: content for path, content in files.items() if path.parent == last}
 
 
 def read_storage(scenario, name):
