@@ -98,8 +98,9 @@ def within_two(topology: Topology) -> Rows:
 
     Two processes can reach a common memory exactly if their distance is two or less.
     """
-    near = topology.matrix().astype(bool)
-    near.setdiag(True)
+    from scipy.sparse import eye_array
+
+    near = (topology.matrix() + eye_array(topology.n, format="csr")).astype(bool)  # `setdiag` warns in SciPy 1.12
     square = near @ near
     square.sort_indices()
     return square.indptr.astype(np.int64), square.indices.astype(np.int32)

@@ -1,10 +1,11 @@
 """Runs the tests marked ``versions`` at the two ends of what is offered, each in a virtual environment of its own.
 
-    python -m tests.versions                  the oldest Ray with the oldest Python, and the newest with the two newest
+    python -m tests.versions                  the oldest Ray and Python, and the newest
     python -m tests.versions 2.55.1/3.12 ...  these pairs of Ray and Python
     python -m tests.versions frames           carry stored frames between releases of Python, which the default includes
 
-The newest pair gets the newest release of every other dependency, as a fresh installation does. With the other pairs,
+The oldest pair gets the lowest version of every direct dependency that pyproject.toml allows, and also runs tests of
+the code that uses them. The newest pair gets the newest releases, as a fresh installation does. With any other pair,
 every package but Ray has the version that requirements.lock pins.
 """
 
@@ -23,21 +24,32 @@ from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
 
+from packaging.requirements import Requirement
+
+from tests.suites.definitions import Suite
 from tests.suites.report import note_skip
 
 ROOT = Path(__file__).resolve().parent.parent
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 (OLDEST_RAY,) = (each.removeprefix("ray>=") for each in PROJECT["dependencies"] if each.startswith("ray>="))
 OLDEST = f"{OLDEST_RAY}/{PROJECT['requires-python'].removeprefix('>=')}"
-PREVIOUS, NEWEST = "2.61.0/3.13", "2.61.0/3.14"
-"""Pinned, so that no release of Ray breaks CI by itself. Who raises it changes README.md, too."""
+NEWEST = "2.61.0/3.14"
+"""Pinned, so that no release of Ray breaks the suite by itself. Who raises it changes README.md, too."""
 OTHER_PYTHON = "RAYRDMA_TEST_OTHER_PYTHON"
 """The variable that names the Python of .venv, for the tests that restore what it has stored."""
 UV = [sys.executable, "-m", "uv", "--quiet"]
 PATCH_RELEASES = ("3.11.0", "3.11.17"), ("3.12.0", "3.12.15"), ("3.13.0", "3.13.16"), ("3.14.0", "3.14.8")
 """The first and a late release of each minor version."""
 FRAMES = "frames"
-TOOLS = ["pytest", "pytest-timeout", "hypothesis", "tenacity"]
+TOOLS = ["pytest", "pytest-timeout", "pytest-xdist", "hypothesis", "tenacity"]
+EXTRAS = "lab", "optuna", "ui"
+"""The extras that users install."""
+DEPENDENCY_TESTS = (
+    *("tests/cli", "tests/clusters", "tests/laboratory/results", "tests/laboratory/studies"),
+    *("tests/model", "tests/released", "tests/storage", "tests/transports", "tests/ui"),
+    "tests/integrations/test_optuna.py",
+)
+"""The quick tests in these places use each direct dependency."""
 
 
 def candidates(version: str, folder: Path) -> Iterator[str | Path]:
@@ -62,20 +74,34 @@ def find_python(version: str, folder: Path) -> str:
     return sys.executable
 
 
-def write_pins(folder: Path, newest: bool = False) -> None:
-    """Write pins.txt, with the locked versions of all packages but Ray, or only of `TOOLS` if ``newest`` is set."""
+def lowest_pins() -> list[str]:
+    """Return a pin of each direct dependency to its lower bound. The installation fails if they exclude each other."""
+    optional = [each for extra in EXTRAS for each in PROJECT["optional-dependencies"][extra]]
+    pins = []
+    for requirement in map(Requirement, PROJECT["dependencies"] + optional):
+        (lowest,) = (each.version for each in requirement.specifier if each.operator == ">=")
+        pins.append(f"{requirement.name}=={lowest}")
+    return pins
+
+
+def write_pins(folder: Path, pair: str = "") -> None:
+    """Write pins.txt, with the versions that a pair gets of the packages other than Ray."""
     pins = re.findall(r"(?m)^(?!ray==)(\S.*) \\$", (ROOT / "requirements.lock").read_text())
-    if newest:
+    if pair in (OLDEST, NEWEST):
         pins = [pin for pin in pins if pin.partition("==")[0] in TOOLS]
+    if pair == OLDEST:
+        pins += lowest_pins()
     (folder / "pins.txt").write_text("\n".join(pins))
 
 
-def install(ray: str, python: str, folder: Path, newest: bool) -> Path:
-    """Make the environment; its Python."""
-    write_pins(folder, newest)
+def install(pair: str, folder: Path) -> Path:
+    """Create the environment for a pair, and return its Python."""
+    ray, _, python = pair.partition("/")
+    write_pins(folder, pair)
     venv = folder / "venv"
-    subprocess.run([*UV, "venv", "--python", python, venv], check=True)
-    wanted = ["-r", ROOT / "pyproject.toml", "--extra", "lab", f"ray=={ray}", *TOOLS, "-c", folder / "pins.txt"]
+    subprocess.run([*UV, "venv", "--python", find_python(python, folder / "python"), venv], check=True)
+    extras = [f"--extra={extra}" for extra in EXTRAS]
+    wanted = ["-r", ROOT / "pyproject.toml", *extras, f"ray=={ray}", *TOOLS, "-c", folder / "pins.txt"]
     subprocess.run([*UV, "pip", "install", "--python", venv / "bin/python", *wanted], check=True)
     # The checkout is not installed, which would build its kernels anew while other tests have them loaded.
     (packages,) = venv.glob("lib/python*/site-packages")
@@ -85,17 +111,22 @@ def install(ray: str, python: str, folder: Path, newest: bool) -> Path:
 
 def passes(pair: str) -> bool:
     """Whether the tests pass with this Ray and this Python."""
-    ray, _, wanted = pair.partition("/")
     began = time.monotonic()
     # Only these files are collected: the others need packages that are not installed there.
     files = [file for file in sorted(ROOT.glob("tests/**/test_*.py")) if "pytest.mark.versions" in file.read_text()]
     with tempfile.TemporaryDirectory(prefix="versions-") as folder:
-        python = install(ray, find_python(wanted, Path(folder, "python")), Path(folder), newest=pair == NEWEST)
+        python = install(pair, Path(folder))
         has = "import platform, ray; print(f'Ray {ray.__version__} with Python {platform.python_version()}')"
         what = subprocess.check_output([python, "-c", has], text=True).strip()
-        options = ["-m", "versions", "-p", "no:cacheprovider", f"--basetemp={folder}/tmp"]
+        options = ["-p", "no:cacheprovider", f"--basetemp={folder}/tmp"]
         environment = os.environ | {OTHER_PYTHON: sys.executable}
-        failed = subprocess.run([python, "-m", "pytest", *options, *files], cwd=ROOT, env=environment).returncode
+        commands = [("-m", "pytest", "-m", "versions", *files)]
+        if pair == OLDEST:
+            # Old libraries use what their own dependencies deprecate, and NetworkX warns if it finds no pandas.
+            options += ["-Wignore::DeprecationWarning", "-Wignore:pandas not found:ImportWarning"]
+            commands += Suite("quick", ("world", "plain", "live"), DEPENDENCY_TESTS).commands()
+        runs = [subprocess.run([python, *command, *options], cwd=ROOT, env=environment) for command in commands]
+        failed = any(run.returncode for run in runs)
         if failed:  # a new release of a dependency may be the cause
             subprocess.run([sys.executable, "-m", "uv", "pip", "freeze", "--python", python], check=True)
     print(f"versions: {what} {'FAILED' if failed else 'passed'} in {time.monotonic() - began:.0f} s", flush=True)
@@ -140,7 +171,5 @@ def frames_pass() -> bool:
 
 
 if __name__ == "__main__":
-    results = [
-        frames_pass() if each == FRAMES else passes(each) for each in sys.argv[1:] or (FRAMES, OLDEST, PREVIOUS, NEWEST)
-    ]
+    results = [frames_pass() if each == FRAMES else passes(each) for each in sys.argv[1:] or (FRAMES, OLDEST, NEWEST)]
     sys.exit(not all(results))

@@ -5,10 +5,10 @@ pip:
   - blake3>=1
   - cloudpickle>=3
   - greenlet>=3.1
-  - msgspec>=0.19
+  - msgspec>=0.21
   - numpy>=1.26
   - pynacl>=1.6
   - pyzmq>=26
   - rich>=13
-  - typer>=0.12
+  - typer>=0.18
   - xxhash>=3.4
