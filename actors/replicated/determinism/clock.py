@@ -13,7 +13,7 @@ from typing import Any
 
 from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
 from rayrdma.actors.replicated.determinism.construction import CONSTRUCTION
-from rayrdma.actors.replicated.determinism.in_place import find_builtin, redirect, redirect_class_method, unpatched
+from rayrdma.actors.replicated.determinism.in_place import find_builtin, redirect, redirect_class_methods, unpatched
 from rayrdma.actors.replicated.determinism.patches import Patch
 from rayrdma.actors.replicated.determinism.sources import has_own_sources, sources_of
 from rayrdma.replication.consensus.interface import READ_MOMENT
@@ -177,6 +177,4 @@ def _today(cls: Any, real: Callable[[], Any]) -> Callable[[], Any]:
 
 def datetime_patches(_: ModuleType) -> Iterator[Patch]:
     """Yield the patches for `datetime`. Its classes stay the same objects."""
-    yield from redirect_class_method(datetime, "now", _now)
-    yield from redirect_class_method(datetime, "utcnow", _utcnow)
-    yield from redirect_class_method(date, "today", _today)
+    yield from redirect_class_methods((datetime, "now", _now), (datetime, "utcnow", _utcnow), (date, "today", _today))

@@ -167,15 +167,41 @@ def redirect_lookup(instance: object, name: str, wrap: Wrap) -> Iterator[Patch]:
     yield Patch(partial(_set_member, cls, name, Descriptor()), partial(_set_member, cls, name, original))
 
 
-def redirect_class_method(cls: type, name: str, wrap: Callable[[type, Any], Callable[..., Any]]) -> Iterator[Patch]:
-    """Yield the patch that redirects a class method of a built-in class, also where it is already bound.
+ClassMethodWrap = Callable[[type, Any], Callable[..., Any]]
+"""Returns a class method's replacement, given the class or a subclass, and the original method bound to it."""
 
-    Args:
-        wrap: returns the replacement, given the class or a subclass, and the original method bound to it.
-    """
+
+def redirect_class_methods(*methods: tuple[type, str, ClassMethodWrap]) -> Iterator[Patch]:
+    """Yield the patches that redirect class methods of built-in classes, also where they are already bound."""
+    redirections = [each for method in methods if (each := _class_method_redirection(*method)) is not None]
+    module_count = 0  # at the last search
+
+    def search_bound_methods() -> None:
+        """Visit every object of the process, once for all the methods."""
+        nonlocal module_count
+        # Only a simulation applies this twice. It loads the user's code again, so only new libraries need a search.
+        if module_count == len(sys.modules):
+            return
+        module_count = len(sys.modules)
+        classes = [cls for cls, _, _ in methods]
+        for each in classes:  # the loop appends the subclasses
+            classes += type.__subclasses__(each)
+        for referrer in _referrers([*{id(each): each for each in classes}.values()]):
+            if type(referrer) is BuiltinFunctionType:
+                for _, redirect_if_bound in redirections:
+                    redirect_if_bound(referrer)
+
+    yield from (patch for patch, _ in redirections)
+    yield Patch(search_bound_methods, lambda: None)  # each method's own patch undoes what the search has redirected
+
+
+def _class_method_redirection(
+    cls: type, name: str, wrap: ClassMethodWrap
+) -> tuple[Patch, Callable[[Any], None]] | None:
+    """Return a class method's patch, and a function that extends it to a bound copy. None for an unknown layout."""
     original = vars(cls)[name]
     if (definition := _definition_of(original.__get__(None, cls))) is None:
-        return
+        return None
     bound: dict[type, Any] = {}
     stand_ins: dict[type, Any] = {}
     real_methods: dict[object, Any] = {}  # the replacements call these, so they must never be redirected
@@ -194,32 +220,21 @@ def redirect_class_method(cls: type, name: str, wrap: Callable[[type, Any], Call
         def __get__(self, instance: object, owner: type) -> Any:
             return bound.get(owner) or bound.setdefault(owner, redirected(original.__get__(None, owner)))
 
-    module_count = 0  # at the last search for bound methods
+    def redirect_if_bound(method: Any) -> None:
+        if _fields_of(method)[0] == ctypes.addressof(definition) and method is not real_methods.get(method.__self__):
+            redirected(method)
 
     def apply() -> None:
-        nonlocal module_count
         _set_member(cls, name, Descriptor())
         for patch in bound_patches:
             patch.apply()
-        # Only a simulation applies this twice. It loads the user's code again, so only new libraries need a search.
-        if module_count == len(sys.modules):
-            return
-        module_count = len(sys.modules)
-        classes = [cls]
-        for each in classes:  # the loop appends the subclasses
-            classes += type.__subclasses__(each)
-        address = ctypes.addressof(definition)
-        earlier = [each for each in _referrers(classes) if type(each) is BuiltinFunctionType]
-        for method in earlier:
-            if _fields_of(method)[0] == address and method is not real_methods.get(method.__self__):
-                redirected(method)
 
     def undo() -> None:
         _set_member(cls, name, original)
         for patch in bound_patches:
             patch.undo()
 
-    yield Patch(apply, undo)
+    return Patch(apply, undo), redirect_if_bound
 
 
 def redirect_code(function: FunctionType, code_of: Any, wrap: Wrap) -> Iterator[Patch]:

@@ -12,6 +12,7 @@ import pkgutil
 import sys
 from collections.abc import Callable, Iterable
 from functools import cache, partial
+from itertools import compress
 from operator import setitem
 from types import FunctionType, ModuleType
 from typing import Any
@@ -124,10 +125,11 @@ class Linker:
     def link(self, extra_modules: Iterable[ModuleType] = ()) -> None:
         """Apply the substitutions to the framework's modules and to `extra_modules`."""
         locations: dict[int, list[tuple[dict[str, Any], str]]] = {id(value): [] for value, _ in DECLARED}
-        replaced = {*self._substitutes, *locations}
+        # `object.__hash__` is as unique as `id`, each call of which runs our audit hook.
+        is_replaced = {object.__hash__(real) for real, _ in (*self._substitutes.values(), *DECLARED)}.__contains__
         for module in (*self._modules, *extra_modules):
             namespace = vars(module)
-            originals = {name: value for name, value in namespace.items() if id(value) in replaced}
+            originals = dict(compress(namespace.items(), map(is_replaced, map(object.__hash__, namespace.values()))))
             for name, value in originals.items():
                 if id(value) in self._substitutes:
                     namespace[name] = self._substitutes[id(value)][1]
