@@ -27,6 +27,9 @@ from rayrdma.actors.replicated.directory.lookup import NamedMethod
 from rayrdma.actors.replicated.outside.handles import DurableMethod, durable_handle
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.formats import (
+    FORMAT_WITH_OUTCOMES,
+)
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.early_pickles import imitating_release
 from rayrdma.replication.serde.inputs import pack_settled
@@ -115,9 +118,8 @@ def cancel(name: str) -> bool:
     context = _sender_context("cancel()")
     if not isinstance(name, str):
         raise UsageError(f"cancel() takes the name that send() returned, not {name!r}")
-    # ``legacy`` means that this call is being replayed from a journal of storage format 3. There `cancel` removed only
-    # timers and returned None, and a replay must behave as the original did.
-    if context.moment.legacy:
+    # In the first format, `cancel` removed only timers and returned None, and a replay must behave as the original did.
+    if context.moment.format < FORMAT_WITH_OUTCOMES:
         context.outgoing.append(name)
         return None  # type: ignore[return-value]
     return context.outbox.cancel(name, context.outgoing)

@@ -11,8 +11,9 @@ from rayrdma.replication.consensus.interface import NO_STATE, UPGRADE, Moment
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.serde.conversion import missing_field_error
 from rayrdma.replication.serde.values import load
+from rayrdma.version import FORMAT
 
-DRY_RUN_MOMENT = Moment(1, 1, key=b"dry run")
+DRY_RUN_MOMENT = Moment(1, 1, key=b"dry run", format=FORMAT)
 """The log timestamp and seed behind the clock and randomness in a dry run. They are fixed, so that dry runs are
 comparable.
 """

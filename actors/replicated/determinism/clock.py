@@ -15,7 +15,7 @@ from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, Call
 from rayrdma.actors.replicated.determinism.construction import CONSTRUCTION
 from rayrdma.actors.replicated.determinism.in_place import find_builtin, redirect, redirect_class_methods, unpatched
 from rayrdma.actors.replicated.determinism.patches import Patch
-from rayrdma.actors.replicated.determinism.sources import has_own_sources, sources_of
+from rayrdma.actors.replicated.determinism.sources import has_logged_sources, has_own_sources, sources_of
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.state_machine.context import MethodContext, current_context
 
@@ -99,7 +99,7 @@ def wrap(name: str, real: Callable[..., Any]) -> Callable[..., Any]:
 
 def sleep(real: Callable[[float], None], seconds: float) -> None:
     """Sleep, and advance the clock if a command is calling. A replay only advances the clock."""
-    if (context := current_context(None)) is None or not (context.moment.key and _CALLERS.is_method_calling()):
+    if (context := current_context(None)) is None or not (has_logged_sources(context) and _CALLERS.is_method_calling()):
         return real(seconds)
     duration_ns = round((seconds if isinstance(seconds, float) else operator.index(seconds)) * 1e9)
     if seconds < 0 or duration_ns >= 2**63:

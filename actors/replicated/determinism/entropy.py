@@ -13,7 +13,13 @@ from typing import Any
 
 from rayrdma.actors.replicated.determinism.in_place import find_builtin, redirect, redirect_code
 from rayrdma.actors.replicated.determinism.patches import Patch, replace_attribute
-from rayrdma.actors.replicated.determinism.sources import KEY_BYTES, RANDOM_CALLERS, Sources, sources_of
+from rayrdma.actors.replicated.determinism.sources import (
+    KEY_BYTES,
+    RANDOM_CALLERS,
+    Sources,
+    has_logged_sources,
+    sources_of,
+)
 from rayrdma.replication.state_machine.context import current_context
 
 _GREGORIAN_TO_UNIX = 0x01B21DD213814000
@@ -23,7 +29,7 @@ _MULTICAST_BIT = 1 << 40
 
 
 def _keyed_sources() -> Sources | None:
-    if (context := current_context(None)) is None or not context.moment.key:
+    if (context := current_context(None)) is None or not has_logged_sources(context):
         return None
     return sources_of(context) if RANDOM_CALLERS.is_method_calling() else None
 

@@ -10,6 +10,9 @@ from random import SystemRandom
 from typing import Any
 
 from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
+from rayrdma.replication.consensus.formats import (
+    FORMAT_WITH_OUTCOMES,
+)
 from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
 from rayrdma.replication.state_machine.context import MethodContext
 
@@ -59,6 +62,11 @@ def sources_of(context: MethodContext) -> Sources:
     return sources
 
 
+def has_logged_sources(context: MethodContext) -> bool:
+    """Return whether a call is a command whose time and random numbers come from the log."""
+    return context.moment is not READ_MOMENT and has_own_sources(context)
+
+
 def has_own_sources(context: MethodContext) -> bool:
-    """Return whether a call is a read or a command with a key. Commands of older releases use the real sources."""
-    return bool(context.moment.key) or context.moment is READ_MOMENT
+    """Return whether a call has its own clock and generators. The first format's commands use the real ones."""
+    return context.moment.format >= FORMAT_WITH_OUTCOMES

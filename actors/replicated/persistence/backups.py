@@ -217,7 +217,7 @@ def _read_state(path: str, at: float | None) -> StoredState | None:
     if at is None:
         stored = read_stored_state(path)
     else:
-        steps = read_state_at(at, lambda batch: read_stored_batch(batch)[0].time / 1e9)
+        steps = read_state_at(at, lambda data: read_stored_batch(data).batch.time / 1e9)
         stored = run_storage_steps(open_storage_files(path), steps)
     warn_of_damage(path, stored)
     return stored

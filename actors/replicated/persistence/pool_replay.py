@@ -54,7 +54,6 @@ from rayrdma.replication.consensus.outages import downtime_ns
 from rayrdma.replication.lifecycle.replay import Replay
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass
 from rayrdma.replication.pools.pool_machine import EMPTY_POOL_SNAPSHOT, Pool
-from rayrdma.replication.serde.early_pickles import imitate
 from rayrdma.replication.serde.outside_resources import tolerating_resources
 from rayrdma.replication.state_machine.outcomes import ReplayDiffers, replay_remedy
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot
@@ -300,7 +299,7 @@ def _replay_batches(
     snapshot = read_snapshot(stored.state)
     if other_python := snapshot.python != PYTHON_VERSION:
         forbid_pickled_code(None)
-    imitate(snapshot.early_pickles)
+    snapshot.imitate_writer()
     begin_step(LOADING_STEP, STEP_TIMEOUT_S)
     pool = Pool(make_pool_class_loader(BundleImporter()), lambda: other_python)  # see `replay._initial_machine`
     pool.restore(snapshot.first or EMPTY_POOL_SNAPSHOT)

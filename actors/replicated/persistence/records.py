@@ -25,7 +25,13 @@ from rayrdma.actors.replicated.spec.settings import Settings
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Record
 from rayrdma.replication.blobs.records import record_decoder
-from rayrdma.replication.serde.early_pickles import EARLY_PICKLES
+from rayrdma.replication.consensus.formats import (
+    FORMAT_WITH_STEPS,
+    UNNUMBERED,
+    check_format,
+    snapshot_format,
+)
+from rayrdma.replication.serde.early_pickles import EARLY_PICKLES, imitate
 from rayrdma.steady_clock import monotonic
 from rayrdma.storage.files import StorageFiles, open_storage_files, run_storage_steps
 from rayrdma.storage.journal import NO_CLAIM, SignOfLife, StoredState
@@ -33,6 +39,7 @@ from rayrdma.storage.journal_reader import read_claim, read_heartbeat, read_late
 from rayrdma.storage.journal_writer import JournalWriter
 from rayrdma.storage.operations import Epochs, Steps
 from rayrdma.storage.paths import display_path, similar_actor_paths
+from rayrdma.version import FORMAT
 
 OWNER_HEARTBEAT_TIMEOUT_S = 3.0
 """The time without a new heartbeat after which the cluster that owned an actor is considered dead."""
@@ -81,6 +88,7 @@ class Snapshot(Record, frozen=True):
         python_release, optimize: the full version of the Python that executed those calls, and the level of its ``-O``.
             They are empty and None if unknown.
         early_pickles: that Python's `EARLY_PICKLES`, on which the stored digests depend; None if unknown.
+        format: the `FORMAT` of the release that wrote the snapshot. Read it through `snapshot_format`.
     """
 
     kind: str
@@ -98,12 +106,20 @@ class Snapshot(Record, frozen=True):
     python_release: str = ""
     optimize: int | None = None
     early_pickles: tuple[str, ...] | None = None
+    format: int = UNNUMBERED
+
+    def __post_init__(self) -> None:
+        check_format(self.format)  # even a copy, as for a backup, would drop the fields that a later release has added
 
     def of_this_python(self) -> Snapshot:
-        """Return this snapshot with the description of this process's Python."""
+        """Return this snapshot with the description of this process's Python and rayrdma."""
         return msgspec.structs.replace(
-            self, python_release=PYTHON_RELEASE, optimize=sys.flags.optimize, early_pickles=EARLY_PICKLES
+            self, python_release=PYTHON_RELEASE, optimize=sys.flags.optimize, early_pickles=EARLY_PICKLES, format=FORMAT
         )
+
+    def imitate_writer(self) -> None:
+        """Make this process compute pickles and digests as the one did that wrote the snapshot."""
+        imitate(self.early_pickles, predates_steps=snapshot_format(self.format, self.early_pickles) < FORMAT_WITH_STEPS)
 
     def replays_differently(self) -> bool:
         """Return whether a replay of the stored calls must imitate the Python that has executed them."""

@@ -32,6 +32,9 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.blobs.blob import blob_in_heap
 from rayrdma.replication.blobs.pickles import join_pickle
 from rayrdma.replication.consensus.entries import LogShape, MemorySet
+from rayrdma.replication.consensus.formats import (
+    KEY_SUFFIX,
+)
 from rayrdma.replication.consensus.interface import NO_STATE, TICK, Moment
 from rayrdma.replication.coroutines.dropping import DroppingMachine
 from rayrdma.replication.coroutines.protocol import Tick
@@ -54,6 +57,7 @@ from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outcomes import replay_remedy
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot, split_snapshot
 from rayrdma.storage.journal import StoredState
+from rayrdma.version import FORMAT
 
 LOADING_STEP, PICKLING_STEP = "loading its state", "pickling its state"
 STEP_TIMEOUT_S = 600.0
@@ -87,7 +91,7 @@ def replay(
     if other_python := snapshot.python != PYTHON_VERSION:
         forbid_pickled_code(snapshot.kind)
     modules = BundleImporter()
-    imitate(snapshot.early_pickles)
+    snapshot.imitate_writer()
     with _explaining_refused_frames(snapshot, name, drops):
         machine = _initial_machine(modules, snapshot, name, drops)
         if keeps_history:
@@ -171,7 +175,7 @@ def _check_only_own_code(machine: ActorMachine, first: bytes) -> None:
 
 
 def _new_moment(time_ns: int) -> Moment:
-    return Moment(time_ns, 0, legacy=False, key=secrets.token_bytes(32))
+    return Moment(time_ns, 0, key=secrets.token_bytes(32) + KEY_SUFFIX, format=FORMAT)
 
 
 def _first_snapshot(machine: ActorMachine, name: str, time_ns: int, new_base_reason: str, avoids_tail: bool) -> bytes:
@@ -243,10 +247,10 @@ def apply_batches(replayed: Replay, stored: StoredState, snapshot: Snapshot, cou
     """Apply the stored batches that follow the snapshot: all of them, or only the first ``count``."""
     batches = (*snapshot.batches, *stored.batches)[:count]
     for slot, data in enumerate(batches, stored.slot - len(snapshot.batches) + 1):
-        batch, took_s = read_stored_batch(data)
+        batch, took_s, batch_format = read_stored_batch(data)
         timeout_s = STEP_TIMEOUT_S if took_s is None else BATCH_TIMEOUT_S + MAX_BATCH_SLOWDOWN * took_s
         begin_step(f"replaying {replayed.describe(batch)}", timeout_s)
-        replayed.apply(slot, batch)
+        replayed.apply(slot, batch, batch_format)
 
 
 def warn_unverified(name: str, replayed: Replay) -> None:
@@ -300,7 +304,7 @@ def _explain_unpicklable_state(
 
     if not (count := bisect_left(range(len(batches)), True, key=is_unsavable)):
         return problem
-    batch, _ = read_stored_batch(batches[count - 1])
+    batch = read_stored_batch(batches[count - 1]).batch
     before = datetime.fromtimestamp(batch.time / 1e9).astimezone() - timedelta(microseconds=2)
     command = shlex.join(("rayrdma", "backup", name, "FILE", "--at", before.isoformat()))
     return (

@@ -51,6 +51,7 @@ from rayrdma.storage.files import StorageFiles, local_path, open_storage_files, 
 from rayrdma.storage.journal import Moved
 from rayrdma.storage.journal_writer import JournalWriter
 from rayrdma.transports.local_socket import LocalSocket
+from rayrdma.version import FORMAT
 
 RETRY_AFTER_S = 0.2
 """The pause of the storage thread after a storage error."""
@@ -200,7 +201,7 @@ class Journaler:
         if now >= self._previous_batch_at + 1:
             took_s = int(min(now - self._previous_batch_at, (self._replica.state.now() - batch.time) / 1e9))
         self._previous_batch_at = now
-        data = encode_record(StoredBatch(encoded, (), took_s))
+        data = encode_record(StoredBatch(encoded, (), took_s, FORMAT))
         self._checkpoints.record_applied(slot, len(data), now)
         with self._lock:
             self._applied_slot = slot

@@ -6,11 +6,14 @@ import math
 from typing import Protocol, TypeAlias
 
 from msgspec import field
+from msgspec.structs import force_setattr
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Record
 from rayrdma.replication.consensus.entries import StepInputs
+from rayrdma.replication.consensus.formats import UNNUMBERED, command_format
 from rayrdma.replication.consensus.outages import Outages, downtime_ns
+from rayrdma.version import FORMAT
 
 # The next six strings are method names in stored logs, so they must never change.
 UPGRADE = "upgrade the class"
@@ -50,24 +53,30 @@ class Moment(Record, frozen=True):
         seed: seeds the command's random numbers, together with the time. It differs between commands, or at least
             between batches.
         outages: recent periods in which the actor could not serve calls.
-        legacy: whether an older release logged the command, in storage format 3. True is the default, because stored
-            moments of that format lack the field.
-        key: the secret from which the command's `random`, `uuid` and `secrets` values derive. If it is empty, the
-            command was logged by a release that left those modules and the clocks alone, and it is replayed that way.
+        legacy: unused. Stored moments are arrays, so the field keeps its position.
+        key: the secret from which the command's `random`, `uuid` and `secrets` values derive.
         clock_ns: the log time that earlier commands reached by sleeping. The command's clock starts no earlier.
         clock_jumps: where the command's clock caught up with the leader's: the log times before and after each jump.
             The first execution appends to this list, and every replay follows it.
         inputs: the answers of the command's blocking steps. The first execution adds them, and replays take them.
+        format: the `FORMAT` under which the command first ran. It travels with the command into histories and
+            snapshots. Always pass it: the default is for stored moments that lack the field.
     """
 
     time_ns: int
     seed: int
     outages: Outages = ()
-    legacy: bool = True
+    legacy: bool = False
     key: bytes = b""
     clock_ns: int = 0
     clock_jumps: list[tuple[int, int]] = field(default_factory=list)
     inputs: StepInputs = field(default_factory=dict)
+    format: int = UNNUMBERED
+
+    def __post_init__(self) -> None:
+        # Both MessagePack and pickle call this, so it covers every record in which a moment is stored.
+        if self.format != FORMAT:
+            force_setattr(self, "format", command_format(self.format, self.key))
 
     def service_ns(self, since_ns: int) -> int:
         """Return how much log time has passed since ``since_ns``, not counting outages."""
@@ -86,7 +95,7 @@ class Moment(Record, frozen=True):
         return left + downtime_ns(self.outages, int((until - seconds) * 1e9)) / 1e9
 
 
-READ_MOMENT = Moment(0, 0)
+READ_MOMENT = Moment(0, 0, format=FORMAT)
 """The `Moment` that marks a call as a read, which is not logged and so has no timestamp. Test for it with ``is``."""
 
 Call: TypeAlias = tuple[str, bytes, Moment]

@@ -37,6 +37,7 @@ from rayrdma.replication.consensus.entries import (
     Request,
     Upgraded,
 )
+from rayrdma.replication.consensus.formats import KEY_SUFFIX
 from rayrdma.replication.consensus.interface import (
     READ_MOMENT,
     REFUSE,
@@ -47,12 +48,10 @@ from rayrdma.replication.consensus.interface import (
 )
 from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.consensus.outages import Outages, with_outage
+from rayrdma.version import FORMAT
 
 POSITIONS_PER_SLOT = 1 << 20
 """An upper bound on the requests in a batch, so that ``slot * POSITIONS_PER_SLOT + position`` identifies a request."""
-
-KEY_SUFFIX = b"\1"
-"""Ends each `Batch.key` after release 0.3.0. A key travels with its command, whose replay must know who logged it."""
 
 OWN_SESSION = -1
 """The session id of the commands that a leader proposes by itself. They are never retried, and have no responses."""
@@ -169,6 +168,8 @@ class Sessions:
     """The state machine's snapshot from before the first slot; empty if the replicas do not keep it."""
     key = b""
     """The secret from which `batch_key` derives. It never leaves this process."""
+    format = FORMAT
+    """The format of the batch that is being applied. All replicas have the same one, so only a restore changes it."""
     new_blob: NewBlob | None = None
     """Turns the large parts of batches and snapshots into blobs."""
     has_own_commands = False
@@ -184,7 +185,7 @@ class Sessions:
         self.time = 0
         self.outages: Outages = ()
         self.expired = False
-        self.current_moment: Callable[[], Moment] = lambda: Moment(self.time, 0, self.outages)
+        self.current_moment: Callable[[], Moment] = lambda: Moment(self.time, 0, self.outages, format=FORMAT)
         self.current_time_ns: Callable[[], int] = lambda: self.time
         self.size = self._measured_size = self._measurements = 0
         self.clock_ns = 0
@@ -206,16 +207,16 @@ class Sessions:
         self.time = time = batch.time
         if batch.outage_ns:
             self.outages = self.outages_at(time, batch.outage_ns)
-        outages, legacy, key = self.outages, batch.outage_ns is None, batch.key
+        outages, key = self.outages, batch.key
         answers: list[Any] = []
         place = slot * POSITIONS_PER_SLOT
         for request in batch.requests:
             if type(request) is Command:
                 self.size += len(request.arguments)
-                moment = Moment(time, place, outages, legacy, key, self.clock_ns)
+                moment = Moment(time, place, outages, key=key, clock_ns=self.clock_ns, format=self.format)
                 answers.append(self._apply_command(request, slot, moment))
             elif type(request) is CommandPart:
-                moment = Moment(time, place, outages, legacy, key, self.clock_ns)
+                moment = Moment(time, place, outages, key=key, clock_ns=self.clock_ns, format=self.format)
                 answers.append(self._apply_part(request, slot, moment))
             elif type(request) is Open:
                 answers.append(Opened(self._open_session(request.nonce, slot, place)))
@@ -415,7 +416,8 @@ class Sessions:
         if self.expired or (call := self.call_to_execute(request)) is None or call[0] != UPGRADE:
             return batch, None
         outages = self.outages_at(batch.time, batch.outage_ns or 0)
-        moment = Moment(batch.time, slot * POSITIONS_PER_SLOT, outages, False, batch.key, self.clock_ns)
+        seed = slot * POSITIONS_PER_SLOT
+        moment = Moment(batch.time, seed, outages, key=batch.key, clock_ns=self.clock_ns, format=FORMAT)
         outcome = self.machine.try_upgrade(call[1], moment)
         requests = (request, Upgraded(outcome)) if isinstance(outcome, int) else (replaced(request, REFUSE, outcome),)
         return msgspec.structs.replace(batch, requests=requests), None

@@ -22,6 +22,7 @@ from rayrdma.replication.consensus.interface import Moment, StateMachine
 from rayrdma.replication.consensus.log_clock import LogClock
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.consensus.snapshots import RENEWAL_SIZE_FACTOR, Snapshot, Snapshots
+from rayrdma.version import FORMAT
 
 RESULT_CACHE_BYTES = 1 << 17
 """The capacity in bytes of the cache of results for clients that retry. Recent results are kept even beyond it."""
@@ -182,7 +183,7 @@ class ReplicaState:
     def moment(self) -> Moment:
         """Return the time and the outages that a command would see if this replica proposed it now."""
         time, outage_ns = self.clock.read(self.sessions.time)
-        return Moment(time, 0, self.sessions.outages_at(time, outage_ns), legacy=False)
+        return Moment(time, 0, self.sessions.outages_at(time, outage_ns), format=FORMAT)
 
     def _digest(self) -> int:
         try:

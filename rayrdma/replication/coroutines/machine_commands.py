@@ -38,8 +38,9 @@ from rayrdma.replication.state_machine.dry_run import dry_run_read
 from rayrdma.replication.state_machine.methods import async_method, offers_async_methods, uses_event_loop
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import Message, Receipt
+from rayrdma.version import FORMAT
 
-_DISCARDED_MOMENT = Moment(1, 0, key=b"discarded")
+_DISCARDED_MOMENT = Moment(1, 0, key=b"discarded", format=FORMAT)
 
 
 class CommandLayer(ActorMachine):

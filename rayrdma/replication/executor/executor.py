@@ -9,7 +9,7 @@ Rules:
     E4  A batch carries each command's `Outcome`, and followers compare their replay with it. A replica that disagrees
         stops serving the actor until the leader has logged its state. If the leader itself disagrees, calls fail.
     E5  For a method that cannot be replayed, the outcome carries the resulting state, and followers do not run it.
-    E6  A batch without a key is from an earlier release. It is replayed with the real clock, and is not verified.
+    E6  A batch of the first stored format has no key. It is replayed with the real clock, and is not verified.
 
 What users can rely on as a result:
     G1  After a failover, rollback or restore, each acknowledged write is accounted for: its replay matches its outcome,

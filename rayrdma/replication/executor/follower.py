@@ -14,6 +14,10 @@ import msgspec
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.entries import DIGEST_RESULT, Audit, Batch, Command, Finding, MemorySet, Outcome
+from rayrdma.replication.consensus.formats import (
+    FORMAT_WITH_CALLS,
+    FORMAT_WITH_OUTCOMES,
+)
 from rayrdma.replication.consensus.interface import BackgroundCall, Moment
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.executor.commands import Actors, MethodInfo
@@ -118,7 +122,7 @@ class Follower(Sessions, ABC):
     def apply(self, slot: int, batch: Batch) -> list[Any]:
         """Replay a batch that another process has executed or that needs no verification."""
         self._slot = slot
-        self._expected = iter(batch.outcomes) if batch.outcomes or batch.key else None
+        self._expected = iter(batch.outcomes) if batch.outcomes or self.format >= FORMAT_WITH_OUTCOMES else None
         self._execution.is_replay = True
         try:
             return Sessions.apply(self, slot, batch)
@@ -151,7 +155,6 @@ class Follower(Sessions, ABC):
                 self.size += weight_of(stored.inputs)
         self._execution.cursor = None
         self._execution.other_results = []
-        self._execution.logged_outcome = stored
         result = self.machine.call(method, arguments, moment)
         participants = self.take_participants()
         if self._execution.unreproduced:
@@ -252,8 +255,7 @@ class Follower(Sessions, ABC):
                 if self.is_deferred(actor):
                     self._deferred_digest = None
                 elif not self._begin_background_digest(actor):
-                    # Release 0.2.0 gave such an outcome no format.
-                    with nullcontext() if stored.format else old_array_digests():
+                    with old_array_digests() if self.format < FORMAT_WITH_CALLS else nullcontext():
                         own = state_digest(digest)
                     self._deferred_digest = DeferredDigest(own, actor, self.verifier.differences.get(actor))
             elif stored.state and not self.is_deferred(actor):

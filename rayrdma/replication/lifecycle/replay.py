@@ -7,12 +7,18 @@ A restore verifies commands exactly as a follower does: see `rayrdma.replication
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 import msgspec
 
 from rayrdma.model.regions import Record
 from rayrdma.replication.blobs.records import record_decoder
 from rayrdma.replication.consensus.entries import Batch, Command, Outcome, read_batch
+from rayrdma.replication.consensus.formats import (
+    UNNUMBERED,
+    check_format,
+    command_format,
+)
 from rayrdma.replication.consensus.outages import Outages
 from rayrdma.replication.executor.follower import Follower
 
@@ -22,24 +28,37 @@ class StoredBatch(Record, frozen=True):
 
     Attributes:
         batch: the encoded `Batch`.
-        outcomes: the outcomes of a batch that has no key, and so none of its own. Otherwise empty.
+        outcomes: the outcomes of a batch of the first format, which has none of its own. Otherwise empty.
         took_s: an upper bound on how long the batch took to apply, in whole seconds.
+        format: the `FORMAT` under which the batch was executed.
     """
 
     batch: bytes
     outcomes: Sequence[Outcome | None] = ()
     took_s: int = 0
+    format: int = UNNUMBERED
+
+
+class DecodedBatch(NamedTuple):
+    """A stored batch of any release, its duration in seconds if that release recorded it, and its format."""
+
+    batch: Batch
+    took_s: int | None
+    format: int
 
 
 _read_stored: Callable[[bytes], Batch | StoredBatch] = record_decoder(Batch | StoredBatch)
 
 
-def read_stored_batch(data: bytes) -> tuple[Batch, int | None]:
-    """Decode a stored batch, and its duration in seconds if the release that stored it recorded that."""
+def read_stored_batch(data: bytes) -> DecodedBatch:
+    """Decode a stored batch. Raise EnvironmentProblem if a later release has stored it."""
     if isinstance(stored := _read_stored(data), Batch):
-        return stored, None
+        return DecodedBatch(stored, None, command_format(UNNUMBERED, stored.key))
+    check_format(stored.format)  # first, because a later format may have requests that cannot be decoded
     batch = read_batch(stored.batch)
-    return batch if batch.key else msgspec.structs.replace(batch, outcomes=tuple(stored.outcomes)), stored.took_s
+    if stored.outcomes:
+        batch = msgspec.structs.replace(batch, outcomes=tuple(stored.outcomes))
+    return DecodedBatch(batch, stored.took_s, command_format(stored.format, batch.key))
 
 
 class Replay:
@@ -47,7 +66,11 @@ class Replay:
 
     def __init__(self, sessions: Follower) -> None:
         self._sessions = sessions
-        self.apply = sessions.apply
+
+    def apply(self, slot: int, batch: Batch, batch_format: int) -> None:
+        """Apply a batch under the rules of its format."""
+        self._sessions.format = batch_format
+        self._sessions.apply(slot, batch)
 
     @property
     def time(self) -> int:

@@ -415,7 +415,6 @@ def run_deferred(member: Member) -> None:
     record, verifier = member.record, Verifier()
     for (method, arguments, moment), stored in zip_longest(record.deferred, read_outcomes(record.outcomes)):
         with member.execution.replaying():
-            member.execution.logged_outcome = stored
             result = member.call(method, arguments, moment)
             other_results = member.execution.other_results
         if stored is not None:

@@ -23,6 +23,9 @@ from msgspec.structs import replace
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.blobs.pickles import join_pickle
+from rayrdma.replication.consensus.formats import (
+    FORMAT_WITH_OUTCOMES,
+)
 from rayrdma.replication.consensus.interface import (
     CALL_ID,
     CLASS_VERSION,
@@ -93,6 +96,7 @@ from rayrdma.replication.state_machine.snapshot_format import (
     split_snapshot,
 )
 from rayrdma.replication.state_machine.upgrade import VersionLoader, convert_state, load_no_version
+from rayrdma.version import FORMAT
 
 
 class ActorMachine:
@@ -176,7 +180,7 @@ class ActorMachine:
         self._cached_property_names = cached_property_names(cls)
         self._record_cached_properties()
         self._methods: dict[str, Callable[..., Any]] = {}
-        self.moment = Moment(0, 0)
+        self.moment = Moment(0, 0, format=FORMAT)
         self.outgoing: list[Outgoing] = []
         self.references = ReferenceTable()
         self.seeded_at: Moment | None = None
@@ -323,7 +327,7 @@ class ActorMachine:
         if message.method == REPLY:
             self.outbox.calls.record_response(*load(message.arguments)[0])
             return Receipt(message.number)
-        if is_own and not moment.legacy:
+        if is_own and moment.format >= FORMAT_WITH_OUTCOMES:
             message = for_current_version(message, type(self.value))
         arguments = message.arguments
         try:

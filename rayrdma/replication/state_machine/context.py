@@ -13,6 +13,11 @@ from time import time
 from typing import Any, Protocol
 
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.formats import (
+    FORMAT_WITH_CALLS,
+    FORMAT_WITH_OUTCOMES,
+    FORMAT_WITH_STEPS,
+)
 from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.outbox import MAX_PENDING_MESSAGES, Outbox
@@ -49,10 +54,6 @@ class MethodContext(Protocol):
 _CONTEXT: ContextVar[MethodContext] = ContextVar("the context of the running replicated method")
 """The context of the replicated method that this thread is running. Unset outside of such a method."""
 _SYSTEM_RANDOM = Random()
-RELEASED_KEY_SIZES = 0, 16
-"""The sizes of `Moment.key` up to release 0.2.0. A key travels with its command into every history and snapshot."""
-KEY_SIZES_BEFORE_STEPS = *RELEASED_KEY_SIZES, 32
-"""Those sizes up to release 0.3.0."""
 
 # Every command calls the next functions, so for speed they are bound methods of `_CONTEXT` and not wrappers.
 enter_context = _CONTEXT.set
@@ -131,19 +132,19 @@ def in_replicated_method() -> bool:
 
 
 def in_released_command() -> bool:
-    """Return whether this thread is replaying a command that an earlier release has stored (rule E6)."""
+    """Return whether this thread is replaying a command of the first stored format (rule E6)."""
     context = _CONTEXT.get(None)
-    return context is not None and context.moment is not READ_MOMENT and not context.moment.key
+    return context is not None and context.moment.format < FORMAT_WITH_OUTCOMES
 
 
 def may_call_outside(context: MethodContext) -> bool:
     """Return False for a command that a release has stored. Its calls to Ray were refused, and must be in a replay."""
-    return context.moment is READ_MOMENT or len(context.moment.key) not in RELEASED_KEY_SIZES
+    return context.moment.format >= FORMAT_WITH_CALLS
 
 
 def predates_steps(context: MethodContext) -> bool:
     """Return whether a command needs the error texts of a release, because its method may have kept one."""
-    return context.moment is not READ_MOMENT and len(context.moment.key) in KEY_SIZES_BEFORE_STEPS
+    return context.moment.format < FORMAT_WITH_STEPS
 
 
 def next_message_name(context: MethodContext) -> str:

@@ -8,7 +8,7 @@ from enum import Enum, auto
 from typing import Any, Protocol
 
 from rayrdma.replication.blobs.blob import NewBlob
-from rayrdma.replication.consensus.entries import Outcome, StepInputs
+from rayrdma.replication.consensus.entries import StepInputs
 from rayrdma.replication.serde.digest import WorkMeter
 from rayrdma.replication.state_machine.outside_calls import CallNews
 from rayrdma.replication.state_machine.step_inputs import InputCursor
@@ -83,7 +83,6 @@ class Execution:
         is_replay: whether the call has already run once: on the leader, or before a restore, rollback or trial.
             A replay prints nothing and does not really sleep.
         is_first: whether the leader is executing a command whose outcome it will log.
-        logged_outcome: the outcome of the command that is being replayed, if it has one.
         effect: the first thing that the command did outside the process, as a verb phrase such as ``"opens a file"``;
             empty if there was none.
         blocks_effects: whether such an action raises an error instead, as it must while coroutines are restored.
@@ -122,7 +121,6 @@ class Execution:
         "launcher",
         "log_time_ns",
         "logged_clock_ns",
-        "logged_outcome",
         "new_blob",
         "other_results",
         "read_answers",
@@ -134,7 +132,6 @@ class Execution:
     def __init__(self) -> None:
         self.is_replay = False
         self.is_first = False
-        self.logged_outcome: Outcome | None = None
         self.digest_work = WorkMeter()
         self.effect = ""
         self.blocks_effects = False

@@ -4,15 +4,9 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from rayrdma.replication.consensus.entries import Outcome
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.values import load_own
 from rayrdma.replication.state_machine.outcomes import MAX_RESULT_BYTES, is_equal_result
-
-
-def is_from_release(outcome: Outcome | None) -> bool:
-    """Return whether that release has stored a write's outcome."""
-    return outcome is not None and bool(outcome.format) and outcome.value_digest is None
 
 
 def was_reproduced(original: bytes | None, replayed: bytes | None) -> bool:

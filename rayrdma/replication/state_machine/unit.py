@@ -13,12 +13,16 @@ from typing import Any
 
 import msgspec
 
+from rayrdma.replication.consensus.formats import (
+    FORMAT_WITH_CALLS,
+    FORMAT_WITH_OUTCOMES,
+)
 from rayrdma.replication.consensus.interface import BackgroundCall, CodeUnavailable, Moment
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES, Fork, begin_copy, copy_cost
 from rayrdma.replication.state_machine.history import History
 from rayrdma.replication.state_machine.interruption import find_interruption
-from rayrdma.replication.state_machine.old_rollbacks import is_from_release, was_reproduced
+from rayrdma.replication.state_machine.old_rollbacks import was_reproduced
 from rayrdma.replication.state_machine.outbox import removed_positions
 from rayrdma.replication.state_machine.outcomes import is_reproduced
 from rayrdma.replication.state_machine.step_inputs import inputs_of_call, weight_of
@@ -150,14 +154,15 @@ class ExecutionUnit(ActorMachine, ABC):
         self.collect_checkpoint(waits=True)  # the calls that it covers may not be repeatable
         # A subclass drops the history together with the state, but this state is the history's own start.
         ActorMachine._set_state(self, self._load_checkpoint(), self.version)
-        is_old = self.execution.is_replay and is_from_release(self.execution.logged_outcome)
+        is_old = self.execution.is_replay and moment.format < FORMAT_WITH_CALLS
         matches = was_reproduced if is_old else is_reproduced
         self.is_rolling_back = True
         try:
             for call in self.history.commands:
                 result = self._replay(call)
-                # A command without a key is from a release that replayed with the real clock (rule E6).
-                if call.pending_messages is not None and call.moment.key and not matches(call.result, result):
+                # A command of the first format is replayed with the real clock (rule E6).
+                is_repeatable = call.moment.format >= FORMAT_WITH_OUTCOMES
+                if call.pending_messages is not None and is_repeatable and not matches(call.result, result):
                     self.execution.unreproduced.append((self.actor_id, call.method))
                 self.outgoing = []  # the original execution has already put these messages in the outbox
         finally:

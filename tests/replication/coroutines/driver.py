@@ -7,6 +7,7 @@ from rayrdma.replication.coroutines.construction import ConstructionLoop
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.protocol import CallSuspended, Tick
 from rayrdma.replication.serde.calls import pack, unpack
+from rayrdma.version import FORMAT
 
 START_NS = 1_900_000_000 * 10**9
 
@@ -36,7 +37,7 @@ class Driven:
     def moment(self):
         self.seed += 1
         self.machine.execution.clock_ns = 0
-        return Moment(self.now_ns, self.seed, legacy=False, key=b"key")
+        return Moment(self.now_ns, self.seed, key=b"key", format=FORMAT)
 
     def call(self, method, *args, **kwargs):
         return unpack(self.machine.call(method, pack(args, kwargs), self.moment()))

@@ -24,6 +24,7 @@ from rayrdma.replication.state_machine import outcomes, verifier
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Message, Receive
+from rayrdma.version import FORMAT
 from tests.mutation import rejecting_missing_names
 
 LIBRARY = SimpleNamespace(function=None)
@@ -69,10 +70,10 @@ def differences(calls, first, later, digests=True, create_sessions=factory.creat
     LIBRARY.function, sessions = first, started(create_sessions)
     if not digests:
         sessions._digest_after = lambda *call: 0
-    stored = [ENCODE(replay.StoredBatch(ENCODE(batch))) for batch in executed(sessions, calls)]
+    stored = [ENCODE(replay.StoredBatch(ENCODE(batch), format=FORMAT)) for batch in executed(sessions, calls)]
     LIBRARY.function, replayed = later, replay.Replay(started(create_sessions))
     for slot, data in enumerate(stored, 1):
-        replayed.apply(slot, replay.read_stored_batch(data)[0])
+        replayed.apply(slot, replay.read_stored_batch(data).batch, FORMAT)
     return [*replayed.differences().values()]
 
 
@@ -201,7 +202,8 @@ def test_a_slow_node_checks_the_same_calls():
 def test_a_batch_without_outcomes_is_replayed_and_its_errors_are_listed():
     LIBRARY.function, replayed = gone, replay.Replay(started())
     batch = Batch(1, 0, (Open("a"), Command(POSITIONS_PER_SLOT, 1, 1, "keep", pack())))
-    replayed.apply(1, replay.read_stored_batch(ENCODE(batch))[0])
+    stored = replay.read_stored_batch(ENCODE(batch))
+    replayed.apply(1, stored.batch, stored.format)
     assert (replayed.differences(), replayed.unverified) == ({}, {"Ledger.keep": "AttributeError: gone"})
 
 
@@ -226,9 +228,9 @@ def test_a_result_that_once_varied_harmlessly_excuses_no_later_call():
     without_digest = replace(one, outcomes=(replace(one.outcomes[0], state=0),))
     LIBRARY.function, replayed = "badc".index, replay.Replay(sessions())
     for slot, batch in enumerate((opened, both), 1):
-        replayed.apply(slot, batch)
+        replayed.apply(slot, batch, FORMAT)
     assert not replayed.differences()
-    replayed.apply(3, without_digest)
+    replayed.apply(3, without_digest, FORMAT)
     assert replayed.differences() == {"": "replaying Frontier.take returns ['d'], but it returned ['c'] originally"}
 
 
@@ -267,5 +269,6 @@ def test_a_rollback_that_a_release_has_stored_keeps_its_rule(is_released, result
     changes = {"state": 0, "value_digest": None} if is_released else {"state": 0}
     LIBRARY.function, replayed = iter(results).__next__, replay.Replay(sessions())
     for slot, batch in enumerate(batches, 1):
-        replayed.apply(slot, replace(batch, outcomes=tuple(replace(each, **changes) for each in batch.outcomes)))
+        outcomes = tuple(replace(each, **changes) for each in batch.outcomes)
+        replayed.apply(slot, replace(batch, outcomes=outcomes), 4 if is_released else FORMAT)
     assert bool(replayed.differences()) != is_released

@@ -23,6 +23,7 @@ from rayrdma.replication.state_machine.outbox_records import (
     Receipt,
     Receive,
 )
+from rayrdma.version import FORMAT
 from tests.replication.pool_members import LedActor
 
 
@@ -46,7 +47,7 @@ class Post:
         self.time, self.seeds = 1, count()
 
     def call(self, method, *args):
-        return unpack(self.machine.call(method, pack(args), Moment(self.time * 10**9, next(self.seeds), legacy=False)))
+        return unpack(self.machine.call(method, pack(args), Moment(self.time * 10**9, next(self.seeds), format=FORMAT)))
 
     def ask(self, command, answer=Message):
         return msgspec.msgpack.decode(self.call(OUTBOX_PREFIX, ENCODE(command)), type=list[answer])
