@@ -367,7 +367,11 @@ class CallRouter:
         """Send all later calls to a new location."""
         if ref is not self.ref:
             self.ref = ref
-            self._last_used = -math.inf  # forces a probe: a pool may report a location that has been lost since
+            self.require_probe()  # a pool may report a location that has been lost since
+
+    def require_probe(self) -> None:
+        """Probe a stored actor before the next command, however recently it has responded."""
+        self._last_used = -math.inf
 
     def locate(self, timeout: float | None = None) -> CallRouter:
         """Return the router that reaches the actor now, even if this one has not noticed a move or a loss."""

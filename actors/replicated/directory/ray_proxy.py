@@ -188,6 +188,7 @@ def kill_replicated(real: Callable[..., None], actor: Any, *, no_restart: bool =
         if not no_restart:
             return restart_actor(ref)
         end_actor(ref)
+        actor._router.require_probe()  # otherwise the handle's next write would have an unknown outcome
         return withdraw_proxy(ref)
     if not _spares_actor.get() and _is_proxy(actor):
         with contextlib.suppress(RayActorError):  # it has been killed already

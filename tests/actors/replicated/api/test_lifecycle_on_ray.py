@@ -44,7 +44,10 @@ def test_ten_processes_that_race_run_the_constructor_once(tmp_path):
 
 
 @pytest.mark.parametrize("pool", [None, "club"])
-def test_the_runtime_context_has_one_id_and_name(tmp_path, pool):
+def test_the_runtime_context_has_one_id_and_name(tmp_path, monkeypatch, pool):
+    # On a slow host, the kill below would take so long that the handle probes its actor anyway.
+    monkeypatch.setattr("rayrdma.actors.replicated.caller.call_router.PROBE_AFTER_IDLE_S", 3600)
+
     def identity():
         context = ray.get_runtime_context()
         return context.get_actor_id(), context.get_actor_name()
