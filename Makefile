@@ -19,8 +19,8 @@ unexport PYTHONDONTWRITEBYTECODE
 export PATH := $(PATH):$(CURDIR)/$(VENV)/minio/bin:$(CURDIR)/$(VENV)/postgresql/bin:$(CURDIR)/$(VENV)/prometheus/usr/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-all test-changed test-tools test-simulated test-live check verbs test-verbs \
-	test-cluster test-versions test-browser kills soak bench compare docs lock clean
+.PHONY: help setup demo test test-released test-features test-all test-changed test-tools test-simulated test-live \
+	check verbs test-verbs test-cluster test-versions test-browser kills soak bench compare docs lock clean
 # tests/suites/definitions.py says which tests each suite has.
 SUITES := $(BIN)/python -m tests.suites
 # Runs a command, and ends the processes that it leaves behind.
@@ -32,7 +32,7 @@ WITHOUT_RAY := not live and not verbs and not guests and not browser and not mac
 .NOTPARALLEL:
 
 help: ## list the commands
-	@sed -n 's/^\([a-z-]*\):.*## /make \1	/p' Makefile | expand -t 18
+	@sed -n 's/^\([a-z-]*\):.*## /make \1	/p' Makefile | expand -t 20
 
 setup: $(STAMP) ## create .venv, and install rayrdma and the packages pinned in requirements.lock
 	@echo "setup: .venv is ready; activate it with: . .venv/bin/activate"
@@ -44,11 +44,16 @@ demo: $(STAMP) ## show an actor that survives kill -9 and a restart of Ray, then
 test: $(STAMP) ## run the quick tests of every part; needs neither root nor a network
 	$(SUITES) quick
 
-test-all: $(STAMP) ## run make test and the slow suites; ALL=1 adds the longest tests in virtual machines
+test-released: $(STAMP) ## run all tests of released programs and data, as CI does
+	$(SUITES) released
+
+test-features: $(STAMP) ## run a live test of each feature, as CI does
+	$(SUITES) features
+
+test-all: $(STAMP) ## run every suite; ALL=1 adds the longest tests in virtual machines
 	$(SUITES) $(if $(ALL),--all)
 
-test-changed: $(STAMP) ## run what CI adds to make test: the framework's slow tests, and the suites whose inputs have changed
-	$(SUITES) --changed --without quick
+test-changed: test-all ## another name for make test-all
 
 test-tools: $(STAMP) ## install what some tests are skipped without: PyTorch, an S3 server, PostgreSQL, promtool and (as root) nftables
 	.ci/install-tools
@@ -59,7 +64,8 @@ test-simulated: $(STAMP)
 	$(SUPERVISED) $(BIN)/python -m pytest -m "not world and $(WITHOUT_RAY)" -n 2 --dist worksteal $(CRASH)
 
 test-live: $(STAMP)
-	$(SUPERVISED) $(BIN)/python -m pytest -m live -n 3 --dist loadfile $(CRASH)
+	$(SUPERVISED) $(BIN)/python -m pytest -m "live and not stock" -n 3 --dist loadfile $(CRASH)
+	$(SUPERVISED) $(BIN)/python -m pytest -m stock
 
 check: $(STAMP) ## check formatting, lint and types
 	$(BIN)/python -m ruff check .
@@ -75,7 +81,7 @@ test-verbs: $(STAMP) ## run the tests that need an RDMA device, in VMs with a so
 test-cluster: $(STAMP) ## test partitions and node loss on emulated nodes; reports tests skipped for lack of root, iproute2 or nftables
 	$(SUITES) cluster
 
-test-versions: $(STAMP) ## run a few tests with the oldest and newest supported Ray and Python; PAIRS=2.55.1/3.12 selects others
+test-versions: $(STAMP) ## run a few tests with the oldest and newest supported Python and dependencies; PAIRS=2.55.1/3.12 selects others
 	$(if $(PAIRS),$(SUPERVISED) $(BIN)/python -m tests.versions $(PAIRS),$(SUITES) versions)
 
 test-browser: $(STAMP) ## test the diagrams in Chromium (the installed one, or one unpacked from Debian); installs nothing

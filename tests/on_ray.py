@@ -50,6 +50,14 @@ def no_simulation_in_live_tests(request: pytest.FixtureRequest) -> None:
         )
 
 
+@pytest.fixture(autouse=True)
+def stock_settings(request: pytest.FixtureRequest) -> None:
+    """Leave Ray's settings at their defaults in a test that is marked ``stock``."""
+    if request.node.get_closest_marker("stock"):
+        assert "shared_ray" not in request.fixturenames, "the shared Ray has a fork server; use tests.actors.heads"
+        request.getfixturevalue("monkeypatch").delenv("RAY_worker_niceness")
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add the shared Ray's state to the report of a failed test, because its logs are deleted with the session."""

@@ -61,8 +61,10 @@ COMMANDS = {
     "setup": [],
     "demo": ["bin/python examples/survive_restart.py", "bin/rayrdma table"],
     "test": ["-m tests.suites quick\n"],
+    "test-released": ["-m tests.suites released\n"],
+    "test-features": ["-m tests.suites features\n"],
     "test-all": ["-m tests.suites \n"],
-    "test-changed": ["-m tests.suites --changed --without quick\n"],
+    "test-changed": ["-m tests.suites \n"],
     "test-tools": [".ci/install-tools"],
     "check": ["-m ruff check .", "-m ruff format --check .", "-m mypy --strict"],
     "verbs": ["-m rayrdma.transports.verbs.pyverbs_link"],
@@ -255,7 +257,7 @@ def test_clean_keeps_the_run_folders(tmp_path: Path):
 # CI
 
 
-CI_STAGES = [["setup"], ["check", "docs", "test-tools"], ["test"], ["test-changed"]]
+CI_STAGES = [["setup"], ["check", "docs", "test-tools"], ["test-released"], ["test"], ["test-features"]]
 """The targets in their order. Those of one stage run side by side."""
 
 
@@ -274,7 +276,10 @@ def run_ci_script(name: str, folder: Path) -> subprocess.CompletedProcess[str]:
     return run(folder / ".ci" / name, cwd=folder, PATH=str(folder / "bin"))
 
 
-@pytest.mark.parametrize(("failing", "stages"), [("nothing", 4), ("setup", 1), ("check", 2), ("test", 4)])
+@pytest.mark.parametrize(
+    ("failing", "stages"),
+    [("nothing", 5), ("setup", 1), ("check", 2), ("test-released", 3), ("test", 4), ("test-features", 5)],
+)
 def test_ci_runs_its_commands_and_names_a_failure(tmp_path: Path, failing: str, stages: int):
     create_stub(tmp_path / "bin/make", log=tmp_path / "log", succeeds_if=f'test "$*" != {failing}')
     done = run_ci_script("run", tmp_path)

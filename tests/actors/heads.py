@@ -6,6 +6,7 @@ import contextlib
 import os
 import secrets
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -17,6 +18,11 @@ from tests.actors.leftovers import wait_for
 RAY = str(Path(sys.executable).parent / "ray")
 START_TIMEOUT_S = 240
 """A head with a dashboard needs over a minute on a busy host."""
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as client:
+        return client.connect_ex(("127.0.0.1", port)) == 0
 
 
 def authenticate(folder: Path) -> dict[str, str]:

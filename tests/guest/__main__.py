@@ -1,4 +1,4 @@
-"""Run commands in guests, and make these: ``python -m tests.guest build | run | test | actors``."""
+"""Run commands in guests, and make these: ``python -m tests.guest build | run | smoke | test | actors``."""
 
 from __future__ import annotations
 
@@ -28,8 +28,9 @@ def main() -> int:
     running.add_argument("--timeout", type=float, default=600, metavar="SECONDS")
     running.add_argument("--share", type=Path, metavar="FOLDER", help="the guest writes to it; elsewhere it vanishes")
     running.add_argument("line", nargs="+", metavar="COMMAND", help="one word is a line of shell")
+    commands.add_parser("smoke", help="run the test over verbs that CI runs")
     testing = commands.add_parser("test", help="run the tests over verbs")
-    testing.add_argument("--all", action="store_true", help="run all of them in guests, and not only what CI does")
+    testing.add_argument("--all", action="store_true", help="run all of them in guests, and not on a stub")
     actors = commands.add_parser(
         "actors", help="run the long tests of replicated actors over verbs, in User-Mode Linux"
     )
@@ -45,6 +46,8 @@ def main() -> int:
                 return 0
             case "run":
                 return execute(chosen)
+            case "smoke":
+                return suite.smoke()
             case "actors":
                 return suite.actors(chosen.part or [*suite.ACTOR_PARTS])
             case _:

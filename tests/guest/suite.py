@@ -1,6 +1,6 @@
 """What ``make test-verbs`` runs: tests over verbs on a stub of a device, in guests that have one, and on two guests.
 
-An emulated processor takes twenty times as long. So CI has guests carry out what needs a device or another host:
+An emulated processor takes twenty times as long. So guests carry out only what needs a device or another host:
 processes that race each other for a memory, are stopped and killed, keys that the device has to refuse, a cable that is
 pulled. What one process shows by itself runs on `tests.transports.verbs.stub`. With ``ALL=1`` all of it runs on the
 device.
@@ -29,6 +29,8 @@ IN_ONE_PROCESS = _files(
     *("agent", "agent_mutants", "connection_mutants", "doubt", "durable", "fan", "forks", "hardware"),
     *("keys", "moments", "overtaken", "same_answers", "schedules", "strangers"),
 )
+SMOKE = ["tests/transports/verbs/test_log.py::test_nothing_that_was_answered_is_lost_with_a_leader[3-1]"]
+"""What CI runs on the device: a log whose leader is killed, and whose next leader revokes its permission."""
 ESSENTIAL = [
     *_files("transports/parity", "values", "permission", "failures", "races"),
     "tests/transports/verbs/test_races.py::test_a_race_tells_when_a_revocation_is_none",
@@ -38,7 +40,7 @@ ESSENTIAL = [
     "tests/transports/verbs/test_durable.py::test_the_connection_test_rejects_a_device_that_accepts_a_revoked_write",
     "tests/transports/verbs/test_stopped.py::test_a_write_in_flight_to_a_memory_that_is_killed_becomes_unknown[slots-1-REGISTRATION]",
     "tests/transports/verbs/test_crashes.py::test_leaders_are_killed_right_after_they_posted_an_operation[0]",
-    "tests/transports/verbs/test_log.py::test_nothing_that_was_answered_is_lost_with_a_leader[3-1]",
+    *SMOKE,
     *_files("transports/verbs", "replicas"),
 ]
 RAY = _files("transports/verbs", "ray")
@@ -96,16 +98,31 @@ def main(everything: bool) -> int:
         GuestError: the guest could not be built.
     """
     with _here("on a stub", "-p", "tests.transports.verbs.stub", *IN_ONE_PROCESS) as on_a_stub:
-        try:
-            check(build.image().layer / DEBIAN.relative_to("/"))
-        except Unavailable as problem:
-            note_skip("the tests in guests", str(problem))
+        if not _build_guest():
             return on_a_stub()
-        except EnvironmentProblem as problem:
-            raise GuestError(str(problem)) from None
         if status := on_a_stub():
             return status
     return _everything() if everything else _essential()
+
+
+def smoke() -> int:
+    """Run `SMOKE` in a guest, and return its exit status."""
+    if not _build_guest():
+        return 0
+    with _begun("in a guest", SMOKE) as inside:
+        return inside()
+
+
+def _build_guest() -> bool:
+    """Build the guest's image. Report a skip and return False if this host cannot run one."""
+    try:
+        check(build.image().layer / DEBIAN.relative_to("/"))
+    except Unavailable as problem:
+        note_skip("the tests in guests", str(problem))
+        return False
+    except EnvironmentProblem as problem:
+        raise GuestError(str(problem)) from None
+    return True
 
 
 def _essential() -> int:

@@ -1,4 +1,4 @@
-"""Run test suites: ``python -m tests.suites [--changed] [NAME...]``. The test targets of the Makefile call this."""
+"""Run test suites: ``python -m tests.suites [NAME...]``. The test targets of the Makefile call this."""
 
 from __future__ import annotations
 
@@ -7,19 +7,15 @@ import os
 import sys
 from collections.abc import Mapping, Sequence
 
-from tests.suites import record
-from tests.suites.definitions import ROOT, SUITES, Suite
+from tests.suites.definitions import ROOT, SUITES
 from tests.suites.processes import Supervisor
-from tests.suites.runner import Result, run_suites, summarize
+from tests.suites.runner import Result, run_suite, summarize
 
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.suites", description="Run test suites.")
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"{', '.join(SUITES)}; by default, those of CI")
-    parser.add_argument("--all", action="store_true", help="without names, add the suites that CI never runs")
-    parser.add_argument("--without", action="append", default=[], choices=SUITES, metavar="NAME", help="leave it out")
-    parser.add_argument("--changed", action="store_true", help="leave out suites that have passed with their inputs")
-    parser.add_argument("--list", action="store_true", help="show which suites CI would run, and run nothing")
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"{', '.join(SUITES)}; by default, make test-all")
+    parser.add_argument("--all", action="store_true", help="without names, add the longest tests in virtual machines")
     arguments = parser.parse_args()
     for name in arguments.names:
         if name not in SUITES:
@@ -27,22 +23,8 @@ def parse_arguments() -> argparse.Namespace:
     return arguments
 
 
-def describe(suite: Suite) -> str:
-    """Return whether CI would run the suite."""
-    if suite.on_request:
-        return "runs only by name, or with make test-all ALL=1"
-    if not suite.inputs:
-        return "always runs"
-    if record.has_passed(suite, ROOT):
-        return "has passed with its present inputs"
-    return "must run: it has not passed with its present inputs"
-
-
 def main() -> int:
     arguments = parse_arguments()
-    if arguments.list:
-        print(summarize([Result(name, describe(suite)) for name, suite in SUITES.items()]))
-        return 0
     os.chdir(ROOT)
     supervisor = Supervisor()
 
@@ -54,10 +36,9 @@ def main() -> int:
         return status
 
     names = arguments.names or [name for name, suite in SUITES.items() if arguments.all or not suite.on_request]
-    suites = [SUITES[name] for name in names if name not in arguments.without]
-    results = run_suites(suites, ROOT, execute, only_changed=arguments.changed)
+    results = [run_suite(SUITES[name], ROOT, execute) for name in names]
     if not arguments.names:
-        results += [Result(name, describe(suite)) for name, suite in SUITES.items() if name not in names]
+        results += [Result(name, "not run; add ALL=1, or run it by name") for name in SUITES if name not in names]
     print(f"\n{summarize(results)}")
     return int(any(result.failed for result in results))
 

@@ -13,11 +13,13 @@ from pathlib import Path
 import pytest
 
 from tests.suites import report
-from tests.suites.definitions import PHASES, SUITES, phase_of, suite_of
+from tests.suites.definitions import PHASES, RELEASED_TESTS, SUITES, is_within, phase_of, suite_of
 
 SIGNS = {
     "world": re.compile(r"\bworld\b|_world|simulated_cluster|SimulatedCluster|tests/(testing|simulation|released)/"),
     "live": re.compile(r"mark\.live|tests[./]transports[./]parity"),
+    "machines": re.compile(r"mark\.machines"),
+    "stock": re.compile(r"mark\.stock"),
 }
 """What occurs in the path or the text of each file with a test of a phase. That phase imports no other file."""
 
@@ -71,7 +73,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         suite = SUITES[suite_of(item.nodeid, markers)]
         if suite.phases and phase not in suite.phases:
             raise pytest.UsageError(f"no command runs {item.nodeid}; add the phase {phase} to the suite {suite.name}")
-        is_chosen = suite.name == config.option.suite and config.option.phase in (None, phase)
+        # The suite `released` repeats the quick tests of releases, because `make test` allows them to be skipped.
+        is_repeated = config.option.suite == "released" and is_within(item.nodeid, [RELEASED_TESTS])
+        is_chosen = (is_repeated or suite.name == config.option.suite) and config.option.phase in (None, phase)
         (selected if is_chosen else deselected).append(item)
     config.hook.pytest_deselected(items=deselected)
     items[:] = selected

@@ -1,4 +1,4 @@
-"""Every test belongs to a suite that runs it, and a suite's inputs cover what it depends on."""
+"""Every test belongs to a suite that runs it, and each feature has a live test in CI."""
 
 from __future__ import annotations
 
@@ -6,22 +6,24 @@ import ast
 import pkgutil
 import re
 from functools import cache
+from importlib import import_module
 
 import pytest
 
 from tests.guest import suite as guest_suite
 from tests.suites.definitions import (
     END_TO_END_TESTS,
-    FRAMEWORK,
+    FRAMEWORK_TESTS_AMONG_THEM,
     LABORATORY_TESTS,
     ROOT,
     SIMULATOR_TESTS,
-    STATUS_PAGE,
     SUITES,
     is_within,
     suite_of,
 )
-from tests.suites.record import input_files
+from tests.suites.features import FEATURES
+
+NEED_OPTIONAL_LIBRARIES = "rayrdma.transports.verbs", "rayrdma.laboratory.bench"
 
 
 def python_files(*directories: str) -> list[str]:
@@ -39,11 +41,6 @@ def files_with_marker(marker: str) -> set[str]:
 
 
 @cache
-def inputs_of(name: str) -> frozenset[str]:
-    return frozenset(input_files(SUITES[name], ROOT))
-
-
-@cache
 def imported_names(path: str) -> list[str]:
     """Return the dotted names that a file imports from this project. Parsing only these lines is much faster."""
     statements = re.findall(r"(?m)^ *(from (?:\.|rayrdma|tests)[\w.]* import (?:\([^)]*\)|[\w, ]+$))", text_of(path))
@@ -53,18 +50,6 @@ def imported_names(path: str) -> list[str]:
         module = [*package, node.module] if node.module else package
         names += [".".join([*module, alias.name]) for alias in node.names]
     return names
-
-
-def file_of(name: str) -> str:
-    """Return the file that defines a dotted name."""
-    path = ROOT.joinpath(*name.split("."))
-    candidates = [path.with_suffix(".py"), path / "__init__.py", path.parent.with_suffix(".py")]
-    file = next((file for file in candidates if file.exists()), path.parent / "__init__.py")
-    return file.resolve().relative_to(ROOT.resolve()).as_posix()
-
-
-def imported_files(path: str) -> set[str]:
-    return set(map(file_of, imported_names(path)))
 
 
 @pytest.mark.parametrize(
@@ -85,6 +70,11 @@ def imported_files(path: str) -> set[str]:
         ("tests/guest/test_guests.py::test", ["guests"], "verbs"),
         ("tests/machines/test_head.py::test", ["machines"], "cluster"),
         ("tests/laboratory/results/test_browser.py::test", ["browser"], "browser"),
+        ("tests/released/test_new.py::test", ["slow", "live"], "released"),
+        ("tests/released/test_new.py::test", ["slow", "world"], "released"),
+        (f"{FEATURES['Ray Client']}::test", ["slow", "live"], "features"),
+        (FEATURES["failover"], ["live"], "quick"),
+        ("tests/new/test_new.py::test", ["stock", "live"], "features"),
         ("tests/test_wheel.py::test", [], "setup"),
     ],
 )
@@ -93,18 +83,17 @@ def test_a_test_gets_its_suite(test_id: str, markers: list[str], expected: str) 
 
 
 def test_every_named_path_exists() -> None:
-    places = {place for suite in SUITES.values() for place in (*suite.paths, *suite.inputs, *suite.ignored)}
+    places = {place for suite in SUITES.values() for place in suite.paths} | {*FRAMEWORK_TESTS_AMONG_THEM}
     assert [place for place in places if not (ROOT / place).exists()] == []
 
 
 def test_every_test_is_collected_by_its_suite() -> None:
     """`suite_of` gives each test a suite, and the plugin checks its phase. Some suites also limit the paths."""
-    assert SUITES["quick"].paths == SUITES["framework"].paths == SUITES["processes"].paths == ("tests",)
+    assert {SUITES[name].paths for name in ("quick", "features", "framework", "processes", "cluster")} == {("tests",)}
     assert SUITES["simulator"].paths == SIMULATOR_TESTS
     assert SUITES["laboratory"].paths == LABORATORY_TESTS
     assert SUITES["end-to-end"].paths == END_TO_END_TESTS
     collected = {
-        "machines": SUITES["cluster"].paths,
         "browser": ["tests/laboratory/results", "tests/ui"],
         "guests": ["tests/guest"],
         "verbs": ["tests/transports/verbs", "tests/transports/parity"],
@@ -122,57 +111,22 @@ def test_every_test_over_verbs_runs_in_some_guest() -> None:
     assert {path for path in tests if path.startswith("tests/transports/verbs/")} <= files_with_marker("verbs")
 
 
-@pytest.mark.parametrize("name", ["end-to-end", "laboratory", "setup", "verbs"])
-def test_the_helpers_that_a_suite_imports_are_inputs(name: str) -> None:
-    files = [path for path in inputs_of(name) if path.startswith("tests/") and path.endswith(".py")]
-    helpers = {helper for path in files for helper in imported_files(path) if helper.startswith("tests/")}
-    # tests/guest downloads Chromium, which the laboratory's suite does not start. tests/suites only runs the tests.
-    assert {path for path in helpers - inputs_of(name) if not is_within(path, ["tests/guest", "tests/suites"])} == set()
+@pytest.mark.parametrize("feature", FEATURES)
+def test_the_test_of_a_feature_exists_and_is_live(feature: str) -> None:
+    path, _, name = FEATURES[feature].partition("::")
+    module = import_module(path.removesuffix(".py").replace("/", "."))
+    names = [name] if name else [each for each in vars(module) if each.startswith("test_")]
+    assert any(is_live(module) or is_live(getattr(module, each)) for each in names if hasattr(module, each))
 
 
-def test_all_code_outside_the_framework_is_an_input_of_the_laboratory() -> None:
-    others = {path for path in python_files("rayrdma", "actors", "clusters") if not is_within(path, FRAMEWORK)}
-    assert others <= inputs_of("laboratory")
+def is_live(test_or_module) -> bool:
+    marks = getattr(test_or_module, "pytestmark", [])
+    return any(mark.name in ("live", "machines") for mark in (marks if isinstance(marks, list) else [marks]))
 
 
-def test_a_laboratory_test_that_imports_the_framework_counts_as_the_frameworks() -> None:
-    """``common`` is allowed, because it has only general utilities."""
-    allowed = [
-        "actors/replicated/common",
-        "rayrdma/__init__.py",
-        "rayrdma/version.py",
-    ]
-    for path in python_files("tests"):
-        if is_within(path, LABORATORY_TESTS) and not is_within(path, SUITES["laboratory"].ignored):
-            used = {file for file in imported_files(path) if is_within(file, FRAMEWORK)}
-            assert {file for file in used if not is_within(file, allowed)} == set(), path
-
-
-def test_every_file_with_a_cluster_test_is_an_input() -> None:
-    assert files_with_marker("machines") <= inputs_of("cluster")
-
-
-def test_every_c_source_is_an_input_of_the_wheel() -> None:
-    sources = (file for directory in ("rayrdma", "actors", "clusters") for file in (ROOT / directory).rglob("*.[ch]"))
-    assert {file.relative_to(ROOT).as_posix() for file in sources} <= inputs_of("setup")
-
-
-def test_every_use_of_rays_private_names_is_an_input_of_versions() -> None:
-    private = re.compile(r"\bray\._[a-z]|ray_private\.(find|replace|hook)")
-    users = {path for path in python_files("rayrdma", "actors", "clusters") if private.search(text_of(path))}
-    assert {path for path in users - inputs_of("versions") if not is_within(path, ["rayrdma/testing"])} == set()
-
-
-@pytest.mark.parametrize("name", ["laboratory", "setup", "browser"])
-def test_a_change_to_the_framework_does_not_run_the_suite(name: str) -> None:
-    built = (".c", ".h") if name == "setup" else ()  # that suite tests how the wheel builds them
-    inputs = [path for path in inputs_of(name) if not (name == "browser" and is_within(path, STATUS_PAGE))]
-    assert [path for path in inputs if is_within(path, FRAMEWORK) and not path.endswith(built)] == []
-
-
-def test_the_names_that_rarely_run_code_imports_from_the_framework_exist() -> None:
-    """A change to the framework runs neither these tests nor the benchmarks, so a rename would go unnoticed."""
+def test_the_names_that_rarely_run_code_imports_exist() -> None:
+    """CI runs neither the benchmarks nor most of these tests, so a rename would go unnoticed."""
     for path in python_files("benchmarks", "tests/machines", "tests/transports/verbs"):
         for name in imported_names(path):
-            if is_within(file_of(name), FRAMEWORK):
+            if name.startswith("rayrdma.") and not name.startswith(NEED_OPTIONAL_LIBRARIES):
                 pkgutil.resolve_name(name)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -16,7 +15,7 @@ import yaml
 
 from rayrdma.laboratory.bench.ports import free_port
 from tests.actors import monitoring
-from tests.actors.heads import RAY, authenticate, head, node
+from tests.actors.heads import RAY, authenticate, head, is_listening, node
 from tests.actors.leftovers import processes, wait_for
 from tests.cli.command import ROOT, run_alone
 
@@ -83,7 +82,7 @@ def test_a_cluster_of_two_nodes_is_reached_by_its_address_and_by_a_job(
         scaled = run_alone("scale", *graph, "--coin", "common", "--json", *joined, folder=authenticated).json
         assert (scaled["verdict"], scaled["shards"]) == ("decided", 4)
         assert [machine["processes"] for machine in scaled["machines"]] == [1000, 1000]
-        wait_for(lambda: answers(agent), "the agent that runs jobs")  # to submit one in vain takes seconds of a core
+        wait_for(lambda: is_listening(agent), "the agent that runs jobs")  # a failed submission takes seconds
         job = wait_for(lambda: submit(brought, dashboard), "the head to take jobs")
         assert alone
         assert alone <= set(processes(mark))
@@ -101,11 +100,6 @@ def test_a_cluster_of_two_nodes_is_reached_by_its_address_and_by_a_job(
     assert "2 delays, transports {'shm': 9}" in job.stdout
     assert "succeeded" in job.stdout
     assert not [command for command in processes(mark).values() if "/raylet " in command]
-
-
-def answers(port: int) -> bool:
-    with socket.socket() as caller:
-        return caller.connect_ex(("127.0.0.1", port)) == 0
 
 
 def submit(brought: dict[str, Any], dashboard: int) -> subprocess.CompletedProcess[str] | None:

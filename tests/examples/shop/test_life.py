@@ -7,7 +7,6 @@ import json
 import os
 import shutil
 import signal
-import socket
 import sys
 import sysconfig
 import venv
@@ -26,7 +25,7 @@ from tests.examples.shop.releases import EXAMPLE, JOB_OPTIONS, Release, read_req
 from tests.ray_home import ray_home
 from tests.test_wheel import build, copy_checkout
 
-pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.live, pytest.mark.stock, pytest.mark.timeout(2400)]
 
 TIMEOUT_S = 300
 
@@ -98,15 +97,10 @@ def cluster(mark: str, folder: Path, source: Path) -> Iterator[Terminal]:
     """Run a Ray cluster that takes jobs. Afterwards, delete its files, which include the jobs' working directories."""
     dashboard, agent = free_port(), free_port()
     with heads.head(folder, f"--dashboard-port={dashboard}", f"--dashboard-agent-listen-port={agent}") as address:
-        wait_for(lambda: is_listening(agent), "the agent that runs jobs", TIMEOUT_S)
+        wait_for(lambda: heads.is_listening(agent), "the agent that runs jobs", TIMEOUT_S)
         yield Terminal(source, address, dashboard)
     wait_until_gone(lambda: processes(mark))
     shutil.rmtree(folder / "ray")
-
-
-def is_listening(port: int) -> bool:
-    with socket.socket() as client:
-        return client.connect_ex(("127.0.0.1", port)) == 0
 
 
 def orders_in(output: str) -> list[dict[str, Any]]:

@@ -1,0 +1,52 @@
+"""The README's examples and Ray Client on the Ray that ``ray start --head`` gives a user."""
+
+import os
+import sys
+from pathlib import Path
+
+import pytest
+
+from rayrdma.laboratory.bench.ports import free_port
+from tests import commands
+from tests.actors import heads
+from tests.actors.leftovers import wait_for
+
+pytestmark = [pytest.mark.live, pytest.mark.stock, pytest.mark.timeout(900)]
+
+EXAMPLES = Path(__file__).parents[2] / "examples"
+RAYS_NICE_INCREMENT = 15
+MAX_NICE = 19
+CLIENT = """
+import os, sys
+import ray, rayrdma
+
+with ray.init(sys.argv[1], log_to_driver=False):
+    @rayrdma.replicated
+    class Worker:
+        @rayrdma.read
+        def describe(self):
+            return os.nice(0), os.path.basename(os.readlink(f"/proc/{os.getppid()}/exe"))
+
+    worker = Worker.remote()
+    print(*ray.get(worker.describe.remote()))
+    worker.stop()
+"""
+
+
+def test_jobs_and_clients_work_with_rays_own_workers(authenticated):
+    def run(*command):
+        return commands.succeed(*command, cwd=authenticated, **os.environ)
+
+    def submit(example):
+        options = "--address", f"http://127.0.0.1:{dashboard}", "--working-dir", EXAMPLES
+        return run(heads.RAY, "job", "submit", *options, "--", sys.executable, example)
+
+    dashboard, agent, client = free_port(), free_port(), free_port()
+    ports = f"--dashboard-port={dashboard}", f"--dashboard-agent-listen-port={agent}"
+    with heads.head(authenticated, *ports, f"--ray-client-server-port={client}"):
+        wait_for(lambda: heads.is_listening(agent), "the agent that runs jobs", heads.START_TIMEOUT_S)
+        assert "apples after the kill: 3" in submit("inventory.py")
+        assert "survivors: ['p0', 'p9'], violations: []" in submit("mm_experiment.py")
+        replica = run(sys.executable, "-c", CLIENT, f"ray://127.0.0.1:{client}")
+    # This shows that the Ray was a stock one: the fork server would be the parent of its workers.
+    assert replica.split() == [str(min(os.nice(0) + RAYS_NICE_INCREMENT, MAX_NICE)), "raylet"]
