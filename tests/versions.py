@@ -46,8 +46,9 @@ EXTRAS = "lab", "optuna", "ui"
 """The extras that users install."""
 DEPENDENCY_TESTS = (
     *("tests/cli", "tests/clusters", "tests/laboratory/results", "tests/laboratory/studies"),
-    *("tests/model", "tests/released", "tests/storage", "tests/transports", "tests/ui"),
+    *("tests/model", "tests/storage", "tests/transports", "tests/ui"),
     "tests/integrations/test_optuna.py",
+    "tests/released/test_released.py",  # the other files restore arrays that only NumPy 2 can unpickle
 )
 """The quick tests in these places use each direct dependency."""
 

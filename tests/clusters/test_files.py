@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 from pathlib import Path
 
@@ -23,7 +24,7 @@ WRITERS = {
     "s6": nx.write_sparse6,
     "net": nx.write_pajek,
     "gexf": nx.write_gexf,
-    "json": lambda graph, file: file.write_text(json.dumps(nx.node_link_data(graph, edges="edges"))),
+    "json": lambda graph, file: file.write_text(node_link_json(graph, "edges")),
 }
 
 
@@ -44,9 +45,14 @@ def test_processes_keep_their_numbers(tmp_path: Path) -> None:
     assert make_topology("file", file=file).neighbours(1).tolist() == [0, 2]  # b, a, c
 
 
+def node_link_json(graph: nx.Graph, key: str) -> str:
+    parameter = "edges" if "edges" in inspect.signature(nx.node_link_data).parameters else "link"  # before 3.4
+    return json.dumps(nx.node_link_data(graph, **{parameter: key}))
+
+
 def test_links_of_an_older_networkx(tmp_path: Path) -> None:
     file = tmp_path / "old.json"
-    file.write_text(json.dumps(nx.node_link_data(nx.cycle_graph(5), edges="links")))
+    file.write_text(node_link_json(nx.cycle_graph(5), "links"))
     assert make_topology("file", file=file).edges == 5
 
 
