@@ -191,6 +191,7 @@ def stop_actor(actor: Handle | str, *, delete: bool = False) -> str:
         Handle.stop(handle)
         return ""
     end_actor(handle._info)
+    handle._router.require_probe()  # otherwise the handle's next write would have an unknown outcome
     withdraw_proxy(handle._info)
     return storage.display_path
 

@@ -168,6 +168,15 @@ def test_a_pooled_actor_shows_its_state_and_has_no_calls(simulated_cluster):
         stop_actor("settings")
 
 
+@pytest.mark.parametrize("end", [stop_actor, lambda actor: ray.kill(actor)], ids=["stop_actor", "ray.kill"])
+def test_a_write_right_after_the_end_of_a_stored_actor_restores_it(simulated_cluster, end):
+    rows = rayrdma.replicated(list).options(name="rows").remote()
+    rows.append(1)
+    end(rows)
+    rows.append(2)
+    assert rows.copy() == [1, 2]
+
+
 def test_stopping_deletes_stored_data_only_on_request(simulated_cluster):
     create().start("a")
     assert stop_actor("orders")
