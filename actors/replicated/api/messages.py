@@ -27,9 +27,7 @@ from rayrdma.actors.replicated.directory.lookup import NamedMethod
 from rayrdma.actors.replicated.outside.handles import DurableMethod, durable_handle
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.formats import (
-    FORMAT_WITH_OUTCOMES,
-)
+from rayrdma.replication.consensus.formats import FORMAT_WITH_OUTCOMES
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.early_pickles import imitating_release
 from rayrdma.replication.serde.inputs import pack_settled

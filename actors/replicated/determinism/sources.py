@@ -10,9 +10,7 @@ from random import SystemRandom
 from typing import Any
 
 from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
-from rayrdma.replication.consensus.formats import (
-    FORMAT_WITH_OUTCOMES,
-)
+from rayrdma.replication.consensus.formats import FORMAT_WITH_OUTCOMES
 from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
 from rayrdma.replication.state_machine.context import MethodContext
 

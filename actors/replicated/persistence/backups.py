@@ -48,6 +48,7 @@ from rayrdma.model.errors import EnvironmentProblem, NotWritten, UsageError
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.blobs.blob import blob_in_heap
 from rayrdma.replication.blobs.records import encode_record, record_decoder
+from rayrdma.replication.consensus.formats import LaterFormat
 from rayrdma.replication.lifecycle.replay import read_stored_batch
 from rayrdma.storage.epochs import claim_epoch, withdraw_claim
 from rayrdma.storage.files import Folder, StorageProblem, open_storage_files, run_storage_steps
@@ -254,7 +255,7 @@ def _pooled_backup(storage_path: str, name: str, at: float | None) -> Backup | N
     for path in stored_pools(storage_path, ended=at is not None).values():
         try:
             pool = _read_actor(path, at)
-        except JournalIncomplete as error:  # the actor may be in another pool, which retains more
+        except (JournalIncomplete, LaterFormat) as error:  # the actor may be in another pool
             incomplete = error
             continue
         if pool is None:

@@ -49,6 +49,7 @@ from rayrdma.actors.replicated.spec.settings import POOL_KIND, Settings
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.regions import ENCODE
 from rayrdma.process_state import per_process
+from rayrdma.replication.consensus.formats import LaterFormat
 from rayrdma.replication.consensus.interface import CodeUnavailable
 from rayrdma.replication.consensus.outages import downtime_ns
 from rayrdma.replication.lifecycle.replay import Replay
@@ -63,6 +64,7 @@ from rayrdma.storage.journal import SignOfLife, StoredState
 from rayrdma.storage.journal_reader import read_latest_state
 from rayrdma.storage.operations import Epochs
 from rayrdma.storage.paths import actor_path_of, display_path
+from rayrdma.version import FORMAT
 
 T = TypeVar("T")
 POOL_NAME_PREFIX = "rayrdma.pool."
@@ -111,9 +113,12 @@ def call_on_stored_pool(path: str, stored: StoredState, function: Callable[[Pool
     Raises:
         EnvironmentProblem: the pool cannot be opened on this host.
     """
-    snapshot = read_snapshot(stored.state)
     on_pool = partial(_with_pool, function, stored, _pool_name(path), verify)
-    result = call_in_subprocess(on_pool, hash_seed=snapshot.hash_seed, optimize=snapshot.optimize)
+    try:
+        snapshot = read_snapshot(stored.state)
+        result = call_in_subprocess(on_pool, hash_seed=snapshot.hash_seed, optimize=snapshot.optimize)
+    except LaterFormat as error:
+        result = str(error)
     if isinstance(result, str):
         raise EnvironmentProblem(f"the actors in {display_path(path)} cannot be opened here: {result}")
     return result[0]
@@ -357,7 +362,7 @@ def as_stand_alone(pool: Pool, name: str, settings: Settings | None) -> tuple[De
     member.use_modules()
     first = join_snapshot(b"", member.pickled_state(), member.outbox.snapshot())
     code = read_code(member.pooled.code)
-    snapshot = Snapshot(record.kind, code, first, b"", record.used, record.atomic, origin=record.origin)
+    snapshot = Snapshot(record.kind, code, first, b"", record.used, record.atomic, origin=record.origin, format=FORMAT)
     return Description(name, record.kind, stand_alone_settings(record, settings)), snapshot
 
 

@@ -25,12 +25,7 @@ from rayrdma.actors.replicated.spec.settings import Settings
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Record
 from rayrdma.replication.blobs.records import record_decoder
-from rayrdma.replication.consensus.formats import (
-    FORMAT_WITH_STEPS,
-    UNNUMBERED,
-    check_format,
-    snapshot_format,
-)
+from rayrdma.replication.consensus.formats import FORMAT_WITH_STEPS, UNNUMBERED, check_format, snapshot_format
 from rayrdma.replication.serde.early_pickles import EARLY_PICKLES, imitate
 from rayrdma.steady_clock import monotonic
 from rayrdma.storage.files import StorageFiles, open_storage_files, run_storage_steps

@@ -32,9 +32,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.blobs.blob import blob_in_heap
 from rayrdma.replication.blobs.pickles import join_pickle
 from rayrdma.replication.consensus.entries import LogShape, MemorySet
-from rayrdma.replication.consensus.formats import (
-    KEY_SUFFIX,
-)
+from rayrdma.replication.consensus.formats import KEY_SUFFIX
 from rayrdma.replication.consensus.interface import NO_STATE, TICK, Moment
 from rayrdma.replication.coroutines.dropping import DroppingMachine
 from rayrdma.replication.coroutines.protocol import Tick

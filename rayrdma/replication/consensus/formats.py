@@ -26,11 +26,15 @@ KEY_SUFFIX = b"\1"
 _FORMATS_BY_KEY_BYTES = {0: FIRST_STORED_FORMAT, 16: FORMAT_WITH_OUTCOMES, 32: FORMAT_WITH_CALLS}
 
 
+class LaterFormat(EnvironmentProblem):
+    """Stored data is from a later release than this one."""
+
+
 def check_format(number: int) -> int:
     """Return a stored number, unless a later release has stored it, whose commands this one cannot replay."""
     if number > FORMAT:
-        raise EnvironmentProblem(
-            f"the actor was stored in format {number}, but rayrdma {VERSION} reads formats up to {FORMAT}; "
+        raise LaterFormat(
+            f"the data was stored in format {number}, but rayrdma {VERSION} reads formats up to {FORMAT}; "
             "install the release that stored it, or a later one"
         )
     return number

@@ -14,10 +14,7 @@ import msgspec
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.entries import DIGEST_RESULT, Audit, Batch, Command, Finding, MemorySet, Outcome
-from rayrdma.replication.consensus.formats import (
-    FORMAT_WITH_CALLS,
-    FORMAT_WITH_OUTCOMES,
-)
+from rayrdma.replication.consensus.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES
 from rayrdma.replication.consensus.interface import BackgroundCall, Moment
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.executor.commands import Actors, MethodInfo

@@ -14,11 +14,7 @@ import msgspec
 from rayrdma.model.regions import Record
 from rayrdma.replication.blobs.records import record_decoder
 from rayrdma.replication.consensus.entries import Batch, Command, Outcome, read_batch
-from rayrdma.replication.consensus.formats import (
-    UNNUMBERED,
-    check_format,
-    command_format,
-)
+from rayrdma.replication.consensus.formats import UNNUMBERED, check_format, command_format
 from rayrdma.replication.consensus.outages import Outages
 from rayrdma.replication.executor.follower import Follower
 

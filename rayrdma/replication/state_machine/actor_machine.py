@@ -23,9 +23,7 @@ from msgspec.structs import replace
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.blobs.pickles import join_pickle
-from rayrdma.replication.consensus.formats import (
-    FORMAT_WITH_OUTCOMES,
-)
+from rayrdma.replication.consensus.formats import FORMAT_WITH_OUTCOMES
 from rayrdma.replication.consensus.interface import (
     CALL_ID,
     CLASS_VERSION,

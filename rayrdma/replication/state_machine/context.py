@@ -13,11 +13,7 @@ from time import time
 from typing import Any, Protocol
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.formats import (
-    FORMAT_WITH_CALLS,
-    FORMAT_WITH_OUTCOMES,
-    FORMAT_WITH_STEPS,
-)
+from rayrdma.replication.consensus.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES, FORMAT_WITH_STEPS
 from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.outbox import MAX_PENDING_MESSAGES, Outbox

@@ -13,10 +13,7 @@ from typing import Any
 
 import msgspec
 
-from rayrdma.replication.consensus.formats import (
-    FORMAT_WITH_CALLS,
-    FORMAT_WITH_OUTCOMES,
-)
+from rayrdma.replication.consensus.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES
 from rayrdma.replication.consensus.interface import BackgroundCall, CodeUnavailable, Moment
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES, Fork, begin_copy, copy_cost

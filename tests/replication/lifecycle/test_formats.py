@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.persistence import records
+from rayrdma.actors.replicated.persistence import backups, records
 from rayrdma.actors.replicated.persistence.pool_replay import read_stored_state
 from rayrdma.actors.replicated.replica import journaler
 from rayrdma.model.regions import ENCODE
@@ -87,6 +87,21 @@ def test_a_later_format_is_refused_in_one_line(simulated_cluster, tmp_path, monk
     with pytest.raises(rayrdma.EnvironmentProblem, match=f"stored in format {FORMAT + 1}, .* install") as refusal:
         rayrdma.get_actor("rows", storage_path=str(tmp_path))
     assert "\n" not in str(refusal.value)
+
+
+def test_a_later_pool_is_named_and_does_not_hide_the_members_of_others(simulated_cluster, tmp_path, monkeypatch):
+    def create(name, pool):
+        rayrdma.replicated(list).options(name=name, pool=pool, storage_path=str(tmp_path)).remote().append(1)
+
+    with monkeypatch.context() as later_release:
+        create("member", "present")
+        later_release.setattr(records, "FORMAT", FORMAT + 1)
+        later_release.setattr("rayrdma.replication.consensus.formats.FORMAT", FORMAT + 1)
+        create("other", "later")
+    simulated_cluster.restart()
+    assert backups._pooled_backup(str(tmp_path), "member", None).snapshot.format == FORMAT
+    with pytest.raises(rayrdma.EnvironmentProblem, match=r"pool-later.* stored in format"):
+        store_a_call(tmp_path)  # that pool may have this name
 
 
 def test_each_new_moment_states_its_format():
