@@ -111,7 +111,7 @@ _MUTANT_FILES = tuple(test.partition("::")[0] for test in MUTANT_TESTS)
 _SUITES = (
     Suite("released", phases=("world", "plain", "live"), paths=(RELEASED_TESTS,), may_skip=False),
     Suite("quick", phases=("world", "plain", "live")),
-    Suite("features", phases=("live", "machines", "stock"), programs=(("-m", "tests.guest", "smoke"),)),
+    Suite("features", phases=("live", "machines", "stock"), programs=(("-m", "tests.guest", "smoke"),), may_skip=False),
     Suite("framework", phases=("world", "plain")),
     Suite("processes", phases=("live",)),
     Suite("simulator", phases=("world",), paths=SIMULATOR_TESTS),

@@ -29,8 +29,8 @@ def test_every_run_executes_all_commands(tmp_path: Path, failing: str) -> None:
     assert commands == ["first", "second"] * 2
 
 
-@pytest.mark.parametrize(("name", "fails"), [("quick", False), ("released", True)])
-def test_a_skip_is_summarized_and_fails_the_tests_of_releases(tmp_path: Path, name: str, fails: bool) -> None:
+@pytest.mark.parametrize(("name", "fails"), [("quick", False), ("released", True), ("features", True)])
+def test_a_skip_is_summarized_and_fails_the_suites_that_ci_adds(tmp_path: Path, name: str, fails: bool) -> None:
     def skip(command, environment):
         report.append(environment[report.VARIABLE], "test", skipped="needs PyTorch")
 
