@@ -48,7 +48,7 @@ _OTHERS = {
     "the commands for actors": "cli/actors/test_every_feature.py::test_every_command_works_with_every_feature",
     "rayrdma table": "cli/test_live.py::test_the_live_part_of_the_table",
     "rayrdma bench": "laboratory/bench/test_figures.py::test_every_process_of_the_arena_decides_in_two_delays",
-    "rayrdma ui, call ids, let_finish": "ui/test_browser.py::test_the_page_follows_an_actor_through_a_kill_and_a_freeze",
+    "the UI, call ids, let_finish": "ui/test_browser.py::test_the_page_follows_an_actor_through_a_kill_and_a_freeze",
     "diagrams": "laboratory/results/test_diagram.py::test_a_live_run_is_drawn_with_causes_before_effects",
     "Optuna and Ray Tune": "integrations/test_optuna_live.py",
     "experiments on several nodes": "machines/test_loss.py::test_rounds_go_on_whatever_becomes_of_another_machine",
