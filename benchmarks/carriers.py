@@ -9,7 +9,7 @@ import ray
 import rayrdma
 from benchmarks.pairs import pairs_table
 from benchmarks.patterns import remote_call
-from rayrdma.actors.laboratory.call_benchmark import TimedCounter
+from rayrdma.actors.bench.call_benchmark import TimedCounter
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.actors.replicated.caller import call_router
 from tests.firewall import put_behind_firewall

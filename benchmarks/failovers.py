@@ -15,7 +15,7 @@ import time
 
 import rayrdma
 from benchmarks.tables import quartiles, table
-from rayrdma.actors.laboratory.call_benchmark import TimedCounter
+from rayrdma.actors.bench.call_benchmark import TimedCounter
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.actors.replicated.spec.limits import POOL_SHAPE
 from rayrdma.laboratory.bench.calls import DURABLE_DIRECTORY

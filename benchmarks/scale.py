@@ -22,7 +22,7 @@ import ray
 
 import rayrdma
 from benchmarks.tables import quartiles, table
-from rayrdma.actors.laboratory.call_benchmark import TimedCounter, cpu_time_ns
+from rayrdma.actors.bench.call_benchmark import TimedCounter, cpu_time_ns
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.actors.replicated.replica.idle_heartbeats import ACTIVE_PERIOD_S
 from rayrdma.actors.replicated.replica.watchdog import POOL_IDLE_AFTER_S

@@ -21,7 +21,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 import rayrdma
 from benchmarks.tables import label, spread, table
 from rayrdma import Experiment, RunConfig, ScalingConfig
-from rayrdma.actors.laboratory.call_benchmark import TimedCounter
+from rayrdma.actors.bench.call_benchmark import TimedCounter
 from rayrdma.laboratory.bench.figures import Figure, figure
 from tests.machines.hosts import machines, run, tell
 

@@ -38,7 +38,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("laboratory/checks", "laboratory/simulator/batch", "laboratory/mutants"),
     ("laboratory/inputs",),
     ("laboratory/simulator",),
-    ("actors/laboratory",),
+    ("actors/laboratory", "actors/bench"),
     ("laboratory/results",),
     ("laboratory/experiment",),
     tuple(
@@ -56,7 +56,7 @@ LAYER = {package: layer for layer, packages in enumerate(LAYERS) for package in 
 ONLY_IN = {
     "ray": (
         *("actors/ray_support/", "actors/replicated/", "actors/laboratory/", "clusters/", "transports/ray_channel.py"),
-        "testing/",
+        *("actors/bench/", "testing/"),
     ),
     "greenlet": ("testing/world/kernel.py",),
     "pyverbs": ("transports/verbs/device.py",),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from rayrdma.actors.laboratory.array_benchmark import time_arrays
+from rayrdma.actors.bench.array_benchmark import time_arrays
 
 from .figures import Figure, against, figure
 

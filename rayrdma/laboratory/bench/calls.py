@@ -15,7 +15,7 @@ from inspect import iscoroutinefunction
 from itertools import chain
 from typing import Any, NamedTuple
 
-from rayrdma.actors.laboratory.call_benchmark import CONCURRENT_CALLS, Contender
+from rayrdma.actors.bench.call_benchmark import CONCURRENT_CALLS, Contender
 
 from .figures import Figure, against, figure
 

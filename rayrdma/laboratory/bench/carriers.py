@@ -6,9 +6,9 @@ import os
 import signal
 import time
 
-from rayrdma.actors.laboratory.call_stages import time_stages
+from rayrdma.actors.bench.call_stages import time_stages
+from rayrdma.actors.bench.round_trips import time_round_trips
 from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.actors.laboratory.round_trips import time_round_trips
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos

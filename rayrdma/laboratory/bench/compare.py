@@ -14,7 +14,7 @@ from pathlib import Path
 
 from rich.console import Console
 
-from rayrdma.actors.laboratory.call_benchmark import (
+from rayrdma.actors.bench.call_benchmark import (
     REPLICA_COUNT,
     actor_contenders,
     joined_contender,

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from dbos import DBOS
 
-from rayrdma.actors.laboratory.step_benchmark import Workflow
+from rayrdma.actors.bench.step_benchmark import Workflow
 
 
 def increment(value: int) -> int:

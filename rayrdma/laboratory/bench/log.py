@@ -12,7 +12,7 @@ from typing import Any
 
 import cloudpickle
 
-from rayrdma.actors.laboratory.call_benchmark import TimedCounter
+from rayrdma.actors.bench.call_benchmark import TimedCounter
 from rayrdma.actors.replicated.code.bundle import bundle_class
 from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES
 from rayrdma.actors.replicated.node.log_directory import LogDirectory

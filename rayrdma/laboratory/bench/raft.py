@@ -10,7 +10,7 @@ from typing import Any
 
 from pysyncobj import SyncObj, SyncObjConf, SyncObjException, replicated
 
-from rayrdma.actors.laboratory.call_benchmark import Contender
+from rayrdma.actors.bench.call_benchmark import Contender
 
 from .calls import CONTENDER_CALL_TIMEOUT_S
 from .followers import REPLICAS, all_exited, followers

@@ -16,7 +16,7 @@ import grpc
 from google.protobuf.empty_pb2 import Empty
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from rayrdma.actors.laboratory.call_benchmark import Contender
+from rayrdma.actors.bench.call_benchmark import Contender
 from rayrdma.model.errors import EnvironmentProblem
 
 from .calls import CONTENDER_CALL_TIMEOUT_S, retry_until_timeout

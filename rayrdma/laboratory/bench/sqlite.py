@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from rayrdma.actors.laboratory.call_benchmark import Contender
+from rayrdma.actors.bench.call_benchmark import Contender
 
 
 @contextmanager

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from rayrdma.actors.laboratory.step_benchmark import Workflow, call_workflows, step_workflows, task_workflows
+from rayrdma.actors.bench.step_benchmark import Workflow, call_workflows, step_workflows, task_workflows
 
 from .figures import Figure, against, figure
 

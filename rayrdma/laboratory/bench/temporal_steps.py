@@ -17,7 +17,7 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-from rayrdma.actors.laboratory.step_benchmark import Workflow
+from rayrdma.actors.bench.step_benchmark import Workflow
 from rayrdma.model.errors import EnvironmentProblem
 
 from .calls import CONTENDER_CALL_TIMEOUT_S, retry_until_timeout

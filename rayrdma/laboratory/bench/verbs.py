@@ -73,7 +73,7 @@ def run_verbs_bench(progress: BenchProgress = lambda what, done, parts: None) ->
 
 def compare_transports() -> list[Figure]:
     """Measure a replicated actor's call and failover over verbs, each against TCP or shared memory."""
-    from rayrdma.actors.laboratory.transport_benchmark import time_transports  # imported late: the fixture forks
+    from rayrdma.actors.bench.transport_benchmark import time_transports  # imported late: the fixture forks
 
     pair, figures = time_transports(), []
     labels = [f"{each.transport}, {each.nodes} node{'s' * (each.nodes > 1)}" for each in pair]

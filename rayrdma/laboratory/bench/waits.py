@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rayrdma.actors.laboratory.wait_benchmark import awaited_events, time_events
+from rayrdma.actors.bench.wait_benchmark import awaited_events, time_events
 
 from .figures import Figure, against, figure
 

@@ -16,8 +16,8 @@ import pytest
 from msgspec.structs import replace
 from rich.console import Console
 
-from rayrdma.actors.laboratory import call_benchmark
-from rayrdma.actors.laboratory.call_benchmark import Contender, actor_contenders
+from rayrdma.actors.bench import call_benchmark
+from rayrdma.actors.bench.call_benchmark import Contender, actor_contenders
 from rayrdma.laboratory.bench import calls
 from rayrdma.laboratory.bench.calls import measure_kill, time_calls
 from rayrdma.laboratory.bench.figures import Bench, Figure
