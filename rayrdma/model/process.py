@@ -48,6 +48,8 @@ COUNTS_PER_INCARNATION = 1 << 40
 A process that restarts without its state counts from its incarnation number times this value, which is higher than any
 number that it used before.
 """
+Arrival = tuple[int, int, Record, int]
+"""A message that has not been received: its number in the order of arrival, its sender, itself and its depth."""
 
 
 class Process(WaitContext):
@@ -67,9 +69,9 @@ class Process(WaitContext):
 
     # Use slots, because CPython's lookups are slow on an object with more than 30 entries in its __dict__.
     __slots__ = (
-        "__dict__", "_depositions", "_elections", "_inbox", "_leading", "_outstanding", "_posted", "_queued",
-        "_receivers", "_seed", "decided", "decision", "decision_depth", "graph", "memories", "observed", "reach",
-        "regions", "restarts", "sends", "slot", "steps_locally",
+        "__dict__", "_arrivals", "_depositions", "_elections", "_inbox", "_leading", "_outstanding", "_posted",
+        "_queued", "_receivers", "_seed", "decided", "decision", "decision_depth", "graph", "memories", "observed",
+        "reach", "regions", "restarts", "sends", "slot", "steps_locally",
     )  # fmt: skip
 
     def __init__(
@@ -93,7 +95,9 @@ class Process(WaitContext):
         self.ready = deque()
         self._outstanding: list[Operation | None] = [None] * memories
         self._queued: list[deque[Operation] | None] = [None] * memories
-        self._inbox: list[tuple[int, Record, int]] = []
+        # The messages that have not been received, by type, so that a `receive` does not scan those of other types.
+        self._inbox: dict[type[Record], deque[Arrival]] = {}
+        self._arrivals = 0
         self._receivers: list[Receive] = []
         self._elections: list[Leadership] = []
         self._depositions: list[Deposition] = []
@@ -288,17 +292,31 @@ class Process(WaitContext):
             lacking: a function that describes what is missing, such as "represented 4 of 8, needs > 4".
         """
         receive = Receive(self, types, sender, quorum, lacking)
-        for position, (origin, message, depth) in enumerate(self._inbox):
-            if receive.takes(origin, message):
-                del self._inbox[position]
-                receive.complete((origin, message), depth)
-                return receive
-        self._receivers.append(receive)
+        if self._inbox and (arrival := self._take_oldest(types, sender)) is not None:
+            _, origin, message, depth = arrival
+            receive.complete((origin, message), depth)
+        else:
+            self._receivers.append(receive)
         return receive
+
+    def _take_oldest(self, types: tuple[type[Record], ...], sender: int | None) -> Arrival | None:
+        """Remove and return the oldest matching message of the inbox, if there is one."""
+        oldest = None
+        for kind, arrivals in self._inbox.items():
+            if issubclass(kind, types):
+                first = arrivals[0] if sender is None else next((each for each in arrivals if each[1] == sender), None)
+                if first is not None and (oldest is None or first[0] < oldest[0]):
+                    oldest = first
+        if oldest is not None:
+            kind = type(oldest[2])
+            self._inbox[kind].remove(oldest)
+            if not self._inbox[kind]:
+                del self._inbox[kind]
+        return oldest
 
     def has_message(self, kind: type[Record]) -> bool:
         """Return whether a message of this type has arrived and has not been received yet."""
-        return any(isinstance(message, kind) for _, message, _ in self._inbox)
+        return any(issubclass(arrived, kind) for arrived in self._inbox)
 
     def sleep(self, duration: float) -> Completion[None]:
         """Wait for ``duration``, measured in delays in the simulator and in milliseconds in a live run."""
@@ -424,8 +442,8 @@ class Process(WaitContext):
         self.restarts += 1
         self.stable = self.stable.first(writes)
         self.decided, self.decision, self.slot = False, None, 0
-        self._inbox, self._receivers, self._elections, self._depositions = [], [], [], []
-        self._queued = [None] * len(self._queued)
+        self._inbox, self._receivers, self._elections, self._depositions = {}, [], [], []
+        self._queued = [None] * len(self.memories)
         self.ready.clear()
 
     def _check_register(self, region: str, register: int) -> None:
@@ -493,7 +511,10 @@ class Process(WaitContext):
                 del receivers[position]
                 receive.complete((sender, message), depth)
                 return
-        self._inbox.append((sender, message, depth))
+        if (arrivals := self._inbox.get(type(message))) is None:
+            arrivals = self._inbox[type(message)] = deque()
+        self._arrivals += 1
+        arrivals.append((self._arrivals, sender, message, depth))
 
     def _omega_changed(self) -> None:
         """Wake the tasks that wait in `elected` or `deposed`, after Omega's output at this process has changed."""

@@ -7,6 +7,7 @@ makes it an automaton, which the `automata` module learns step by step.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from heapq import merge
 from typing import Any
 
 from rayrdma.laboratory.inputs.scenario import Scenario
@@ -120,7 +121,7 @@ class LocalProcess(Process):
 
     @property
     def inbox(self) -> list[tuple[int, Record]]:
-        return [(sender, message) for sender, message, _ in self._inbox]
+        return [(sender, message) for _, sender, message, _ in merge(*self._inbox.values())]
 
     # Requests from the protocol
 
