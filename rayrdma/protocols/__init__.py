@@ -22,6 +22,7 @@ from .hybrid_ben_or_registers import HybridBenOrRegisters
 from .mixed_consensus import MixedConsensus
 from .mm_broadcast import MMBroadcast
 from .mm_paxos import MMPaxos, MMPaxosOptimal
+from .mm_paxos_linear import MMPaxosLinear
 from .naive import NAIVE
 from .paxos import Paxos, PaxosTwoPhase
 from .pbft import PBFT
@@ -52,6 +53,7 @@ PROTOCOLS: dict[str, type[Protocol]] = {
         MixedConsensus,
         MMPaxos,
         MMPaxosOptimal,
+        MMPaxosLinear,
         MMBroadcast,
     )
 }

@@ -8,10 +8,11 @@ process writes its own block there, and then reads all blocks.
 Assumes: crash faults; a shared-memory graph; the memory of a crashed process stays accessible; reliable links; Omega
 for termination.
 
-Claims: 2 delays and 2n messages in the common case, because a process accesses its own memory with no delay, and 4
+Claims: 2 delays in the common case, because a process accesses its own memory with no delay, and 4
 delays after a leader change. While more than half of the processes are alive, no process accesses another's memory. It
 tolerates the same crashes as Hybrid Ben-Or (`rayrdma topology`): the survivors and their neighbours must be more than
-half of all processes. `MMPaxosOptimal` tolerates as many crashes as the graph allows.
+half of all processes. `MMPaxosOptimal` tolerates as many crashes as the graph allows. The first decision takes 2n
+messages, but relaying it takes n (n - 1), and each memory has n blocks. `mm_paxos_linear` avoids both squares.
 
 Why it agrees: suppose that more than half of the memories accepted (b, v), and more than half promised a higher ballot
 b'. Some memory did both. There, a process wrote (b, v) and *then* read no promise above b, so the promise b' was

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rayrdma.protocols import CheapQuorum, FastAndRobust, MMPaxos
+from rayrdma.protocols import CheapQuorum, FastAndRobust, MMPaxos, MMPaxosLinear
 
 PATIENCE = 300_000.0
 """In milliseconds."""
@@ -20,4 +20,13 @@ class PatientMMPaxos(MMPaxos):
     patience = PATIENCE
 
 
-PATIENT = {CheapQuorum: PatientCheapQuorum, FastAndRobust: PatientFastAndRobust, MMPaxos: PatientMMPaxos}
+class PatientMMPaxosLinear(MMPaxosLinear):
+    patience = PATIENCE
+
+
+PATIENT = {
+    CheapQuorum: PatientCheapQuorum,
+    FastAndRobust: PatientFastAndRobust,
+    MMPaxos: PatientMMPaxos,
+    MMPaxosLinear: PatientMMPaxosLinear,
+}

@@ -11,8 +11,11 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
 from rayrdma.model.graph import Graph
-from rayrdma.model.trace import Delivered
+from rayrdma.model.operations import COMPARE_AND_SWAP
+from rayrdma.model.trace import Delivered, TookEffect
+from rayrdma.protocols.disk_paxos import BLOCKS
 from rayrdma.protocols.mm_paxos import AcceptedBy, MMPaxosOptimal
+from rayrdma.protocols.mm_paxos_linear import EMPTY
 
 from . import disk_paxos, paxos
 from .observation import Check, Observation, Violation, events
@@ -34,6 +37,16 @@ def g3_promises_are_kept(observation: Observation) -> Violation | None:
     """Check G3: a block's promised ballot never decreases, and its accepted ballot never exceeds the promised one."""
     violation = disk_paxos.d1_ballots_never_decrease(observation)
     return None if violation is None else Violation("G3", violation.what)
+
+
+def g3_swaps_keep_promises(observation: Observation) -> Violation | None:
+    """Check G3 for blocks that are changed by compare-and-swap."""
+    for _, event in events(observation, TookEffect):
+        if event.region == BLOCKS and event.operation is COMPARE_AND_SWAP and event.response == event.argument[0]:
+            old, new = event.response or EMPTY, event.argument[1]
+            if new.mbal < old.mbal or new.bal < old.bal or new.bal > new.mbal:
+                return Violation("G3", f"p{event.process} swapped {new!r} for {old!r} in memory {event.memory}")
+    return None
 
 
 def g4_decisions_were_accepted(observation: Observation) -> Violation | None:
@@ -72,4 +85,10 @@ MM_PAXOS: tuple[Check, ...] = (
     g3_promises_are_kept,
     g4_decisions_were_accepted,
     disk_paxos.d5_write_before_read,
+)
+MM_PAXOS_LINEAR: tuple[Check, ...] = (
+    g1_one_value_a_ballot,
+    g2_accepted_value_stays,
+    g3_swaps_keep_promises,
+    g4_decisions_were_accepted,
 )

@@ -16,6 +16,7 @@ from rayrdma.protocols.fast_and_robust import FastAndRobust
 from rayrdma.protocols.fast_paxos import FastPaxos
 from rayrdma.protocols.mixed_consensus import MixedConsensus
 from rayrdma.protocols.mm_paxos import MMPaxos
+from rayrdma.protocols.mm_paxos_linear import MMPaxosLinear
 from rayrdma.protocols.omega import Omega
 from rayrdma.protocols.paxos import PaxosTwoPhase
 from rayrdma.protocols.preferential_paxos import PreferentialPaxos
@@ -30,7 +31,7 @@ from .cheap_quorum import CHEAP_QUORUM
 from .disk_paxos import DISK_PAXOS
 from .fast_paxos import FAST_PAXOS
 from .mixed import MIXED_CONSENSUS
-from .mm_paxos import MM_PAXOS
+from .mm_paxos import MM_PAXOS, MM_PAXOS_LINEAR
 from .model import MODEL
 from .observation import Check, Observation, Violation
 from .omega import OMEGA
@@ -45,6 +46,7 @@ from .views import VIEWS
 INVARIANTS: tuple[tuple[type[Protocol], tuple[Check, ...]], ...] = (
     (PaxosTwoPhase, PAXOS),
     (MMPaxos, MM_PAXOS),
+    (MMPaxosLinear, MM_PAXOS_LINEAR),
     (FastPaxos, FAST_PAXOS),
     (BenOr, BEN_OR),
     (MixedConsensus, MIXED_CONSENSUS),

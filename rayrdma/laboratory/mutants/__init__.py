@@ -13,7 +13,16 @@ from rayrdma.laboratory.log_harness import replicated_log
 from rayrdma.laboratory.log_harness.reconfiguration import MovingLog
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
 from rayrdma.model.protocol import Protocol
-from rayrdma.protocols import PROTOCOLS, broadcast, paxos, preferential_paxos, robust_backup, transmission, views
+from rayrdma.protocols import (
+    PROTOCOLS,
+    broadcast,
+    mm_paxos,
+    paxos,
+    preferential_paxos,
+    robust_backup,
+    transmission,
+    views,
+)
 from rayrdma.replication.consensus import leader, log, reads, requests, serving, sessions, snapshots, state, waits
 
 from .mutant import Mutant
@@ -33,6 +42,7 @@ MUTANTS: tuple[Mutant, ...] = (
     *load_mutants(PROTOCOLS["aligned-paxos"], paxos),
     *load_mutants(PROTOCOLS["mm-paxos"], paxos),
     *load_mutants(PROTOCOLS["mm-paxos-optimal"], paxos),
+    *load_mutants(PROTOCOLS["mm-paxos-linear"], paxos, mm_paxos),
     *load_mutants(PROTOCOLS["pbft"], views),
     *load_mutants(PROTOCOLS["fab"], views),
     *load_mutants(PROTOCOLS["cheap-quorum"]),

@@ -11,6 +11,7 @@ from typing import ClassVar
 
 from rayrdma.model.graph import Graph
 from rayrdma.model.protocol import Protocol
+from rayrdma.protocols import MMPaxosLinear
 from rayrdma.protocols.hybrid_ben_or import HybridBenOr
 from rayrdma.protocols.mm_paxos import MMPaxos
 from tests.clusters.zoo import ZOO
@@ -101,8 +102,12 @@ class MMBound(GraphBound):
     protocol = MMPaxos
 
 
+class LinearBound(GraphBound):
+    protocol = MMPaxosLinear
+
+
 GRAPH_BOUNDS = [
     bound
-    for of in (GraphBound, MMBound)
+    for of in (GraphBound, MMBound, LinearBound)
     for bound in (*(of(name, True) for name in TOLERATED), *(of(name, False) for name in PAST))
 ]

@@ -7,7 +7,7 @@ import itertools
 
 import pytest
 
-from rayrdma.laboratory.faults.plan import Crash
+from rayrdma.laboratory.faults.plan import After, Crash
 from rayrdma.laboratory.results.diagram.quorums import Trace
 from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.graph import Graph, complete
@@ -16,7 +16,7 @@ from rayrdma.model.permissions import everyone
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Region, Value
 from rayrdma.model.trace import Issued, Responded, Sent, TookEffect
-from rayrdma.protocols import MMPaxos, MMPaxosOptimal
+from rayrdma.protocols import MMPaxos, MMPaxosLinear, MMPaxosOptimal
 from tests.protocols.mixed import RESILIENCE
 from tests.schedules import schedules
 
@@ -108,3 +108,21 @@ def test_a_local_step_takes_no_delay() -> None:
     assert [type(event) for event in of_p0[:6]] == [Issued, TookEffect, Responded] * 2
     assert {event.time for event in of_p0[:6]} == {0}
     assert [event.operation for event in of_p0 if isinstance(event, Issued)][:2] == [WRITE, READ_REGION]
+
+
+@pytest.mark.parametrize("n", [20, 80])
+def test_the_linear_form_has_no_square_even_with_a_takeover(n: int) -> None:
+    phase = n + n + 2 * n  # requests, and a response for each process and each end of an edge
+    for faults, phases in ([], 1), ([Crash(process=0)], 2):
+        outcome = run_on(MMPaxosLinear, ring(n), 0, faults, inputs=values(n), by=Constant())
+        assert outcome.decided()
+        assert sum(isinstance(event, Sent) for event in outcome.kernel.trace or ()) <= phases * phase + n - 1
+    assert [region.registers for region in MMPaxosLinear.regions(n)] == [1]
+
+
+@pytest.mark.parametrize("sends", range(1, 14))
+def test_all_decide_wherever_the_linear_leader_crashes_in_its_announcement(sends: int) -> None:
+    for seed in schedules(5):
+        outcome = run_on(MMPaxosLinear, ring(6), seed, [Crash(process=0, at=After("send", sends))], inputs=values(6))
+        assert outcome.violations() == [], outcome
+        assert outcome.decided(), outcome

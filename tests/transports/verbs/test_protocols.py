@@ -25,6 +25,7 @@ from rayrdma.protocols import (
     MixedConsensus,
     MMBroadcast,
     MMPaxos,
+    MMPaxosLinear,
     MMPaxosOptimal,
     Paxos,
     PreferentialPaxos,
@@ -56,8 +57,9 @@ ROUNDS = {
     MixedConsensus: 3,
     MMPaxos: 5,
     MMPaxosOptimal: 3,
+    MMPaxosLinear: 3,
     MMBroadcast: 2,
-    Paxos: 3,  # it needs no memory, but to elect a leader by
+    Paxos: 3,
 }
 ON_GRAPHS = {
     HybridBenOr: 6,
@@ -65,6 +67,7 @@ ON_GRAPHS = {
     HybridBenOrRegisters: 26,
     MMPaxos: 2,
     MMPaxosOptimal: 6,
+    MMPaxosLinear: 4,
     MMBroadcast: 6,
 }
 """The delays to the first decision of those that run on a graph; of binary ones if three inputs agree."""
@@ -125,7 +128,7 @@ def test_on_a_sparse_graph(protocol: type[Protocol], graph: Graph) -> None:
 
 
 def test_a_memory_refuses_whoever_is_no_neighbour() -> None:
-    """It knows all of them, and gives the keys to its neighbours."""
+    """Only its neighbours have a queue pair and keys."""
     graph = ring(4)
     with Fleet(Scenario(Trespasser, (1,) * 4, 4, graph=graph, trace=True)) as fleet:
         observation = fleet.run_round(1)
